@@ -1,1 +1,1 @@
-"""Capacity: how much nodes and owners hold, and what a full disk or a quota refuses."""
+"""Accounting for disk space: what nodes and tags use, and how full disks and quotas limit it."""

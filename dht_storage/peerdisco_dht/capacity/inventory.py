@@ -1,7 +1,7 @@
-"""What every node stores: how much of each partition, and how much is still to be moved away.
+"""Counts what each node stores, by partition, and how much of it must still move away.
 
-A node counts its rows on request, in small steps; nothing is cached. The sum over the nodes shows
-what a change of the layout would move, and how far a drain is.
+A node counts its blobs on request, and caches nothing. The totals show how much a change to the
+layout would move, and how far the draining of a node has progressed.
 """
 
 from __future__ import annotations
@@ -27,17 +27,15 @@ PAGE_ROWS = 500
 
 
 class NodeInventory(Message, frozen=True, array_like=True):
-    """What one node stores.
+    """A count of the blobs that one node stores. Each pair is (number of blobs, bytes).
 
     Attributes:
-        replicas: Blobs and bytes that count for durability.
-        caches: Blobs and bytes that are cached.
-        trash: Blobs and bytes that are marked for deletion; they are in `replicas` too.
-        leaving: Blobs and bytes of replicas that belong on other nodes: they have to be moved
-            before this node may be removed.
-        partitions: Number, blobs and bytes of the non-empty partitions of which this node is a
-            replica.
-        since: The first epoch of the placement that the count used; None from an older release.
+        replicas: The copies that count towards durability.
+        caches: The cached copies.
+        trash: The copies that are marked for deletion. They are included in `replicas`.
+        leaving: The replicas that must move to other nodes before this node may be removed.
+        partitions: (partition, blobs, bytes) for each nonempty partition that the node replicates.
+        since: The first epoch of the placement used for the count, or None from an older release.
     """
 
     replicas: tuple[int, int] = (0, 0)
@@ -53,20 +51,20 @@ COUNT = Method("dht/census", Nothing, NodeInventory)
 
 @dataclass(frozen=True, slots=True)
 class Inventory:
-    """What the nodes that responded store.
+    """The counts of stored blobs from all nodes of the cluster.
 
     Attributes:
-        silent: Nodes of the layout that did not respond, or counted by another placement.
+        holdings: Each responding node's count.
+        silent: The storage nodes that did not respond, or that counted under a different layout.
     """
 
     holdings: Mapping[NodeId, NodeInventory]
     silent: tuple[NodeId, ...]
 
     def undrained(self, node: NodeId, entry: StorageNode | None) -> str:
-        """Why removing a node would leave fewer copies for a while; empty when it would not.
+        """Return the reason why removing `node` would lose copies, or "" if it is safe to remove.
 
-        `entry` is the node's entry in the layout. The reason is a sentence without its subject, the
-        node's name.
+        `entry` is the node's entry in the layout. The reason is worded to follow the node's name.
         """
         holding = self.holdings.get(node)
         if holding is None:
@@ -82,7 +80,7 @@ class Inventory:
         return ""
 
     def sizes(self) -> dict[int, Size]:
-        """The size of each partition: the largest numbers that any of its replicas reports."""
+        """Return the blobs and bytes in each partition, using the highest count of any replica."""
         sizes: dict[int, Size] = {}
         for holding in self.holdings.values():
             for partition, blobs, size in holding.partitions:
@@ -92,7 +90,7 @@ class Inventory:
 
 
 class InventoryCounter:
-    """Counts this node's copies, and asks the others for theirs."""
+    """Counts the blobs on this node, and collects the counts of the other nodes."""
 
     def __init__(
         self, context: StorageContext, blob_store: BlobStore, replica_sets: ReplicaSets
@@ -113,16 +111,17 @@ class InventoryCounter:
             lambda node: self._context.call(node, COUNT, NOTHING, timeout_s=timeout_s),
         )
         holdings = {
-            node: each
-            for node, each in responses.items()
-            if isinstance(each, NodeInventory)
-            and each.since in (None, self._context.layouts.layout.since)
+            node: holding
+            for node, holding in responses.items()
+            if isinstance(holding, NodeInventory)
+            and holding.since in (None, self._context.layouts.layout.since)
         }
         return Inventory(holdings, tuple(node for node in layout if node not in holdings))
 
     async def count(self) -> NodeInventory:
         tally = _Tally()
-        after, since = "", self._context.layouts.layout.since
+        after = ""
+        since = self._context.layouts.layout.since
         while rows := self._blob_store.scan(after, PAGE_ROWS):
             after = rows[-1][0]
             for blob, row in rows:
@@ -133,7 +132,7 @@ class InventoryCounter:
         return tally.holding(since)
 
     async def has_replicas(self) -> bool:
-        """Whether this node has any copy that counts for durability, and is no garbage."""
+        """Return True if this node stores any blob that is neither a cache nor in the trash."""
         after = ""
         while rows := self._blob_store.scan(after, PAGE_ROWS):
             after = rows[-1][0]

@@ -1,12 +1,14 @@
-"""Quotas: how many bytes and tags an owner, or all tags of a prefix, may have.
+"""`Quotas`: limits the bytes and tags of an owner, or of all tags with a prefix.
 
-All quotas are in one register, which nodes read again every few seconds. Usage is counted by
-reading the tags (see `usage.py`), at most once a minute and only while there are writes under a
-quota. Between two counts a node adds what it admitted itself, but does not know what others did: a
-quota may be exceeded by what the other nodes admit within about a minute. Stored blobs are admitted
-when a tag is to name them, unless they were counted or admitted before. Deleting helps after the
-next count. While usage cannot be counted, nothing is refused, and the next attempt is delayed; if
-the cause is unreachable tags, the last count remains valid.
+All quotas are stored in one register, which nodes reread every few seconds. Usage is counted by
+reading the tags (see `usage.py`), at most once a minute, and only while writes under a quota occur.
+
+Quotas are therefore approximate. Between two counts, a node adds the writes that it has admitted
+itself, but does not know about other nodes' writes. So a quota may be exceeded by about a minute's
+worth of those, and a deletion frees space only after the next count.
+
+If a count fails because tags are unreachable, the previous count stays in effect. After any other
+failure, nothing is refused until a count succeeds.
 """
 
 from __future__ import annotations
@@ -51,12 +53,12 @@ class QuotaKind(enum.StrEnum):
 
 
 class Quota(Message, frozen=True, array_like=True):
-    """A limit on the bytes and tags of an owner or a prefix.
+    """A limit on the total size and number of the tags that have one owner or name prefix.
 
     Attributes:
-        name: The owner, or the prefix of tag names.
-        bytes_max: Bytes, each blob once, without copies; None for no limit.
-        tags_max: The largest number of tags; None for no limit.
+        name: The owner or the prefix, depending on `kind`.
+        bytes_max: The maximum size, counting each blob once without replicas, or None for no limit.
+        tags_max: The maximum number of tags, or None for no limit.
     """
 
     kind: QuotaKind
@@ -71,7 +73,10 @@ class Quota(Message, frozen=True, array_like=True):
         return UsageQuery(self.name)
 
     def refusal(self, used_bytes: int, used_tags: int, size: int, tags: int) -> str:
-        """Why `size` more bytes and `tags` more tags exceed the quota; empty if they do not."""
+        """Return an error message if adding `size` bytes and `tags` tags exceeds this quota.
+
+        Returns an empty string if the addition fits.
+        """
         whose = f"quota of {self.kind} {self.name!r} exceeded"
         if self.bytes_max is not None and used_bytes + size > self.bytes_max:
             return f"{whose}: {used_bytes} of {self.bytes_max} bytes used, {size} more requested"
@@ -81,14 +86,14 @@ class Quota(Message, frozen=True, array_like=True):
 
 
 class QuotaTable(Message, frozen=True, array_like=True):
-    """All quotas, in order of kind and name."""
+    """The stored list of all quotas in the cluster, sorted by kind and name."""
 
     items: tuple[Quota, ...] = ()
 
 
 @dataclass(slots=True)
 class _Count:
-    """What was counted, and what this node admitted since the count began."""
+    """A quota's last counted usage, plus the writes that this node has admitted since then."""
 
     used: Used
     bytes_since: int = 0
@@ -101,7 +106,7 @@ class _Count:
 
 @dataclass(slots=True)
 class _Counts:
-    """The newest count of all quotas."""
+    """The latest usage counts of all quotas, with the time and duration of the count."""
 
     at: float
     took_s: float
@@ -109,7 +114,7 @@ class _Counts:
 
 
 class Quotas:
-    """The quotas of the cluster, from any node."""
+    """Manages the cluster's storage quotas, and checks writes against them."""
 
     def __init__(self, registers: Registers, usage: Usage, background: Background) -> None:
         self._registers = registers
@@ -126,9 +131,9 @@ class Quotas:
         return (await self._read())[1].items
 
     async def set(self, quota: Quota) -> None:
-        """Set a quota, replacing one of the same kind and name.
+        """Store a quota, replacing any existing quota of the same kind and name.
 
-        Raises Limit, and BadName for a prefix that no tag can have.
+        Raises Limit if there are too many quotas, and BadName for an invalid tag prefix.
         """
         if quota.kind is QuotaKind.PREFIX and quota.name:
             check_name(quota.name)
@@ -138,7 +143,7 @@ class Quotas:
         await self._change(kind, name, None)
 
     async def usage(self) -> list[tuple[Quota, Used]]:
-        """All quotas with their usage, counted now."""
+        """Count the current usage of every quota, and return (quota, usage) pairs."""
         quotas = await self.all()
         if not quotas:
             return []
@@ -146,13 +151,14 @@ class Quotas:
         return list(zip(quotas, used, strict=True))
 
     async def covering(self, tag: str, owner: str) -> list[Quota]:
-        """The quotas that apply to a tag of an owner, as of a moment ago.
+        """Return the quotas that apply to `tag` when it belongs to `owner`.
 
-        Only the first caller waits for the quotas to be read, and only briefly.
+        The result comes from a cache that is refreshed in the background, so it may be outdated.
         """
         now = asyncio.get_running_loop().time()
         if self._read_at is None or now - self._read_at >= TABLE_AGE_S:
-            is_first, self._read_at = self._read_at is None, now
+            is_first = self._read_at is None
+            self._read_at = now
             refreshing = self._background.start(self._refresh())
             if is_first:
                 await asyncio.wait([refreshing], timeout=FIRST_READ_S)
@@ -161,18 +167,18 @@ class Quotas:
     async def admit(
         self, quotas: Sequence[Quota], *, size: int = 0, tags: int = 0, named: Sequence[str] = ()
     ) -> None:
-        """Admit additional bytes and tags under quotas, or raise OverQuota.
+        """Charge a write of `size` bytes and `tags` new tags to `quotas`, or raise OverQuota.
 
-        `named` are blobs that a tag is to name; their sizes are added unless they were counted or
-        admitted before.
+        `named` lists existing blobs that the write adds to a tag. Their sizes are charged too,
+        unless a quota has already counted them.
         """
         if not quotas:
             return
         await self._count_if_due(quotas)
-        sizes = await self._sizes_of_new(quotas, named)
+        sizes = await self._fetch_new_sizes(quotas, named)
         more = [
             (quota, count, size + sum(sizes[blob] for blob in sizes if not count.has(blob)))
-            for quota, count in self._counted(quotas)
+            for quota, count in self._get_counts(quotas)
         ]
         for quota, count, new_bytes in more:
             used_bytes = count.used.bytes + count.bytes_since
@@ -185,33 +191,36 @@ class Quotas:
             count.blobs_since |= dict.fromkeys(sizes)
 
     def note_put(self, quotas: Sequence[Quota], blob: str) -> None:
-        """Record a stored blob whose size was admitted already, so that tagging it adds nothing."""
-        for _, count in self._counted(quotas):
+        """Record that an uploaded blob was charged, so that tagging it is not charged again."""
+        for _, count in self._get_counts(quotas):
             count.blobs_since[blob] = None
 
-    async def _sizes_of_new(self, quotas: Sequence[Quota], named: Sequence[str]) -> dict[str, int]:
-        """Fetch the sizes of the named blobs that some quota has not counted yet."""
-        counts = [count for quota, count in self._counted(quotas) if quota.bytes_max is not None]
+    async def _fetch_new_sizes(
+        self, quotas: Sequence[Quota], named: Sequence[str]
+    ) -> dict[str, int]:
+        """Return the sizes of those blobs in `named` that some quota has not counted yet."""
+        counts = [count for quota, count in self._get_counts(quotas) if quota.bytes_max is not None]
         new: dict[str, None] = {}
         async for blob in in_steps(named if counts else ()):
             if not all(count.has(blob) for count in counts):
                 new[blob] = None
         return await self._usage.sizes(list(new)) if new else {}
 
-    def _counted(self, quotas: Sequence[Quota]) -> list[tuple[Quota, _Count]]:
+    def _get_counts(self, quotas: Sequence[Quota]) -> list[tuple[Quota, _Count]]:
         counts = self._counts.of if self._counts is not None else {}
         return [(quota, counts[key]) for quota in quotas if (key := _key(quota)) in counts]
 
     async def _count_if_due(self, quotas: Sequence[Quota]) -> None:
-        """Start counting usage if that is due; wait only if a quota was never counted."""
-        now, counts = asyncio.get_running_loop().time(), self._counts
-        lacks = counts is None or any(_key(quota) not in counts.of for quota in quotas)
+        """Start recounting usage if that is due. Wait for it only if a quota has no count yet."""
+        now = asyncio.get_running_loop().time()
+        counts = self._counts
+        is_uncounted = counts is None or any(_key(quota) not in counts.of for quota in quotas)
         due = counts is None or now - counts.at >= _valid_for_s(counts.took_s)
         idle = self._counting is None or self._counting.done()
-        if (lacks or due) and idle and now >= self._uncountable_until:
+        if (is_uncounted or due) and idle and now >= self._uncountable_until:
             self._counting = self._background.start(self._count(self._table.items))
             self._waited_for_until = now + FIRST_COUNT_S
-        if lacks and self._counting is not None and now < self._waited_for_until:
+        if is_uncounted and self._counting is not None and now < self._waited_for_until:
             await asyncio.wait([self._counting], timeout=self._waited_for_until - now)
 
     async def _count(self, quotas: Sequence[Quota]) -> None:
@@ -219,8 +228,8 @@ class Quotas:
         began = loop.time()
         before = self._counts.of if self._counts is not None else {}
         admitted = {
-            key: (each.bytes_since, each.tags_since, len(each.blobs_since))
-            for key, each in before.items()
+            key: (count.bytes_since, count.tags_since, len(count.blobs_since))
+            for key, count in before.items()
         }
         try:
             used = await self._usage.count([quota.query for quota in quotas])
@@ -232,9 +241,10 @@ class Quotas:
                 self._counts = None
             return
         counts = _Counts(loop.time(), loop.time() - began)
-        for quota, one in zip(quotas, used, strict=True):
+        for quota, usage in zip(quotas, used, strict=True):
             key = _key(quota)
-            count = counts.of[key] = _Count(one)
+            count = _Count(usage)
+            counts.of[key] = count
             if key in before:
                 # The new count may lack what was admitted while it ran.
                 count.bytes_since = before[key].bytes_since - admitted[key][0]
@@ -262,7 +272,7 @@ class Quotas:
     async def _change(self, kind: QuotaKind, name: str, quota: Quota | None) -> None:
         for _ in range(TRIES_MAX):
             version, table = await self._read()
-            items = [each for each in table.items if _key(each) != (kind, name)]
+            items = [other for other in table.items if _key(other) != (kind, name)]
             items += [quota] if quota is not None else []
             if len(items) > QUOTAS_MAX:
                 raise Limit(f"too many quotas: a cluster can have at most {QUOTAS_MAX}")
@@ -274,7 +284,7 @@ class Quotas:
 
 
 def _valid_for_s(took_s: float) -> float:
-    """How long the next count is delayed after one of this duration, even a failed one."""
+    """Return the seconds to wait before recounting usage, after a count that took `took_s`."""
     return max(COUNT_AGE_S, COUNT_SHARE * took_s)
 
 

@@ -1,12 +1,11 @@
-"""How full this node's disk is, and what it therefore refuses.
+"""Measures this node's free disk space, and decides what to refuse when it runs low.
 
-Below the *low* mark a node accepts no new copies, except small ones that jobs need to finish:
-writers and repair use the next node in the blob's order, and repair moves the copies back later.
-Caches are evicted, the oldest first. Below the *read-only* mark it accepts none, and clients cannot
-put blobs through it. Reading, deleting, tags and garbage collection always continue: space is
-reserved.
+Below the *low* mark, a node accepts no new copies, except small ones that jobs need in order to
+finish. Writers and repair use another node instead, and repair moves those copies back later. The
+node also evicts its caches, oldest first.
 
-`state_of` applies these rules, and `DiskSpace` asks the disk, at most once a second.
+Below the *read-only* mark, a node accepts no copies at all, and rejects clients' uploads. Reading,
+deleting, changing tags and garbage collection always continue, using the space that remains.
 """
 
 from __future__ import annotations
@@ -48,11 +47,11 @@ class SpaceState(enum.StrEnum):
 
 
 class Space(Message, frozen=True, array_like=True):
-    """The file system of a node's data directory.
+    """The size and free space of the file system that holds a node's data.
 
     Attributes:
-        total: The size in bytes; 0 before the first measurement.
-        free: The free bytes.
+        total: The size in bytes, or 0 before the first measurement.
+        free: The number of free bytes.
     """
 
     total: int = 0
@@ -61,7 +60,7 @@ class Space(Message, frozen=True, array_like=True):
 
 
 def state_of(free: int, total: int, config: StorageConfig) -> SpaceState:
-    """The state of a file system with this much free space."""
+    """Classify a file system with `free` of `total` bytes free as OK, low or read-only."""
     if free < min(config.read_only_bytes, int(config.read_only_share * total)):
         return SpaceState.READ_ONLY
     if free < _low_mark(total, config):
@@ -74,7 +73,7 @@ def _low_mark(total: int, config: StorageConfig) -> int:
 
 
 class DiskSpace:
-    """Measures the free space of this node's disk, and says what must be refused."""
+    """Monitors this node's free disk space, and decides whether new blobs are accepted."""
 
     def __init__(self, disk: Disk, config: StorageConfig) -> None:
         self._disk = disk
@@ -85,8 +84,9 @@ class DiskSpace:
 
     @property
     def usable_bytes(self) -> int:
-        """The free space above the low mark, as last measured; -1 before that."""
-        free, total = self.space.free, self.space.total
+        """The number of bytes that can be stored before space is low, or -1 if not yet measured."""
+        free = self.space.free
+        total = self.space.total
         return max(0, free - _low_mark(total, self._config)) if total else -1
 
     async def measure(self) -> Space:
@@ -107,7 +107,7 @@ class DiskSpace:
         return self.space
 
     async def check_put(self) -> None:
-        """Raises StorageFull when no blob may be put through this node."""
+        """Raise StorageFull if this node's disk is too full to accept an upload."""
         space = await self.measure()
         if space.state is SpaceState.READ_ONLY:
             raise StorageFull(
@@ -116,7 +116,10 @@ class DiskSpace:
             )
 
     async def refusal(self, vital: bool) -> str:
-        """Why this node takes no new copy; empty when it does."""
+        """Return the reason why this node has no space for another replica, or "" if it has.
+
+        A `vital` blob is still accepted when space is low, but not when the node is read-only.
+        """
         space = await self.measure()
         if space.state is SpaceState.OK or (vital and space.state is SpaceState.LOW):
             return ""
@@ -124,7 +127,7 @@ class DiskSpace:
 
 
 class WritableMembers:
-    """The members that a writer may choose: without this node while it accepts no new copies."""
+    """A view of the live nodes that omits this node while its disk is too full for new blobs."""
 
     def __init__(self, me: NodeId, members: Members, disk_space: DiskSpace) -> None:
         self._me = me
@@ -142,13 +145,12 @@ class WritableMembers:
 
 
 class Evictor:
-    """Evicts caches while space is low, and expired ones on nodes that garbage collections skip.
+    """Deletes cached copies of blobs when this node is low on space.
 
-    Garbage collections sweep only nodes that may be replicas. Elsewhere a cache would outlive the
-    replicas, and repair would take it for the last copy and restore them.
+    On a node that garbage collection does not sweep, it also deletes expired caches. They would
+    otherwise outlive their replicas, and repair would restore the garbage from them.
 
-    A cache may be the last readable copy: it is evicted only when a replica confirms that it has
-    one.
+    A cache may be the last readable copy, so it is deleted only if a replica has the blob.
     """
 
     def __init__(
@@ -178,15 +180,15 @@ class Evictor:
                     began = loop.time()
                     now = self._wall_time()
                     newest = now + self._lease_s - CACHE_IDLE_S if is_low else now
-                    caches = await self._find(newest)
+                    caches = await self._find_caches(newest)
                     took_s = loop.time() - began
                     await self._evict(caches, until_ok=is_low)
             except OSError as error:
                 logger.warning(f"event=eviction_interrupted error={error}")
             await asyncio.sleep(max(EVICTION_INTERVAL_S, EVICTION_PAUSE * took_s))
 
-    async def _find(self, newest: float) -> list[str]:
-        """Caches whose lease ends no later than `newest`, the oldest first."""
+    async def _find_caches(self, newest: float) -> list[str]:
+        """Return the cached blobs whose leases end by the wall time `newest`, oldest first."""
         caches: list[tuple[float, str]] = []
         after = ""
         while rows := self._blob_store.scan(after, PAGE_ROWS):
@@ -202,11 +204,11 @@ class Evictor:
         return [blob for _, blob in sorted(caches)[:EVICTIONS_MAX]]
 
     async def _evict(self, caches: Sequence[str], *, until_ok: bool) -> None:
-        """Evict caches of blobs that a replica has."""
+        """Delete those of `caches` that a replica has. With `until_ok`, stop once space is OK."""
         for start in range(0, len(caches), BATCH_MAX):
-            some = caches[start : start + BATCH_MAX]
-            held = await self._replicated_elsewhere(some)
-            for blob in (blob for blob in some if blob in held):
+            batch = caches[start : start + BATCH_MAX]
+            held = await self._replicated_elsewhere(batch)
+            for blob in (blob for blob in batch if blob in held):
                 if until_ok and (await self._disk_space.measure()).state is SpaceState.OK:
                     return
                 if await self._blob_store.evict(blob):

@@ -1,8 +1,9 @@
-"""`TagTree`: tags as folders, split at `:`, with the size of each. A blob counts once per folder.
+"""`TagTree`: presents tags as folders, split at `:`, and computes the size of each folder.
 
-Sizes need every tag to be read, which takes long in a large cluster. So a count runs in the
-background, and keeps all levels below its prefix. It begins only when somebody asks, and is given
-up when nobody has asked for a while. Quotas do not use these counts; see `usage.py`.
+A blob counts once per folder. Computing sizes requires reading every tag, which is slow in a large
+cluster. So a count runs in the background, and its result is cached for all folders below its
+prefix. It starts only on request, and is abandoned if nobody asks for it any more. Quotas do not
+use these counts.
 """
 
 from __future__ import annotations
@@ -36,10 +37,10 @@ KEPT_S = 3600.0
 
 
 class Child(msgspec.Struct, frozen=True, gc=False):  # gc=False: there may be a million instances
-    """A tag, or a folder: all tags that begin with its name.
+    """The totals for one tag, or for a folder, which consists of all tags with a common prefix.
 
     Attributes:
-        unknown: Blobs whose size is unknown, and missing in `bytes`.
+        unknown: The number of blobs whose size is unknown, and is missing from `bytes`.
     """
 
     name: str
@@ -51,7 +52,7 @@ class Child(msgspec.Struct, frozen=True, gc=False):  # gc=False: there may be a 
 
 @dataclass(frozen=True, slots=True)
 class Level:
-    """A folder and what is directly in it."""
+    """A folder's totals, and its direct children sorted both by name and by size."""
 
     total: Child
     by_name: Sequence[Child] = ()
@@ -60,13 +61,13 @@ class Level:
 
 @dataclass(frozen=True, slots=True)
 class Counted:
-    """The latest result for one level of the tag tree, and the state of its count.
+    """The latest known sizes in one folder of tags, and the progress of recounting them.
 
     Attributes:
-        level: None until the first count has ended.
-        age_s: Seconds since that count began.
-        tags_read: The progress of the count that runs now; None if none does.
-        problem: Why the latest count failed; empty if it did not.
+        level: The folder's contents, or None until the first count has finished.
+        age_s: The seconds since the count that produced `level` began.
+        tags_read: The number of tags that the running count has read, or None if none is running.
+        problem: The error of the latest count, or empty if it succeeded.
     """
 
     level: Level | None
@@ -77,7 +78,7 @@ class Counted:
 
 @dataclass(slots=True)
 class _Count:
-    """The latest result for a prefix, and the count that is to replace it."""
+    """The cached folder sizes for one prefix, and the state of any recount in progress."""
 
     levels: Mapping[str, Level] = field(default_factory=dict)
     began: float = 0.0
@@ -94,7 +95,7 @@ class _Count:
 
 
 class TagTree:
-    """Counts tags and their sizes by folder, from any node."""
+    """Computes and caches the sizes of tags, grouped into folders by their name prefixes."""
 
     def __init__(self, usage: Usage, background: Background) -> None:
         self._usage = usage
@@ -104,34 +105,39 @@ class TagTree:
     async def level(
         self, prefix: str, *, wait_s: float, refresh: bool = False, fresh_factor: float = 1.0
     ) -> Counted:
-        """Return the level below a prefix, waiting up to `wait_s` if a new count is needed.
+        """Return the sizes of the tags and folders directly under `prefix`.
 
-        With `fresh_factor`, for callers that poll, a count stays fresh longer by that factor.
-        Raises BadName. Without any result, it raises why the count has failed.
+        If the cached result is outdated or `refresh` is set, this starts a recount, and waits up to
+        `wait_s` seconds for it. `fresh_factor` multiplies the time for which a result is reused. If
+        the count fails and there is no earlier result, its error is raised.
         """
         if prefix:
             check_name(prefix)
         loop = asyncio.get_running_loop()
-        known, own = self._newest(prefix), self._counts.get(prefix)
+        known = self._find_newest(prefix)
+        own = self._counts.get(prefix)
         fresh_until = max(
-            (one.fresh_until(fresh_factor) for one in (known, own) if one), default=0.0
+            (count.fresh_until(fresh_factor) for count in (known, own) if count), default=0.0
         )
         if (refresh or loop.time() >= fresh_until) and not (own and own.running):
-            own = self._begin(prefix)
+            own = self._start_count(prefix)
         if own is not None and own.running is not None:
             own.asked_at = loop.time() + wait_s
             await asyncio.wait([own.running], timeout=wait_s)
-        known, error = self._newest(prefix), own.error if own else None
+        known = self._find_newest(prefix)
+        error = own.error if own else None
         tags_read = own.tags_read if own and own.running else None
         if known is None:
             if error is not None:
                 raise error.with_traceback(None)
-            return Counted(None, 0.0, tags_read or 0, "")
-        level = known.levels.get(prefix) or Level(Child(prefix, True, 0, 0, 0))
+            return Counted(level=None, age_s=0.0, tags_read=tags_read or 0, problem="")
+        level = known.levels.get(prefix) or Level(
+            Child(prefix, is_folder=True, tags=0, bytes=0, unknown=0)
+        )
         return Counted(level, loop.time() - known.began, tags_read, str(error or ""))
 
-    def _newest(self, prefix: str) -> _Count | None:
-        """The newest finished count that includes the level."""
+    def _find_newest(self, prefix: str) -> _Count | None:
+        """Return the most recent finished count that covers the folder `prefix`, or None."""
         covering = [
             count
             for root, count in self._counts.items()
@@ -140,7 +146,7 @@ class TagTree:
         ]
         return max(covering, key=lambda count: count.began, default=None)
 
-    def _begin(self, prefix: str) -> _Count:
+    def _start_count(self, prefix: str) -> _Count:
         if prefix not in self._counts and len(self._counts) >= COUNTS_MAX:
             idle = [root for root, count in self._counts.items() if count.running is None]
             if not idle:
@@ -148,7 +154,8 @@ class TagTree:
             self._drop(min(idle, key=lambda root: self._counts[root].tags_read))
         count = self._counts.setdefault(prefix, _Count())
         count.running = self._background.start(self._count(prefix, count))
-        count.tags_read, count.error = 0, None
+        count.tags_read = 0
+        count.error = None
         if count.expiry is not None:
             count.expiry.cancel()
         return count
@@ -159,7 +166,8 @@ class TagTree:
 
     async def _count(self, prefix: str, count: _Count) -> None:
         loop = asyncio.get_running_loop()
-        began, builder = loop.time(), _Builder(prefix)
+        began = loop.time()
+        builder = _Builder(prefix)
         after: str | None = ""
         try:
             while after is not None:
@@ -168,19 +176,21 @@ class TagTree:
                 tags, after = await self._usage.page(prefix, after, is_for_display=True)
                 await builder.add(tags, self._usage)
                 count.tags_read += len(tags)
-            count.levels, count.began = await builder.finish(), began
+            count.levels = await builder.finish()
+            count.began = began
         except StorageError as error:
             count.error = error
         finally:
             count.running = None
             count.expiry = loop.call_later(KEPT_S, self._drop, prefix)
         share = 1 if count.error else FRESH_SHARE
-        count.ended, count.fresh_s = loop.time(), share * (loop.time() - began)
+        count.ended = loop.time()
+        count.fresh_s = share * (loop.time() - began)
 
 
 @dataclass(slots=True)
 class _Folder:
-    """A folder, or a tag, whose sums are still growing."""
+    """The running totals of a folder or tag while its blobs are being counted."""
 
     name: str
     tags: int = 0
@@ -200,7 +210,7 @@ class _Folder:
 
 
 class _Builder:
-    """Builds the levels from tags in sorted order, in which a folder's tags are adjacent."""
+    """Computes the totals of nested folders from tags that arrive sorted by name."""
 
     def __init__(self, prefix: str) -> None:
         self._open = [_Folder(prefix)]
@@ -209,7 +219,7 @@ class _Builder:
         self._steps = 0
 
     async def add(self, tags: Mapping[str, tuple[str, Sequence[str]]], usage: Usage) -> None:
-        """Add the next tags, each with its owner and blobs."""
+        """Add the next page of tags, given as a mapping from name to (owner, blob IDs)."""
         named: dict[str, None] = {}
         async for blob in in_steps(blob for _, blobs in tags.values() for blob in blobs):
             named[blob] = None
@@ -244,14 +254,15 @@ class _Builder:
 
     async def _close(self) -> None:
         folder = self._open.pop()
-        total, children = folder.child(is_folder=True), tuple(folder.children)
-        self._levels[folder.name] = Level(total, children, await _largest_first(children))
+        total = folder.child(is_folder=True)
+        children = tuple(folder.children)
+        self._levels[folder.name] = Level(total, children, await _sort_by_size(children))
         if self._open:
             self._open[-1].children.append(total)
 
 
-async def _largest_first(children: Sequence[Child]) -> Sequence[Child]:
-    """Sort by size, in pieces, so that a large folder does not block the event loop."""
+async def _sort_by_size(children: Sequence[Child]) -> Sequence[Child]:
+    """Return `children` with the largest first, yielding to the event loop while sorting."""
 
     def key(child: Child) -> int:
         return -child.bytes

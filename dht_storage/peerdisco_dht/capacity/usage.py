@@ -1,8 +1,7 @@
-"""How much the tags of a prefix or of an owner use, counted by reading them.
+"""`Usage`: counts the space that the tags of a prefix or an owner use, by reading those tags.
 
-A blob counts once for each query, however many tags name it and however many copies it has; so
-do the segments of long tags. Tags that a tag names are not followed. Memory is limited by the
-number of distinct blobs.
+A blob counts once per query, however many tags reference it and however many copies it has. The
+segments of long tags count too. References from one tag to another are not followed.
 """
 
 from __future__ import annotations
@@ -28,19 +27,20 @@ BLOBS_MAX = 2_000_000
 TAGS_AT_A_TIME = 32
 PAGE = 1000
 """Maximum number of names in a request."""
-MANY_NODES, LARGE_PAGE = 20, 5000
-"""Every page asks all nodes, so from MANY_NODES on a count for display uses LARGE_PAGE."""
+MANY_NODES = 20
+LARGE_PAGE = 5000
+"""The page size for display in clusters of MANY_NODES or more, because each page asks all nodes."""
 PAGE_BLOBS = 100_000
 """A page of tags ends early once they name more blobs than this."""
 
 
 @dataclass(frozen=True, slots=True)
 class UsageQuery:
-    """Selects the tags to count.
+    """Selects the tags whose storage usage is counted.
 
     Attributes:
-        prefix: Only tags whose names begin with this.
-        owner: Only tags of this owner; None for all.
+        prefix: Count only tags whose names begin with this.
+        owner: Count only this owner's tags, or everyone's if None.
     """
 
     prefix: str = ""
@@ -52,13 +52,14 @@ class UsageQuery:
 
 @dataclass(slots=True)
 class Used:
-    """The usage of the tags that a UsageQuery selects.
+    """The storage that a set of tags uses.
 
     Attributes:
-        blobs: How many distinct blobs they reference.
-        bytes: The size of these blobs, without replicas.
-        unknown: Blobs whose size is unknown, since too few nodes responded.
-        ids: The ids of the blobs; false positives are possible.
+        tags: The number of tags.
+        blobs: The number of distinct blobs that they reference.
+        bytes: The total size of those blobs, not counting replicas.
+        unknown: The number of blobs whose size no replica has reported.
+        ids: A Bloom filter of the blobs' digests.
     """
 
     tags: int = 0
@@ -84,20 +85,20 @@ class _UsageTally:
 
 
 class Usage:
-    """Counts the usage of tags."""
+    """Counts the blobs and bytes that tags reference."""
 
     def __init__(self, context: StorageContext, tags: Tags) -> None:
         self._context = context
         self._tags = tags
 
     async def count(self, queries: Sequence[UsageQuery]) -> list[Used]:
-        """The usage for each query, in order, counted in one pass.
+        """Return the storage used by the tags that match each query, reading every tag once.
 
-        Raises Unavailable when a part of the tags cannot be read, and Limit when there are more
-        than BLOBS_MAX blobs.
+        Raises Unavailable if some tags cannot be read, and Limit if they reference more than
+        BLOBS_MAX blobs.
         """
         tallies = [_UsageTally(query) for query in queries]
-        prefix = _common_prefix([each.prefix for each in queries])
+        prefix = _common_prefix([query.prefix for query in queries])
         seen: dict[str, None] = {}
         after: str | None = ""
         while after is not None:
@@ -109,9 +110,11 @@ class Usage:
     async def page(
         self, prefix: str, after: str, *, is_for_display: bool = False
     ) -> tuple[dict[str, tuple[str, Sequence[str]]], str | None]:
-        """Read the next tags; return each one's owner and blobs, and the name to continue after.
+        """Read one page of the tags that begin with `prefix` and follow the name `after`.
 
-        Raises Unavailable when a tag cannot be read.
+        Returns each tag's owner and blob IDs by name, and the name at which to continue, or
+        None at the end. `is_for_display` allows a faster read that may include uncommitted
+        writes. Raises Unavailable if a tag cannot be read.
         """
         is_large = is_for_display and len(self._context.layouts.layout.nodes) >= MANY_NODES
         page = await self._tags.list(prefix, after=after, limit=LARGE_PAGE if is_large else PAGE)
@@ -130,9 +133,9 @@ class Usage:
         unconfirmed = await self._tags.read_unconfirmed(page.names) if is_for_display else {}
         named = 0
         for start in range(0, len(page.names), TAGS_AT_A_TIME):
-            some = page.names[start : start + TAGS_AT_A_TIME]
-            others = await ask_all([name for name in some if name not in unconfirmed], read)
-            for name in some:
+            batch = page.names[start : start + TAGS_AT_A_TIME]
+            others = await ask_all([name for name in batch if name not in unconfirmed], read)
+            for name in batch:
                 contents = unconfirmed.get(name) or others[name]
                 if isinstance(contents, Exception):
                     raise Unavailable(str(contents))
@@ -140,37 +143,37 @@ class Usage:
                     tags[name] = contents
                     named += len(contents[1])
             if named > PAGE_BLOBS:
-                return tags, some[-1]
+                return tags, batch[-1]
         return tags, page.next
 
     async def sizes(self, blobs: Sequence[str]) -> dict[str, int]:
-        """Ask the live replicas in turn for the sizes of blobs; unknown ones are left out."""
+        """Return the size of each blob by ID. Blobs that no live replica has are omitted."""
         sizes: dict[str, int] = {}
         alive = dict.fromkeys(self._context.members.alive())
         for turn in range(self._context.layouts.layout.replicas):
-            asks: dict[NodeId, list[str]] = {}
+            blobs_by_node: dict[NodeId, list[str]] = {}
             async for blob in in_steps(blobs):
                 if blob in sizes:
                     continue
-                replica_set = [
-                    h
-                    for h in self._context.layouts.replica_set(partition_of_blob(blob))
-                    if h in alive
-                ]
+                replicas = self._context.layouts.replica_set(partition_of_blob(blob))
+                replica_set = [node for node in replicas if node in alive]
                 if turn < len(replica_set):
-                    asks.setdefault(replica_set[turn], []).append(blob)
-            responses = await ask_all(list(asks), lambda node: self._ask(node, asks[node]))  # noqa: B023 - awaited in this turn
+                    blobs_by_node.setdefault(replica_set[turn], []).append(blob)
+            responses = await ask_all(
+                list(blobs_by_node),
+                lambda node: self._fetch_sizes(node, blobs_by_node[node]),  # noqa: B023 - awaited in this turn
+            )
             for response in responses.values():
                 if not isinstance(response, Exception):
                     sizes |= response
         return sizes
 
-    async def _ask(self, node: NodeId, blobs: Sequence[str]) -> dict[str, int]:
+    async def _fetch_sizes(self, node: NodeId, blobs: Sequence[str]) -> dict[str, int]:
         sizes: dict[str, int] = {}
         for start in range(0, len(blobs), BATCH_MAX):
-            some = blobs[start : start + BATCH_MAX]
-            response = await self._context.call(node, SIZES, Ids(tuple(some)))
-            found = zip(some, complete(node, response.sizes, some), strict=True)
+            batch = blobs[start : start + BATCH_MAX]
+            response = await self._context.call(node, SIZES, Ids(tuple(batch)))
+            found = zip(batch, complete(node, response.sizes, batch), strict=True)
             sizes |= {blob: size for blob, size in found if size >= 0}
         return sizes
 
@@ -194,5 +197,6 @@ async def _tally(
 
 
 def _common_prefix(texts: Sequence[str]) -> str:
-    letters = zip(*texts, strict=False)
-    return "".join(each[0] for each in takewhile(lambda each: min(each) == max(each), letters))
+    columns = zip(*texts, strict=False)
+    shared = takewhile(lambda column: min(column) == max(column), columns)
+    return "".join(column[0] for column in shared)

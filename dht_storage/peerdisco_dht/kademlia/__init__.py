@@ -1,1 +1,1 @@
-"""Kademlia lookups over encrypted datagrams, for nodes without the layout."""
+"""Kademlia lookups, which locate a key without the layout, as in `peerdisco dht find`."""

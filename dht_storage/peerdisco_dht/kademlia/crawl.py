@@ -1,9 +1,9 @@
-"""An iterative lookup (Maymounkov & Mazieres 2002, section 2.3) as a pure state machine.
+"""A pure state machine for one Kademlia lookup (Maymounkov and Mazieres 2002, section 2.3).
 
-Up to ALPHA queries are in flight, without rounds. A query without a response for 20 ms no longer
-counts against that limit, so dead nodes cost nearly nothing; it is repeated once, since datagrams
-get lost, and abandoned later. The crawl is done when the nearest `wanted` candidates that were not
-abandoned have all responded. Only nodes that responded are in the result.
+Up to ALPHA queries are in flight at a time. A query that is unanswered after 20 ms no longer counts
+towards that limit, so dead nodes cost almost nothing. It is repeated once, because datagrams get
+lost, and is then abandoned. The lookup is done when the `wanted` nearest candidates that were not
+abandoned have all responded.
 
 The driver sends each `Query`, passes in the responses, and calls `tick` at `deadline`.
 """
@@ -13,6 +13,7 @@ from __future__ import annotations
 import enum
 from collections.abc import Sequence
 from dataclasses import dataclass
+from operator import attrgetter
 
 from peerdisco_dht.kademlia.messages import Contact
 
@@ -37,6 +38,7 @@ class CandidateState(enum.Enum):
     """The query was abandoned; a late response still counts."""
 
 
+_DISTANCE = attrgetter("distance")
 _TIMEOUTS = {
     CandidateState.ASKED: HEDGE_S,
     CandidateState.SLOW: REPEAT_S,
@@ -51,7 +53,7 @@ _NEXT = {
 
 @dataclass(frozen=True, slots=True)
 class Query:
-    """Ask this contact for its neighbours of the target."""
+    """An instruction to ask `contact` which nodes are nearest to the lookup's key."""
 
     contact: Contact
 
@@ -65,12 +67,12 @@ class _Candidate:
 
 
 class Crawl:
-    """One lookup.
+    """The state of one Kademlia lookup for the nodes nearest to the key `target`.
 
     Args:
-        me: Our own key, never asked.
-        seeds: The first candidates.
-        wanted: How many of the nearest responders must be certain.
+        me: This node's key, which is never queried.
+        seeds: The contacts to start from.
+        wanted: How many of the nearest nodes must respond before the lookup is done.
     """
 
     def __init__(
@@ -85,11 +87,13 @@ class Crawl:
 
     @property
     def done(self) -> bool:
-        return all(candidate.state is CandidateState.RESPONDED for candidate in self._front())
+        return all(
+            candidate.state is CandidateState.RESPONDED for candidate in self._list_deciding()
+        )
 
     @property
     def deadline(self) -> float | None:
-        """When to call `tick`; None when nothing is awaited."""
+        """The time at which `tick` must be called next, or None if no query is outstanding."""
         return min(
             (
                 candidate.asked_at + _TIMEOUTS[candidate.state]
@@ -100,13 +104,13 @@ class Crawl:
         )
 
     def result(self, count: int) -> list[Contact]:
-        """The nearest contacts that responded, nearest first."""
-        responded = [c for c in self._candidates.values() if c.state is CandidateState.RESPONDED]
-        return [c.contact for c in sorted(responded, key=lambda c: c.distance)[:count]]
+        """Return up to `count` contacts that have responded, nearest to the target first."""
+        responded = self._in_states(CandidateState.RESPONDED)
+        return [candidate.contact for candidate in sorted(responded, key=_DISTANCE)[:count]]
 
     def start(self, now: float) -> list[Query]:
         """Begin the lookup, and return the first queries to send."""
-        return self._ask(now)
+        return self._make_queries(now)
 
     def responded(self, key: bytes, contacts: Sequence[Contact], now: float) -> list[Query]:
         """Record a candidate's response with its contacts; return the next queries to send."""
@@ -115,10 +119,10 @@ class Crawl:
             return []
         candidate.state = CandidateState.RESPONDED
         self._add(contacts)
-        return self._ask(now)
+        return self._make_queries(now)
 
     def tick(self, now: float) -> list[Query]:
-        """Advance the timeouts; returns the queries to send."""
+        """Handle the queries that have timed out, and return the queries to send now."""
         repeats = []
         for candidate in self._candidates.values():
             while (
@@ -128,7 +132,7 @@ class Crawl:
                 candidate.state = _NEXT[candidate.state]
                 if candidate.state is CandidateState.REPEATED:
                     repeats.append(Query(candidate.contact))
-        return [*repeats, *self._ask(now)]
+        return [*repeats, *self._make_queries(now)]
 
     def _add(self, contacts: Sequence[Contact]) -> None:
         for contact in contacts:
@@ -137,32 +141,33 @@ class Crawl:
                 distance = int.from_bytes(contact.key, "big") ^ self._number
                 self._candidates[contact.key] = _Candidate(contact, distance)
 
-    def _front(self) -> list[_Candidate]:
-        """The nearest candidates that were not abandoned: they decide when the crawl ends."""
-        return self._nearest(
-            [c for c in self._candidates.values() if c.state is not CandidateState.SILENT]
-        )
+    def _list_deciding(self) -> list[_Candidate]:
+        """Return the nearest candidates that were not abandoned, which must all respond."""
+        states = [state for state in CandidateState if state is not CandidateState.SILENT]
+        return self._nearest(self._in_states(*states))
 
-    def _prompt(self) -> list[_Candidate]:
-        """The nearest candidates that are not slow to respond, from which the next are asked.
+    def _list_responsive(self) -> list[_Candidate]:
+        """Return the nearest candidates, skipping those that are slow to respond.
 
-        The candidate after a slow one is asked at once, so that several dead ones near the target
-        cost one timeout and not one each.
+        Skipping them means that several dead nodes near the target cost only one timeout.
         """
-        prompt = (CandidateState.KNOWN, CandidateState.ASKED, CandidateState.RESPONDED)
-        return self._nearest([c for c in self._candidates.values() if c.state in prompt])
+        states = (CandidateState.KNOWN, CandidateState.ASKED, CandidateState.RESPONDED)
+        return self._nearest(self._in_states(*states))
+
+    def _in_states(self, *states: CandidateState) -> list[_Candidate]:
+        return [candidate for candidate in self._candidates.values() if candidate.state in states]
 
     def _nearest(self, candidates: list[_Candidate]) -> list[_Candidate]:
-        return sorted(candidates, key=lambda c: c.distance)[: self._wanted]
+        return sorted(candidates, key=_DISTANCE)[: self._wanted]
 
-    def _ask(self, now: float) -> list[Query]:
-        in_flight = sum(c.state is CandidateState.ASKED for c in self._candidates.values())
-        asks: list[Query] = []
-        for candidate in self._prompt():
-            if in_flight + len(asks) >= ALPHA:
+    def _make_queries(self, now: float) -> list[Query]:
+        in_flight = len(self._in_states(CandidateState.ASKED))
+        queries: list[Query] = []
+        for candidate in self._list_responsive():
+            if in_flight + len(queries) >= ALPHA:
                 break
             if candidate.state is CandidateState.KNOWN:
                 candidate.state = CandidateState.ASKED
                 candidate.asked_at = now
-                asks.append(Query(candidate.contact))
-        return asks
+                queries.append(Query(candidate.contact))
+        return queries

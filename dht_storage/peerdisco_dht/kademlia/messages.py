@@ -1,4 +1,7 @@
-"""Kademlia's datagrams (channel 1). The transport authenticates every sender. Pure."""
+"""The datagrams of the Kademlia protocol. This module is pure.
+
+The transport authenticates every sender. A response repeats the `request` number of its query.
+"""
 
 from __future__ import annotations
 
@@ -13,7 +16,7 @@ NODES_BYTES_MAX = 1100
 
 
 class Contact(NamedTuple):
-    """A node and where it receives datagrams."""
+    """A node's Kademlia key, and the address at which it receives datagrams."""
 
     key: bytes
     host: str
@@ -21,40 +24,40 @@ class Contact(NamedTuple):
 
 
 class Ping(Message, frozen=True, array_like=True, tag="ping"):
-    """Checks that a node is alive."""
+    """Asks a node to confirm that it is alive."""
 
     request: int
 
 
 class Pong(Message, frozen=True, array_like=True, tag="pong"):
-    """The response to Ping."""
+    """Confirms that the sender is alive, in response to a Ping."""
 
     request: int
 
 
 class FindNode(Message, frozen=True, array_like=True, tag="find_node"):
-    """Asks for the receiver's contacts nearest to a key."""
+    """Asks a node for the contacts in its routing table that are nearest to the key `target`."""
 
     request: int
     target: bytes
 
 
 class Nodes(Message, frozen=True, array_like=True, tag="nodes"):
-    """The response to FindNode, nearest first."""
+    """The contacts nearest to a requested key, nearest first, in response to FindNode."""
 
     request: int
     contacts: tuple[Contact, ...]
 
 
 class FindReplicas(Message, frozen=True, array_like=True, tag="find_home"):
-    """Asks for the replica set of a key."""
+    """Asks a node which nodes store the key `target`, according to its layout."""
 
     request: int
     target: bytes
 
 
 class Replicas(Message, frozen=True, array_like=True, tag="home"):
-    """The replica set under the sender's layout; epoch 0 when it has none."""
+    """The nodes that store a requested key. `epoch` is 0 if the responding node has no layout."""
 
     request: int
     epoch: int
@@ -74,7 +77,7 @@ def encode_nodes(request: int, contacts: Sequence[Contact]) -> bytes:
 
 
 def check_key(key: bytes) -> bytes:
-    """Return the key if it has 160 bits; raises BadMessage."""
+    """Return `key` if it is 160 bits long, and raise BadMessage otherwise."""
     if len(key) != KEY_BYTES:
         raise BadMessage("invalid key: expected 160 bits")
     return key

@@ -1,10 +1,10 @@
-"""Kademlia on a node: serves its peers, keeps its table fresh, and looks keys up.
+"""`Kademlia`: answers peers' queries, maintains the routing table, and looks up keys.
 
-A node that has the layout computes replica sets and needs none of this. With a single known address
-a lookup ends at the nearest responder that has the layout, and returns the replica set as that node
-computes it. `peerdisco dht find` shows both.
+A node that has the layout computes replica sets itself, and needs none of this. A lookup needs only
+one known address. It finds the nearest responding node that has the layout, and returns the replica
+set that this node computes. `peerdisco dht find` shows both results.
 
-The thin driver of `table.py` and `crawl.py`.
+This module does the I/O for `table.py` and `crawl.py`.
 """
 
 from __future__ import annotations
@@ -55,13 +55,13 @@ _Response = tuple[bytes, Datagram]
 
 @dataclass(frozen=True, slots=True)
 class LookupResult:
-    """Where a key is stored, as another node computes it.
+    """The nodes that store a key, as found by a Kademlia lookup.
 
     Attributes:
-        epoch: The layout epoch of the node that computed it.
-        replicas: The replica set, first choice first.
-        reported_by: The node that computed it.
-        nearest: The nodes nearest to the key that responded.
+        epoch: The layout version of the node that answered.
+        replicas: The nodes that store the key, in order of preference.
+        reported_by: The node that answered.
+        nearest: The responding nodes that are nearest to the key.
     """
 
     epoch: int
@@ -71,7 +71,7 @@ class LookupResult:
 
 
 class Kademlia:
-    """One node's part in the lookup network."""
+    """A Kademlia node, which answers peers' queries and finds the nodes nearest to a key."""
 
     def __init__(
         self,
@@ -93,20 +93,20 @@ class Kademlia:
         datagrams.subscribe(CHANNEL, self._receive)
 
     async def run(self) -> None:
-        """Join, keep the table fresh and replace dead contacts, until cancelled."""
+        """Fill and refresh the routing table, and replace dead contacts, until cancelled."""
         async with asyncio.TaskGroup() as group:
             group.create_task(self._check_contacts())
             group.create_task(self._keep_fresh())
 
     def introduce(self, address: Address) -> None:
-        """Contact the node at an address."""
-        self._send(address, encode(Ping(self._number())))
+        """Ping the node at `address`, so that both nodes add each other to their routing tables."""
+        self._send(address, encode(Ping(self._make_request_id())))
 
     async def lookup(self, key: bytes, count: int = BUCKET_SIZE) -> list[Contact]:
-        """Find the responding contacts nearest to a key, nearest first, without this node."""
-        crawl = Crawl(self._me, key, self._seeds(key))
+        """Return up to `count` other live nodes that are nearest to `key`, nearest first."""
+        crawl = Crawl(self._me, key, self._choose_seeds(key))
         responses: asyncio.Queue[_Response] = asyncio.Queue()
-        request = self._number()
+        request = self._make_request_id()
         self._waiting[request] = responses
         try:
             async with asyncio.timeout(LOOKUP_S_MAX):
@@ -118,7 +118,10 @@ class Kademlia:
         return crawl.result(count)
 
     async def find(self, key: bytes) -> LookupResult:
-        """Look up a key's replica set; raises Unavailable if no responding node has a layout."""
+        """Ask the nodes nearest to `key` which nodes store it.
+
+        Raises Unavailable if no responding node has a storage layout.
+        """
         nearest = await self.lookup(key)
         names = tuple(node_of_key(contact.key) for contact in nearest)
         for contact in nearest:
@@ -129,33 +132,33 @@ class Kademlia:
 
     async def _drive(self, crawl: Crawl, request: int, responses: asyncio.Queue[_Response]) -> None:
         loop = asyncio.get_running_loop()
-        asks = crawl.start(loop.time())
+        queries = crawl.start(loop.time())
         while True:
-            self._perform(asks, request, crawl.target)
+            self._send_queries(queries, request, crawl.target)
             if crawl.done:
                 return
             deadline = crawl.deadline
             if deadline is not None and loop.time() >= deadline:
-                asks = crawl.tick(loop.time())
+                queries = crawl.tick(loop.time())
                 continue
             try:
                 async with asyncio.timeout_at(deadline):
                     key, response = await responses.get()
             except TimeoutError:
-                asks = crawl.tick(loop.time())
+                queries = crawl.tick(loop.time())
                 continue
-            asks = []
+            queries = []
             if isinstance(response, Nodes):
-                asks = crawl.responded(key, response.contacts, loop.time())
+                queries = crawl.responded(key, response.contacts, loop.time())
 
-    def _perform(self, asks: Sequence[Query], request: int, target: bytes) -> None:
+    def _send_queries(self, queries: Sequence[Query], request: int, target: bytes) -> None:
         data = encode(FindNode(request, target))
-        for ask in asks:
-            self._send((ask.contact.host, ask.contact.port), data)
+        for query in queries:
+            self._send((query.contact.host, query.contact.port), data)
 
     async def _ask_replicas(self, contact: Contact, key: bytes) -> Replicas | None:
         responses: asyncio.Queue[_Response] = asyncio.Queue()
-        request = self._number()
+        request = self._make_request_id()
         self._waiting[request] = responses
         try:
             for _ in range(2):
@@ -170,8 +173,8 @@ class Kademlia:
         finally:
             self._waiting.pop(request, None)
 
-    def _seeds(self, key: bytes) -> list[Contact]:
-        """The contacts that a lookup begins with; random members while the table is empty."""
+    def _choose_seeds(self, key: bytes) -> list[Contact]:
+        """Return the known contacts nearest to `key`, or random members if there are none."""
         return self._table.nearest(key, BUCKET_SIZE) or self._member_contacts()
 
     def _member_contacts(self) -> list[Contact]:
@@ -222,7 +225,7 @@ class Kademlia:
         if not self._datagrams.send(address, CHANNEL, data):
             logger.debug(f"event=datagram_dropped to={address}")
 
-    def _number(self) -> int:
+    def _make_request_id(self) -> int:
         return self._rng.getrandbits(63)
 
     async def _check_contacts(self) -> None:
@@ -230,7 +233,7 @@ class Kademlia:
         while True:
             contact = await self._pings.get()
             responses: asyncio.Queue[_Response] = asyncio.Queue()
-            request = self._number()
+            request = self._make_request_id()
             self._waiting[request] = responses
             self._send((contact.host, contact.port), encode(Ping(request)))
             try:
@@ -242,10 +245,9 @@ class Kademlia:
                 self._waiting.pop(request, None)
 
     async def _keep_fresh(self) -> None:
-        """Join by looking up our own key, and refresh the buckets (section 2.3) with backoff.
+        """Add cluster members to the routing table and refresh it, at growing intervals.
 
-        With fewer members than fit into a bucket no lookup is needed: the neighbours are all of
-        them.
+        If all members fit into one bucket, they are pinged directly and no lookup is needed.
         """
         backoff = Backoff(REFRESH_FIRST_S, REFRESH_S)
         while True:
@@ -260,7 +262,7 @@ class Kademlia:
                 backoff.next()
 
     async def _refresh(self) -> None:
-        """Look up our own key, and then, unless that found all nodes, a key in each bucket."""
+        """Look up this node's key and, in a large cluster, a random key in each bucket."""
         neighbours = await self.lookup(self._me)
         is_small = len(neighbours) < BUCKET_SIZE
         for low, high in () if is_small else self._table.ranges()[:REFRESHED_BUCKETS_MAX]:

@@ -1,9 +1,8 @@
-"""The routing table (Maymounkov & Mazieres 2002, sections 2.2 and 4.2): pure.
+"""The Kademlia routing table (Maymounkov and Mazieres 2002, sections 2.2 and 4.2). It is pure.
 
-Buckets and entries are those of the `kademlia` package; the table around them is ours, because
-the package's starts tasks by itself, splits by the nodes that happen to be in a bucket instead of
-the bucket's range, and finds neighbours only approximately. Here a full bucket returns the
-contact to ping, neighbours are exact, and buckets split by their range.
+The buckets come from the `kademlia` package, but its table is not used. That table starts tasks by
+itself, splits a bucket by its contents instead of its range, and finds neighbors only
+approximately.
 """
 
 from __future__ import annotations
@@ -25,7 +24,7 @@ KEY_BITS = 8 * KEY_BYTES
 
 
 class RoutingTable:
-    """Contacts, many near this node and few far away; never its own key, `me`."""
+    """A Kademlia routing table, which knows many nodes near the key `me` and few far from it."""
 
     def __init__(self, me: bytes) -> None:
         self._me = me
@@ -39,16 +38,16 @@ class RoutingTable:
         return self._holds(int.from_bytes(key, "big"), key)
 
     def seen(self, contact: Contact) -> Contact | None:
-        """Note that a contact was heard from.
+        """Add or refresh a contact from which a message has arrived.
 
-        If its bucket is full, returns the least recently heard contact: ping that one, and call
-        `lost` if it does not respond, so that the new one replaces it.
+        If its bucket is full, return the bucket's least recently seen contact. The caller should
+        ping that one, and call `lost` if it does not respond, so that the new contact replaces it.
         """
         if contact.key == self._me:
             return None
         node = Node(contact.key, contact.host, contact.port)
         while True:
-            index = self._index(node.long_id)
+            index = self._find_bucket(node.long_id)
             bucket = self._buckets[index]
             if bucket.add_node(node):
                 return None
@@ -61,12 +60,12 @@ class RoutingTable:
                 return None
 
     def lost(self, key: bytes) -> None:
-        """Note that a contact does not respond; a replacement takes its place."""
+        """Remove an unresponsive contact, and fill its place with a waiting replacement, if any."""
         node = Node(key)
-        self._buckets[self._index(node.long_id)].remove_node(node)
+        self._buckets[self._find_bucket(node.long_id)].remove_node(node)
 
     def nearest(self, target: bytes, count: int, exclude: bytes = b"") -> list[Contact]:
-        """The contacts nearest to a key by XOR, nearest first: exact for this table."""
+        """Return up to `count` contacts that are nearest to `target` by XOR distance, in order."""
         number = int.from_bytes(target, "big")
         nodes = heapq.nsmallest(
             count,
@@ -76,18 +75,18 @@ class RoutingTable:
         return [Contact(node.id, node.ip, node.port) for node in nodes]
 
     def ranges(self) -> list[tuple[int, int]]:
-        """The first and last key of each bucket, for refreshing them (section 2.3)."""
+        """Return the lowest and highest key of each bucket, as integers."""
         return [(bucket.range[0], bucket.range[1]) for bucket in self._buckets]
 
     def _nodes(self) -> Iterator[Node]:
         for bucket in self._buckets:
             yield from bucket.nodes.values()
 
-    def _index(self, number: int) -> int:
+    def _find_bucket(self, number: int) -> int:
         return next(i for i, bucket in enumerate(self._buckets) if number <= bucket.range[1])
 
     def _holds(self, number: int, key: bytes) -> bool:
-        return key in self._buckets[self._index(number)].nodes
+        return key in self._buckets[self._find_bucket(number)].nodes
 
     def _may_split(self, bucket: KBucket) -> bool:
         low, high = bucket.range

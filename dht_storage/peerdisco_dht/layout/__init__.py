@@ -1,1 +1,4 @@
-"""The layout: which nodes store data, agreed by a Raft group, and all replica sets."""
+"""The layout: the agreed list of storage nodes, from which every node computes the replica sets.
+
+Start with `layout.py`.
+"""

@@ -1,9 +1,9 @@
-"""The layout as one node knows it: adopted, stored on disk, and turned into replica sets.
+"""`LayoutCache`: one node's copy of the layout, and the replica sets computed from it.
 
-Only newer layouts are adopted. Adoption takes effect in memory at once; a promise under it is
-committed with `unsaved()` in the same batch or an earlier one, so that a restarted node never
-returns to an epoch before one in which it has responded. The tables of recent placements are kept,
-since blobs may still be where an older placement put them.
+A newer layout takes effect in memory at once. Every promise that is made under it is committed
+together with `unsaved()`, or after it. So a restarted node never falls back to an epoch before one
+in which it has responded. The tables of recent placements are kept, because blobs may still be
+where an older placement put them.
 """
 
 from __future__ import annotations
@@ -21,13 +21,13 @@ from peerdisco_dht.ports import NodeId, Store, Write
 
 LAYOUT_ROW = b"dht/layout"
 TABLES_MAX = 12
-"""Placements whose tables are kept: all that may wait for a handover, and a few older ones."""
+"""How many placements' tables are kept: all that may await a handover, and a few older ones."""
 
 QuorumSets = tuple[tuple[NodeId, ...], ...]
 """The replica sets in each of which a majority is needed; the current one comes first."""
 
 ABSENT = ""
-"""A member of a replica set that never responds."""
+"""A placeholder for a node that was given up. It counts towards a set's size, but never votes."""
 
 SETS_MAX = 8192
 """Combinations of replica sets that are cached: thousands of partitions share a few."""
@@ -35,10 +35,13 @@ SETS_MAX = 8192
 
 @functools.lru_cache(SETS_MAX)
 def distinct(replica_sets: QuorumSets, lost: tuple[NodeId, ...] = ()) -> QuorumSets:
-    """The quorum sets for a current replica set and older ones, without duplicates."""
+    """Return the replica sets in which a register operation needs majorities, without duplicates.
+
+    `replica_sets` lists the current set first. The older sets are adjusted for the `lost` nodes.
+    """
     needed = (
         replica_sets[0],
-        *(each for replica_set in replica_sets[1:] for each in remaining_of(replica_set, lost)),
+        *(nodes for old_set in replica_sets[1:] for nodes in remaining_of(old_set, lost)),
     )
     sets: dict[tuple[NodeId, ...], tuple[NodeId, ...]] = {}
     for replica_set in needed:
@@ -47,10 +50,10 @@ def distinct(replica_sets: QuorumSets, lost: tuple[NodeId, ...] = ()) -> QuorumS
 
 
 def remaining_of(replica_set: tuple[NodeId, ...], lost: tuple[NodeId, ...]) -> QuorumSets:
-    """The quorum sets that an older replica set needs after the `lost` nodes were given up.
+    """Return the sets that replace an old replica set after the `lost` nodes were given up.
 
-    While a majority is left, that is the set itself, with ABSENT for each lost node: it may be
-    back, and must not be asked. Otherwise each remaining member is a set of its own.
+    If a majority remains, the result is the same set with ABSENT in place of each lost node.
+    Otherwise each remaining node becomes a set of its own, so that all of them must respond.
     """
     left = [node for node in replica_set if node not in lost]
     if len(left) <= len(replica_set) // 2:
@@ -59,7 +62,10 @@ def remaining_of(replica_set: tuple[NodeId, ...], lost: tuple[NodeId, ...]) -> Q
 
 
 class LayoutCache:
-    """Holds the newest layout that this node has heard of, and persists it in `store`."""
+    """Holds the newest storage layout that this node knows, and looks up replica sets in it.
+
+    The layout is saved in `store`, and loaded from there after a restart.
+    """
 
     def __init__(self, store: Store) -> None:
         self._store = store
@@ -70,66 +76,75 @@ class LayoutCache:
         row = store.get(LAYOUT_ROW)
         self.layout = decode_layout(row) if row is not None else Layout()
         self._saved_epoch = self.layout.epoch
-        self._news = asyncio.Event()
-        self._compute()
+        self._adopted = asyncio.Event()
+        self._compute_tables()
 
     async def run(self) -> None:
-        """Save every adopted layout soon, so that a restart begins with it, until cancelled."""
+        """Save each newly adopted layout to disk in the background, until cancelled."""
         while True:
-            await self._news.wait()
-            self._news.clear()
+            await self._adopted.wait()
+            self._adopted.clear()
             await self.save()
 
     @property
     def epoch(self) -> int:
-        """The epoch of the layout; 0 when there is none yet."""
+        """The version number of the current layout, or 0 if this node has none yet."""
         return self.layout.epoch
 
     def subscribe(self, listener: Callable[[Layout], None]) -> None:
         self._listeners.append(listener)
 
     def adopt(self, layout: Layout) -> bool:
-        """Adopt a newer layout; False, without any change, when it is not newer."""
+        """Switch to `layout` if it is newer than the current one, and return True if it was."""
         if layout.epoch <= self.layout.epoch:
             return False
-        if layout.forgetting.epoch < self.layout.forgetting.epoch:  # an earlier release dropped it
+        # An older release drops this field when it passes a layout on.
+        if layout.forgetting.epoch < self.layout.forgetting.epoch:
             layout = msgspec.structs.replace(layout, forgetting=self.layout.forgetting)
         self.layout = layout
-        self._compute()
-        self._news.set()
+        self._compute_tables()
+        self._adopted.set()
         for listener in self._listeners:
             listener(layout)
         return True
 
     def replica_set(self, partition: int) -> tuple[NodeId, ...]:
-        """The replica set of a partition's blobs, first choice first; empty without a layout."""
+        """Return the nodes that store a partition's blobs, in order of preference.
+
+        The result is empty if this node has no layout yet.
+        """
         return self._current[partition]
 
     def register_set(self, partition: int) -> tuple[NodeId, ...]:
-        """The replica set of a partition's registers, first choice first."""
-        return self._joint[0][partition]
+        """Return the nodes that store a partition's registers, in order of preference."""
+        return self._joint_register_tables[0][partition]
 
     def replica_set_of_key(self, key: bytes) -> tuple[NodeId, ...]:
         return self.replica_set(partition_of_key(key))
 
     def quorum_sets(self, partition: int) -> QuorumSets:
-        """The sets of which an operation on a partition needs majorities now.
+        """Return the replica sets in which a partition's registers currently need majorities.
 
-        Sets of equal members count once, so a partition that did not move is never joint.
+        The current set comes first. There are others only while the partition is being moved.
         """
-        replica_sets = tuple([table[partition] for table in self._joint])
+        replica_sets = tuple([table[partition] for table in self._joint_register_tables])
         return distinct(replica_sets, self.layout.lost)
 
     def earlier_replicas(self, partition: int) -> tuple[NodeId, ...]:
-        """Nodes that were replicas under recent placements and are not now, latest first."""
+        """Return the nodes that recently stored a partition's blobs but no longer should.
+
+        The most recent former replicas come first.
+        """
         replica_sets = [table[partition] for table in reversed(list(self._tables.values()))]
         nodes = dict.fromkeys(node for replica_set in replica_sets for node in replica_set)
         return tuple(node for node in nodes if node not in self.replica_set(partition))
 
     def moving_partitions(self) -> Sequence[int]:
-        """Partitions whose registers must be handed over to the current placement."""
+        """Return the partitions whose registers must move to new replicas after a layout change."""
         if self._moving is None:
-            replica_sets = zip(*self._joint, strict=True) if self.layout.previous else ()
+            replica_sets = (
+                zip(*self._joint_register_tables, strict=True) if self.layout.previous else ()
+            )
             self._moving = [
                 partition
                 for partition, sets in enumerate(replica_sets)
@@ -138,32 +153,32 @@ class LayoutCache:
         return self._moving
 
     def zone(self, node: NodeId) -> str:
-        """The zone of a node: its own id when it names none."""
+        """Return the failure zone of `node`, or the node's own ID if it has no zone."""
         return self._zones.get(node) or node
 
     def down(self, alive: Sequence[NodeId]) -> list[NodeId]:
-        """The nodes that should store data, and are not among the living."""
+        """Return the storage nodes that are not in the list `alive`."""
         living = set(alive)
-        return [one.id for one in self.layout.placement.candidates() if one.id not in living]
+        return [node.id for node in self.layout.placement.candidates() if node.id not in living]
 
     def unsaved(self) -> list[Write]:
-        """The row that must be committed before anything is promised under the layout."""
+        """Return the writes that save the current layout, which are none if it is saved."""
         if self._saved_epoch >= self.layout.epoch:
             return []
         return [(LAYOUT_ROW, encode_layout(self.layout))]
 
     async def save(self) -> None:
-        """Make the adopted layout survive a restart."""
+        """Write the current layout to disk, and wait for all earlier commits to the store too."""
         epoch = self.layout.epoch
         await self._store.commit(self.unsaved())
         self.saved(epoch)
 
     def saved(self, epoch: int) -> None:
-        """Note that a batch with the row of this epoch is durable."""
+        """Record that the layout of `epoch` has been written to disk."""
         self._saved_epoch = max(self._saved_epoch, epoch)
 
-    def _compute(self) -> None:
-        """Compute the tables of new placements, and drop the oldest that nothing needs."""
+    def _compute_tables(self) -> None:
+        """Compute the replica sets for a new layout, and drop the oldest unneeded tables."""
         self._moving = None
         self._zones = {node.id: node.zone for node in self.layout.nodes}
         wanted = [*self.layout.previous, self.layout.placement]
@@ -175,10 +190,10 @@ class LayoutCache:
         self._current = self._tables[self.layout.placement]
         known = self._register_tables
         self._register_tables = {
-            each: known.get(each) or each.register_table()
-            for each in (self.layout.placement, *self.layout.previous)
+            placement: known.get(placement) or placement.register_table()
+            for placement in (self.layout.placement, *self.layout.previous)
         }
-        self._joint = list(self._register_tables.values())
+        self._joint_register_tables = list(self._register_tables.values())
         self.failures_tolerated = self.layout.failures_tolerated
         for placement in list(self._tables)[: max(0, len(self._tables) - TABLES_MAX)]:
             if placement not in wanted:

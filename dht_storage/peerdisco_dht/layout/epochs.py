@@ -1,9 +1,9 @@
-"""Calls that are valid in one layout epoch only.
+"""`EpochRpc`: remote calls that run only if both nodes have the same layout.
 
-Every request carries its sender's epoch. A receiver with a newer layout refuses and attaches it,
-and the sender adopts it; a receiver with an older one asks for the sender's, adopts it and then
-responds. So no node acts on a request that was routed by another layout than its own, and layouts
-spread with the traffic that needs them, besides gossip.
+Every request carries its sender's epoch. A receiver with a newer layout refuses the request and
+attaches that layout, which the sender adopts. A receiver with an older layout asks for the
+sender's, adopts it, and then handles the request. So no node acts on a request that was routed by a
+different layout, and a new layout spreads with the traffic that needs it, as well as by gossip.
 """
 
 from __future__ import annotations
@@ -22,7 +22,10 @@ logger = logging.getLogger(__name__)
 
 
 class StaleEpoch(Exception):
-    """The peer did nothing, as it knew a newer layout. That is adopted now: route again."""
+    """A request was not executed because the storage layout has changed.
+
+    This node now has the newer layout, so the caller should choose its peers again and retry.
+    """
 
 
 class Status(enum.StrEnum):
@@ -37,7 +40,10 @@ class Status(enum.StrEnum):
 
 
 class EpochRequest(Message, frozen=True, array_like=True):
-    """An encoded request, with the layout epoch in which it is valid."""
+    """An encoded request, together with the version of the layout by which it was routed.
+
+    `layout` contains the sender's whole layout if the receiver has asked for it.
+    """
 
     epoch: int
     body: bytes
@@ -45,7 +51,7 @@ class EpochRequest(Message, frozen=True, array_like=True):
 
 
 class EpochResponse(Message, frozen=True, array_like=True):
-    """An encoded response, or the status that says why the request was refused."""
+    """An encoded response, or a refusal because the two nodes have different layouts."""
 
     status: Status
     body: bytes = b""
@@ -53,7 +59,7 @@ class EpochResponse(Message, frozen=True, array_like=True):
 
 
 class EpochRpc:
-    """Sends and serves calls that carry an epoch."""
+    """Sends and serves remote calls that require both nodes to have the same storage layout."""
 
     def __init__(self, rpc: Rpc, layouts: LayoutCache) -> None:
         self._rpc = rpc
@@ -72,11 +78,13 @@ class EpochRpc:
         timeout_s: float,
         epoch: int | None = None,
     ) -> A:
-        """Call a peer and return its response; raises StaleEpoch, OSError or BadMessage.
+        """Call a remote method on `peer`, and return the decoded response.
 
-        With `epoch` the request is sent in that epoch even if the layout changes meanwhile.
+        The request is valid only in layout version `epoch`, which defaults to the current one.
+        Raises StaleEpoch if the peer has a newer layout, and OSError or BadMessage on failure.
         """
         layout = b""
+        # The second attempt attaches this node's layout for a peer that is behind.
         for _ in range(2):
             current = self._layouts.epoch if epoch is None else epoch
             framed = encode(EpochRequest(current, pack(request), layout))
@@ -95,12 +103,12 @@ class EpochRpc:
         raise ConnectionError(f"{peer} refused {method.name}")
 
     def serve(self, method: Method[Q, A], handler: Callable[[NodeId, Q], Awaitable[A]]) -> None:
-        """Serve a method; the handler runs only when both sides are in the same epoch."""
+        """Register `handler` for a remote method. It runs only for callers with this layout."""
 
-        async def guarded(peer: NodeId, data: bytes) -> bytes:
+        async def handle(peer: NodeId, data: bytes) -> bytes:
             try:
                 request = decode(data, EpochRequest)
-                refusal = self._refusal(request)
+                refusal = self._check_epoch(request)
                 if refusal is None:
                     response = await handler(peer, unpack(request.body, method.request))
                 return encode(refusal or EpochResponse(Status.DONE, pack(response)))
@@ -108,10 +116,10 @@ class EpochRpc:
                 logger.warning(f"event=bad_request {peer=} method={method.name} {error=}")
                 return encode(EpochResponse(Status.MALFORMED))
 
-        self._rpc.serve(method.name, guarded)
+        self._rpc.serve(method.name, handle)
 
-    def _refusal(self, request: EpochRequest) -> EpochResponse | None:
-        """Adopt a request's newer layout; return a refusal if the epochs still differ, or None."""
+    def _check_epoch(self, request: EpochRequest) -> EpochResponse | None:
+        """Adopt a newer layout from `request`, and return a refusal if the layouts still differ."""
         if request.epoch > self._layouts.epoch and request.layout:
             self._layouts.adopt(decode_layout(request.layout))
         if request.epoch > self._layouts.epoch:

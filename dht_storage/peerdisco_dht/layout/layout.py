@@ -1,13 +1,22 @@
-"""The layout: which nodes count for storage, agreed by a Raft group and numbered by epochs. Pure.
+"""The layout, and the pure state machine that changes it.
 
-`Layout` is small and changes a few times a day. `LayoutMachine` applies the commands of the group
-"layout" to it; it is deterministic and does no I/O. A change of the nodes does not replace the old
-placement at once: it is kept in `previous` until every register was handed over, and meanwhile a
-quorum needs majorities of the old replica sets *and* of the new ones (joint consensus, as in
-Ongaro's Raft dissertation, section 4.3). `FinishHandover` ends that.
+The layout lists the storage nodes. It is small, changes a few times a day, and is replicated by the
+Raft group "layout". Each version has a number, its *epoch*. The part of a layout that determines
+the replica sets is its *placement*.
 
-`planner.py` decides which commands are due, `placement.py` computes replica sets, `cache.py` stores
-the layout on a node.
+A new placement does not replace the old one at once. The old one stays in `previous` until every
+register has been handed over. Meanwhile a quorum needs majorities of both the old and the new
+replica sets, as in joint consensus (Ongaro's Raft dissertation, section 4.3). For example:
+
+    epoch 5   nodes a b c     a register is on {a, b, c}
+    epoch 6   AddNodes(d)     it belongs on {a, b, d}; writes need two of that and two of {a, b, c}
+    epoch 7   FinishHandover  it has been copied, and two of {a, b, d} are enough
+
+Without the joint phase, {a, c} under the old layout and {b, d} under the new one could each commit
+a different value.
+
+`planner.py` decides which commands are due, `placement.py` computes the replica sets, and
+`cache.py` keeps the layout on each node.
 """
 
 from __future__ import annotations
@@ -27,18 +36,18 @@ REPLICAS_MIN = 3
 """The smallest configurable replica set, so that one lost node leaves a majority."""
 REPLICAS_MAX = 7
 REGISTER_REPLICAS = (3, 5)
-"""The replicas that registers can have apart from blobs: enough for one lost node, or for two."""
+"""The possible sizes of separate replica sets for registers, which survive one or two failures."""
 WITH_BLOBS = 0
 """As `register_replicas`: registers are on the replica sets of blobs, as before release 0.4.0."""
 AUTOMATIC = 0
 """As `requested`: the size of the cluster decides how many replicas registers have."""
 CAPACITY_MAX = 64
 PREVIOUS_MAX = 8
-"""Placements that may wait for their handover at the same time."""
+"""Maximum number of old placements that may wait for their handover at the same time."""
 
 
 class NodeState(enum.StrEnum):
-    """What a node in the layout is asked to do."""
+    """Whether a node in the layout stores data, is being emptied, or has been retired."""
 
     UP = "up"
     """The node holds data."""
@@ -49,11 +58,11 @@ class NodeState(enum.StrEnum):
 
 
 class StorageNode(Message, frozen=True, array_like=True):
-    """A node as the layout sees it.
+    """A node's entry in the storage layout.
 
     Attributes:
-        zone: The node's failure domain; empty when it is a zone of its own.
-        capacity: Units of space that it offers, 1 to 64.
+        zone: The node's failure domain, such as a rack. If empty, the node is a zone of its own.
+        capacity: The node's relative share of the data, from 1 to 64.
     """
 
     id: str
@@ -63,13 +72,13 @@ class StorageNode(Message, frozen=True, array_like=True):
 
 
 class Placement(Message, frozen=True, array_like=True):
-    """The part of a layout that replica sets are computed from.
+    """The nodes and replication factors from which the replica sets of all data are computed.
 
     Attributes:
-        since: The epoch in which the placement took effect.
-        nodes: Sorted by id.
-        replicas: Size of a blob's replica set when there are enough nodes.
-        register_replicas: Size of a register's replica set, unless `replicas` is larger.
+        since: The layout epoch in which this placement took effect.
+        nodes: The storage nodes, sorted by ID.
+        replicas: The number of copies of each blob, if there are enough nodes.
+        register_replicas: The number of copies of each register, unless `replicas` is larger.
     """
 
     since: int
@@ -78,7 +87,7 @@ class Placement(Message, frozen=True, array_like=True):
     register_replicas: int = WITH_BLOBS
 
     def candidates(self) -> list[Candidate]:
-        """The nodes that may hold partitions."""
+        """Return the nodes that can be assigned data, which excludes draining and retired nodes."""
         return [
             Candidate(node.id, node.zone, node.capacity)
             for node in self.nodes
@@ -99,40 +108,44 @@ class Placement(Message, frozen=True, array_like=True):
 
     @property
     def failures_tolerated(self) -> int:
-        """How many nodes may be lost at a time, once all data is on its replica sets."""
+        """The number of simultaneous node failures that every register survives."""
         return (self.register_set_size - 1) // 2
 
     def zone_sizes(self) -> Counter[str]:
-        """How many nodes store data in each zone."""
+        """Return the number of active storage nodes in each zone."""
         return Counter(node.zone or node.id for node in self.nodes if node.state is NodeState.UP)
 
     @property
     def survives_zone(self) -> bool:
-        """Whether every register keeps a majority without any one zone."""
+        """True if every register keeps a majority of its replicas when any one zone fails."""
         largest = max(self.zone_sizes().values(), default=0)
         return largest <= self.failures_tolerated or bool(self._zone_max())
 
     def survives(self, nodes: Collection[str]) -> bool:
-        """Whether every register keeps a majority without these nodes."""
-        zones = [one.zone or one.id for one in self.candidates() if one.id in nodes]
+        """Return True if every register is sure to keep a majority when all of `nodes` fail."""
+        zones = [node.zone or node.id for node in self.candidates() if node.id in nodes]
         return len(zones) <= self.failures_tolerated or (len({*zones}) == 1 and self.survives_zone)
 
     def _zone_max(self) -> int:
-        """The most replicas of a register in one zone; 0 if a limit is needless or impossible."""
-        most, sizes = self.failures_tolerated, self.zone_sizes().values()
+        """Return the most replicas of a register that one zone may hold, or 0 for no limit.
+
+        There is no limit if none is needed, or if there are too few zones to meet it.
+        """
+        most = self.failures_tolerated
+        sizes = self.zone_sizes().values()
         if self.register_replicas == WITH_BLOBS or max(sizes, default=0) <= most:
             return 0
         return most if sum(min(size, most) for size in sizes) >= self.register_set_size else 0
 
 
 class Forgetting(Message, frozen=True, array_like=True):
-    """How far dead registers may have been forgotten; see `collection/tombstone_collector.py`.
+    """Records in the layout how far the tombstones of deleted registers have been removed.
 
     Attributes:
-        epoch: The latest in which all storing nodes have marked their tombstones; 0 for none.
-        before: The one before. Tombstones that were marked until then may be gone.
-        version: No tombstone that is gone had a higher version.
-        nodes: Those that have marked in `epoch`. Any other may have values that are gone.
+        epoch: The latest epoch in which all storage nodes marked their tombstones, or 0.
+        before: The previous such epoch. Tombstones that were marked by then may have been removed.
+        version: An upper bound on the versions of all removed tombstones.
+        nodes: The nodes that took part in `epoch`. Any other node may still have deleted values.
     """
 
     epoch: int = 0
@@ -142,19 +155,19 @@ class Forgetting(Message, frozen=True, array_like=True):
 
 
 class Layout(Message, frozen=True, array_like=True):
-    """The agreed state of the storage; epoch 0 on a node that has not received any.
+    """The cluster's agreed list of storage nodes, and its replication settings.
 
     Attributes:
-        epoch: Grows by one with every change.
-        nodes: Sorted by id.
-        voters: Members of the layout's own Raft group.
-        replicas: Size of a blob's replica set when there are enough nodes.
-        since: The epoch in which the placement took effect.
-        previous: Older placements, oldest first, that are not handed over yet.
-        lost: Nodes that an operator gave up. They never hold data again: others continued without
-            what they remember, and their newer ballots would overrule it.
-        register_replicas: Size of a register's replica set, unless `replicas` is larger.
-        requested: The `register_replicas` that an operator has asked for. The planner follows it
+        epoch: A version number that grows with every change. It is 0 before the first layout.
+        nodes: The storage nodes, sorted by ID.
+        voters: The members of the Raft group that replicates the layout.
+        replicas: The number of copies of each blob, if there are enough nodes.
+        since: The epoch in which the current placement of data took effect.
+        previous: The older placements whose registers are still being moved, oldest first.
+        lost: The nodes that an operator has given up. They may never store data again, because the
+            others have continued without them, and their stale values could have higher ballots.
+        register_replicas: The number of copies of each register, unless `replicas` is larger.
+        requested: The value of `register_replicas` that an operator has asked for. It is applied
             while there are enough nodes, and all of them support it.
     """
 
@@ -171,39 +184,39 @@ class Layout(Message, frozen=True, array_like=True):
 
     @property
     def placement(self) -> Placement:
-        """The placement that new data follows."""
+        """The current nodes and replication factors, which determine where data belongs."""
         return Placement(self.since, self.nodes, self.replicas, self.register_replicas)
 
     @property
     def failures_tolerated(self) -> int:
-        """How many nodes may be lost at a time, once all data is on its replica sets."""
+        """The number of simultaneous node failures that every register survives."""
         return self.placement.failures_tolerated
 
     @property
     def group_size(self) -> int:
-        """The voters that a Raft group needs to survive as many losses as the data; at least 3."""
+        """The number of voters that a Raft group needs to be as fault tolerant as the storage."""
         return max(REPLICAS_MIN, 2 * self.failures_tolerated + 1)
 
     @property
     def has_register_sets(self) -> bool:
-        """Whether registers have replica sets of their own, or are still moving off them."""
-        return any(one.register_replicas for one in (self.placement, *self.previous))
+        """True if registers have different replica sets from blobs, now or in a pending move."""
+        return any(placement.register_replicas for placement in (self.placement, *self.previous))
 
     def node(self, node: str) -> StorageNode | None:
         return next((entry for entry in self.nodes if entry.id == node), None)
 
 
 def encode_layout(layout: Layout) -> bytes:
-    """Encode a layout for a node that will route by it.
+    """Encode a layout to send it to another node, or to store it.
 
-    An earlier release would ignore `register_replicas`, and take a minority for a quorum. So it
-    must fail to decode such a layout: that is wrapped in a map.
+    A layout with separate replica sets for registers is deliberately unreadable for older releases.
+    They would ignore those sets, and could mistake a minority for a quorum.
     """
     return encode(_Wrapped(layout) if layout.has_register_sets else layout)
 
 
 def decode_layout(data: bytes) -> Layout:
-    """The reverse of `encode_layout`; raises BadMessage."""
+    """Decode a layout that `encode_layout` produced. Raises BadMessage if `data` is invalid."""
     value = load(data)
     return convert(value, _Wrapped).layout if isinstance(value, dict) else convert(value, Layout)
 
@@ -213,21 +226,21 @@ class _Wrapped(msgspec.Struct, frozen=True):
 
 
 class AddNodes(Message, frozen=True, array_like=True, tag="add"):
-    """Let nodes hold data; known ones are replaced by the new entry."""
+    """A command that adds storage nodes to the layout, or updates the entries of existing ones."""
 
     nodes: tuple[StorageNode, ...]
 
 
 class RemoveNodes(Message, frozen=True, array_like=True, tag="remove"):
-    """Remove nodes; one that comes back may be added again."""
+    """A command that removes nodes from the layout. They may be added again if they return."""
 
     ids: tuple[str, ...]
 
 
 class GiveUp(Message, frozen=True, array_like=True, tag="give-up"):
-    """Remove nodes that are permanently lost, accepting the loss of data that only they have.
+    """A command that removes permanently lost nodes, and accepts losing data that only they had.
 
-    Registers of which they were the majority continue with what the other replicas have. Such a
+    Registers that had their majority on these nodes continue from the remaining replicas. Such a
     machine can return only as a new node, with an empty disk.
     """
 
@@ -235,50 +248,59 @@ class GiveUp(Message, frozen=True, array_like=True, tag="give-up"):
 
 
 class SetState(Message, frozen=True, array_like=True, tag="state"):
-    """Change the state of a node in the layout."""
+    """A command that marks a storage node as active, draining or retired."""
 
     id: str
     state: NodeState
 
 
 class SetVoters(Message, frozen=True, array_like=True, tag="voters"):
-    """Publish the voters of the layout's group."""
+    """A command that records the current voters of the layout's Raft group in the layout."""
 
     voters: tuple[str, ...]
 
 
 class SetReplicas(Message, frozen=True, array_like=True, tag="replicas"):
-    """Change the size of the replica sets."""
+    """A command that changes the default number of copies of each blob."""
 
     replicas: int
 
 
 class SetRegisterReplicas(Message, frozen=True, array_like=True, tag="register-replicas"):
-    """Change the size of the registers' replica sets. Only the planner knows when that is safe."""
+    """A command that changes the number of copies of each register.
+
+    Only the planner should issue it, because the change is safe only while all nodes are up.
+    """
 
     replicas: int
 
 
 class RequestRegisterReplicas(Message, frozen=True, array_like=True, tag="request"):
-    """Tell the planner how many replicas registers should have."""
+    """A command that records how many copies of each register an operator wants.
+
+    The planner makes the actual change as soon as that is safe.
+    """
 
     replicas: int
 
 
 class FinishHandover(Message, frozen=True, array_like=True, tag="finish"):
-    """Everything is handed over to the placement that began in epoch `since`."""
+    """A command that declares all registers moved to the placement that began in epoch `since`."""
 
     since: int
 
 
 class Forget(Message, frozen=True, array_like=True, tag="forget"):
-    """All storing nodes have marked their tombstones. It counts only in the epoch of that."""
+    """A command that records that all storage nodes have marked their tombstones for removal.
+
+    It is refused if the layout has changed since the marking.
+    """
 
     forgetting: Forgetting
 
 
 class Resume(Message, frozen=True, array_like=True, tag="resume"):
-    """Continue from a layout that was in effect, although the log that led to it is lost."""
+    """A command that restores a known layout after the Raft log that produced it was lost."""
 
     layout: Layout
 
@@ -300,11 +322,11 @@ Command = (
 
 @dataclass(frozen=True, slots=True)
 class LayoutChange:
-    """The result of a command.
+    """The result of applying a command to the storage layout.
 
     Attributes:
         layout: The layout after the command.
-        refused: Why the command changed nothing; empty when it succeeded.
+        refused: The reason why the command was rejected, or empty if it succeeded.
     """
 
     layout: Layout
@@ -312,7 +334,10 @@ class LayoutChange:
 
 
 def change(layout: Layout, command: Command) -> LayoutChange:
-    """Apply a command to a layout, without I/O. A command without effect keeps the epoch."""
+    """Return the result of applying `command` to `layout`.
+
+    A command that has no effect leaves the epoch unchanged.
+    """
     match command:
         case AddNodes(nodes):
             if any(not 1 <= node.capacity <= CAPACITY_MAX for node in nodes):
@@ -320,12 +345,12 @@ def change(layout: Layout, command: Command) -> LayoutChange:
             added = [node.id for node in nodes]
             kept = tuple(node for node in layout.nodes if node.id not in added)
             nodes = tuple(node for node in nodes if node.id not in layout.lost)
-            return _placed(layout, (*kept, *nodes))
+            return _change_placement(layout, (*kept, *nodes))
         case RemoveNodes(ids):
             kept = tuple(node for node in layout.nodes if node.id not in ids)
-            return _placed(layout, kept)
+            return _change_placement(layout, kept)
         case GiveUp(ids):
-            return _without(layout, ids)
+            return _give_up(layout, ids)
         case SetState(node, state):
             if layout.node(node) is None:
                 return LayoutChange(layout, f"node {node} is not in the layout")
@@ -333,17 +358,17 @@ def change(layout: Layout, command: Command) -> LayoutChange:
                 msgspec.structs.replace(entry, state=state) if entry.id == node else entry
                 for entry in layout.nodes
             )
-            return _placed(layout, nodes)
+            return _change_placement(layout, nodes)
         case SetReplicas(replicas):
             if not REPLICAS_MIN <= replicas <= REPLICAS_MAX:
                 return LayoutChange(
                     layout, f"invalid number of replicas: use {REPLICAS_MIN} to {REPLICAS_MAX}"
                 )
-            return _placed(layout, layout.nodes, replicas=replicas)
+            return _change_placement(layout, layout.nodes, replicas=replicas)
         case SetRegisterReplicas(replicas):
-            return _placed(layout, layout.nodes, register_replicas=replicas)
+            return _change_placement(layout, layout.nodes, register_replicas=replicas)
         case RequestRegisterReplicas(replicas):
-            return _requested(layout, replicas)
+            return _request_register_replicas(layout, replicas)
         case SetVoters(voters):
             if voters == layout.voters:
                 return LayoutChange(layout)
@@ -355,19 +380,19 @@ def change(layout: Layout, command: Command) -> LayoutChange:
             epoch = layout.epoch + 1
             return LayoutChange(msgspec.structs.replace(layout, epoch=epoch, previous=()))
         case Forget(forgetting):
-            return _forgetting(layout, forgetting)
+            return _record_forgetting(layout, forgetting)
         case Resume(known):
             return LayoutChange(known if known.epoch > layout.epoch else layout)
 
 
-def _forgetting(layout: Layout, forgetting: Forgetting) -> LayoutChange:
+def _record_forgetting(layout: Layout, forgetting: Forgetting) -> LayoutChange:
     if forgetting.epoch != layout.epoch or layout.previous:
         return LayoutChange(layout, "the storage layout has changed")
     epoch = layout.epoch + 1
     return LayoutChange(msgspec.structs.replace(layout, epoch=epoch, forgetting=forgetting))
 
 
-def _requested(layout: Layout, replicas: int) -> LayoutChange:
+def _request_register_replicas(layout: Layout, replicas: int) -> LayoutChange:
     if replicas not in (AUTOMATIC, *REGISTER_REPLICAS):
         return LayoutChange(layout, "invalid number of replicas of registers: use 3, 5 or auto")
     # Always a new epoch: a voter does not know the earlier request if an earlier release has made
@@ -375,13 +400,13 @@ def _requested(layout: Layout, replicas: int) -> LayoutChange:
     return LayoutChange(msgspec.structs.replace(layout, epoch=layout.epoch + 1, requested=replicas))
 
 
-def _placed(
+def _change_placement(
     layout: Layout,
     nodes: tuple[StorageNode, ...],
     previous_max: int = PREVIOUS_MAX,
     **sizes: int,
 ) -> LayoutChange:
-    """Replace a layout's nodes and replica counts, keeping the old placement for the handover."""
+    """Return a layout with new nodes or replica counts, which remembers the old placement."""
     nodes = tuple(sorted(nodes, key=lambda node: node.id))
     resized = msgspec.structs.replace(layout, **sizes)
     if nodes == layout.nodes and resized == layout:
@@ -403,11 +428,11 @@ def _placed(
     return LayoutChange(msgspec.structs.replace(new, previous=previous))
 
 
-def _without(layout: Layout, ids: tuple[str, ...]) -> LayoutChange:
-    """Remove nodes that were given up, so that no handover waits for them any more."""
+def _give_up(layout: Layout, ids: tuple[str, ...]) -> LayoutChange:
+    """Remove permanently lost nodes from a layout, so that no handover waits for them."""
     kept = tuple(node for node in layout.nodes if node.id not in ids)
     # No limit on pending handovers: most likely they are waiting for these very nodes.
-    result = _placed(layout, kept, previous_max=sys.maxsize)
+    result = _change_placement(layout, kept, previous_max=sys.maxsize)
     lost = tuple(dict.fromkeys((*layout.lost, *ids)))
     if result.refused or lost == layout.lost:
         return result
@@ -415,10 +440,10 @@ def _without(layout: Layout, ids: tuple[str, ...]) -> LayoutChange:
 
 
 class LayoutMachine:
-    """The state machine of the Raft group "layout".
+    """The Raft state machine that applies committed commands to the storage layout.
 
     Args:
-        on_change: Called with every new layout, in order, while it is applied.
+        on_change: Called with each new layout, in order.
     """
 
     def __init__(self, on_change: Callable[[Layout], object]) -> None:
@@ -426,13 +451,13 @@ class LayoutMachine:
         self.layout = Layout()
 
     def apply(self, index: int, command: bytes) -> LayoutChange:
-        """Apply a committed command. The index is not needed: commands are safe to repeat."""
+        """Apply a committed command to the layout, and return the new layout or a refusal."""
         del index
         try:
             result = change(self.layout, decode(command, Command))  # type: ignore[arg-type]  # mypy has no type of union types
         except BadMessage as error:
             return LayoutChange(self.layout, str(error))
-        self._become(result.layout)
+        self._set_layout(result.layout)
         return result
 
     def snapshot(self) -> bytes:
@@ -440,9 +465,9 @@ class LayoutMachine:
         return encode(self.layout)
 
     def restore(self, data: bytes) -> None:
-        self._become(decode(data, Layout))
+        self._set_layout(decode(data, Layout))
 
-    def _become(self, layout: Layout) -> None:
+    def _set_layout(self, layout: Layout) -> None:
         changed = layout != self.layout
         self.layout = layout
         if changed:

@@ -1,11 +1,12 @@
-"""What a change of the layout moves: pure arithmetic over two placements and an inventory.
+"""Pure functions that estimate how much data a change to the layout would move.
 
-A dry run of a change computes the resulting placement, and for every partition its new replicas;
-each of them has to receive the content of the partition.
+A dry run computes the placement that would result, and the new replicas of every partition. Each
+new replica has to receive the whole partition.
 """
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 
@@ -16,18 +17,18 @@ from peerdisco_dht.layout.placement import Table
 from peerdisco_dht.ports import NodeId
 
 Size = tuple[int, int]
-"""Blobs and bytes."""
+"""A number of blobs, and their total size in bytes."""
 
 
 @dataclass(frozen=True, slots=True)
 class Share:
-    """One node before and after a change.
+    """How a change to the storage layout affects one node.
 
     Attributes:
-        partitions_before: Partitions that the node stores now.
-        partitions_after: Partitions that it stores after the change.
-        blobs_in: Blobs that it has to receive.
-        bytes_in: The size of those blobs.
+        partitions_before: The number of partitions that the node stores now.
+        partitions_after: The number of partitions that it stores after the change.
+        blobs_in: The number of blobs that it has to receive.
+        bytes_in: The total size of those blobs.
     """
 
     node: NodeId
@@ -39,16 +40,16 @@ class Share:
 
 @dataclass(frozen=True, slots=True)
 class Movement:
-    """What a change moves.
+    """An estimate of the data that a change to the storage layout would move.
 
     Attributes:
-        refused: Why the change is impossible; empty when it is not.
-        shares: The share of every node in the layout before or after, in order of ids.
-        partitions: Replicas of partitions that move.
-        replicas: All replicas of partitions: partitions times replicas.
-        stale: Partitions whose registers may lack their last changes, since most of their replicas
-            are given up.
-        lost: Partitions whose registers are lost, since all of their replicas are given up.
+        refused: The reason why the change is not allowed, or empty if it is.
+        shares: The effect on each node of the old or new layout, ordered by node ID.
+        partitions: The number of partition replicas that move to another node.
+        replicas: The total number of partition replicas after the change.
+        stale: The number of partitions whose registers may lose their latest changes, because most
+            of their replicas are given up.
+        lost: The number of partitions whose registers are lost, because all replicas are given up.
     """
 
     refused: str = ""
@@ -68,38 +69,52 @@ class Movement:
 
 
 def movement(layout: Layout, command: Command, sizes: Mapping[int, Size]) -> Movement:
-    """What a command would move; `sizes` has the size of each partition, without replicas."""
+    """Estimate the data that applying `command` to `layout` would move.
+
+    `sizes` maps each partition to its number of blobs and bytes, counting each blob once.
+    """
     changed = change(layout, command)
     if changed.refused:
         return Movement(changed.refused)
     moved = between(layout.placement.blob_table(), changed.layout.placement.blob_table(), sizes)
-    stale, lost = _given_up(changed.layout) if isinstance(command, GiveUp) else (0, 0)
+    stale, lost = (
+        _count_damaged_partitions(changed.layout) if isinstance(command, GiveUp) else (0, 0)
+    )
     return replace(moved, stale=stale, lost=lost)
 
 
 def between(before: Table, after: Table, sizes: Mapping[int, Size]) -> Movement:
     """Compute what moves when one table of replica sets is replaced by another."""
-    held: dict[NodeId, list[int]] = {}
+    partitions_before = shares_of(before)
+    partitions_after = shares_of(after)
+    blobs_in: Counter[NodeId] = Counter()
+    bytes_in: Counter[NodeId] = Counter()
     moved = 0
     for partition in range(PARTITIONS):
-        for node in before[partition]:
-            held.setdefault(node, [0, 0, 0, 0])[0] += 1
         for node in after[partition]:
-            share = held.setdefault(node, [0, 0, 0, 0])
-            share[1] += 1
             if node not in before[partition]:
                 blobs, size = sizes.get(partition, (0, 0))
-                share[2] += blobs
-                share[3] += size
+                blobs_in[node] += blobs
+                bytes_in[node] += size
                 moved += 1
-    shares = tuple(Share(node, *numbers) for node, numbers in sorted(held.items()))
-    return Movement("", shares, moved, sum(map(len, after)))
+    shares = tuple(
+        Share(
+            node=node,
+            partitions_before=partitions_before.get(node, 0),
+            partitions_after=partitions_after.get(node, 0),
+            blobs_in=blobs_in[node],
+            bytes_in=bytes_in[node],
+        )
+        for node in sorted(partitions_before | partitions_after)
+    )
+    return Movement(shares=shares, partitions=moved, replicas=sum(map(len, after)))
 
 
-def _given_up(layout: Layout) -> tuple[int, int]:
+def _count_damaged_partitions(layout: Layout) -> tuple[int, int]:
     """Count the partitions that lost most of their replicas, and those that lost all."""
-    tables = [each.register_table() for each in layout.previous]
-    stale = lost = 0
+    tables = [placement.register_table() for placement in layout.previous]
+    stale = 0
+    lost = 0
     for replica_sets in zip(*tables, strict=True):
         left = [remaining_of(replica_set, layout.lost) for replica_set in replica_sets]
         is_short = any(
@@ -113,7 +128,7 @@ def _given_up(layout: Layout) -> tuple[int, int]:
 
 
 def shares_of(table: Sequence[Sequence[NodeId]]) -> dict[NodeId, int]:
-    """How many partitions each node stores."""
+    """Count the partitions that each node stores, given the replica set of every partition."""
     counts: dict[NodeId, int] = {}
     for replica_set in table:
         for node in replica_set:

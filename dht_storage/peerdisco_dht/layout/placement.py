@@ -1,16 +1,17 @@
-"""Which nodes store which partition: a pure function of the nodes in the layout.
+"""Assigns partitions to nodes, as a pure function of the nodes in the layout.
 
-Every node owns 32 virtual ids for each unit of its capacity. A partition walks the virtual ids in
-XOR order (Kademlia's metric, Maymounkov & Mazieres 2002, section 2.1) and takes the first R
-distinct nodes with free capacity: a node may hold at most 1.05 times its fair share, which plain
-XOR order would exceed two or three times over. The first two nodes are always in two zones when
-there are two; a third zone is preferred as long as its nodes have free capacity. That suffices for
-blobs, which need one copy. Registers need a majority, so `zone_max` limits what a zone gets of each
-replica set, whatever the load.
+This is consistent hashing with bounded loads. Every node has 32 virtual IDs per unit of capacity. A
+partition visits the virtual IDs in order of XOR distance (Kademlia's metric, Maymounkov and
+Mazieres 2002, section 2.1), and takes the first distinct nodes that still have room. A node has
+room for 1.05 times its fair share. Without that bound, some nodes would get two or three times
+their share.
 
-First all partitions choose their first node, then all their second, and so on, in an order fixed by
-hashing; so the result depends on the set of nodes only. No I/O and no state. The layout that feeds
-this is in `layout.py`; `cache.py` computes it once per placement.
+The first two replicas are always in different zones, if there are two. A third zone is preferred
+while its nodes have room. That is enough for blobs, which need only one surviving copy. Registers
+need a majority, so `zone_max` limits the replicas per zone regardless of the load.
+
+All partitions choose their first node, then all choose their second, and so on, in a fixed
+pseudorandom order. The result therefore depends only on the set of nodes.
 """
 
 from __future__ import annotations
@@ -39,11 +40,11 @@ Table = tuple[tuple[str, ...], ...]
 
 @dataclass(frozen=True, slots=True)
 class Candidate:
-    """A node that may hold partitions.
+    """A node to which partitions can be assigned.
 
     Attributes:
-        zone: The node's failure domain; empty when it is a zone of its own.
-        capacity: How many units it offers, at least 1.
+        zone: The node's failure domain, such as a rack. If empty, the node is a zone of its own.
+        capacity: The node's relative share of the partitions, at least 1.
     """
 
     id: str
@@ -52,25 +53,28 @@ class Candidate:
 
 
 def place(candidates: Sequence[Candidate], replicas: int, zone_max: int = 0) -> Table:
-    """Compute the replica sets of all 4096 partitions, of min(replicas, nodes) nodes each.
+    """Return the replica set of each of the 4,096 partitions.
 
-    With `zone_max`, no set has more nodes of one zone; there must be enough zones for that.
+    Each set has `replicas` nodes, or all candidates if there are fewer. If `zone_max` is not 0, no
+    set has more than that many nodes in one zone. The caller must ensure that this is possible.
     """
-    return _table(tuple(sorted(candidates, key=lambda candidate: candidate.id)), replicas, zone_max)
+    return _compute_table(
+        tuple(sorted(candidates, key=lambda candidate: candidate.id)), replicas, zone_max
+    )
 
 
 @functools.lru_cache(TABLES_CACHED_MAX)
-def _table(nodes: tuple[Candidate, ...], replicas: int, zone_max: int) -> Table:
+def _compute_table(nodes: tuple[Candidate, ...], replicas: int, zone_max: int) -> Table:
     if len(nodes) < 2:
         return (tuple(node.id for node in nodes),) * PARTITIONS
     return _TableBuilder(nodes, min(replicas, len(nodes)), zone_max).run()
 
 
 class _TableBuilder:
-    """Computes the replica sets of all partitions for one placement.
+    """Computes the replica sets of all partitions for one set of nodes.
 
-    A node is a power of two in here, so that a set of nodes is an integer and one operation finds
-    the eligible nodes of a partition. Lists of partitions are in the order in which they choose.
+    For speed, each node is represented by one bit, so that a set of nodes is an integer. The lists
+    of partitions are indexed by `turn`, which is the order in which partitions choose their nodes.
     """
 
     def __init__(self, nodes: Sequence[Candidate], replicas: int, zone_max: int) -> None:
@@ -89,13 +93,13 @@ class _TableBuilder:
         members = dict.fromkeys(zones, 0)
         for node, zone in zip(self._names, zones, strict=True):
             members[zone] |= node
-        self._elsewhere = {
+        self._in_other_zones = {
             node: all_nodes ^ members[zone] for node, zone in zip(self._names, zones, strict=True)
         }
         """For each node all nodes of other zones."""
-        self._open = all_nodes
+        self._with_room = all_nodes
         """The nodes that have free capacity."""
-        self._apart = [all_nodes] * PARTITIONS
+        self._in_unused_zones = [all_nodes] * PARTITIONS
         """For each partition, the nodes of the zones in which it has no replica yet."""
         self._chosen: list[list[int]] = []
         """For each replica position, the node that each partition has chosen so far."""
@@ -118,25 +122,27 @@ class _TableBuilder:
         return tuple([replica_sets[turn] for turn in _TURNS])
 
     def _choose_next(self, limits: Mapping[int, int]) -> None:
-        """Let every partition choose one more node: the nearest that is not full, in a new zone."""
-        apart, elsewhere, load = self._apart, self._elsewhere, self._load
+        """Add one replica to every partition: the nearest node with room, in an unused zone."""
+        in_unused_zones = self._in_unused_zones
+        in_other_zones = self._in_other_zones
+        load = self._load
         chosen: list[int] = []
         self._chosen.append(chosen)
         for turn, ranked in enumerate(self._ranked):
-            eligible = apart[turn] & self._open
+            eligible = in_unused_zones[turn] & self._with_room
             for node in ranked:
                 if node & eligible:
                     break
             else:
                 node = self._search_further(turn, eligible) if eligible else self._fall_back(turn)
             chosen.append(node)
-            apart[turn] &= elsewhere[node]
+            in_unused_zones[turn] &= in_other_zones[node]
             load[node] += 1
             if load[node] == limits[node]:
-                self._open ^= node
+                self._with_room ^= node
 
     def _search_further(self, turn: int, eligible: int) -> int:
-        """Rank further blocks of the ring until an eligible node appears, and return it."""
+        """Return the nearest eligible node beyond those already ranked for a partition."""
         while True:
             self._distance[turn] += 1
             more = self._ring.rank(_PARTITION_ORDER[turn], self._distance[turn])
@@ -146,22 +152,23 @@ class _TableBuilder:
                     return node
 
     def _fall_back(self, turn: int) -> int:
-        """Choose a node although all zones that are new to the partition are full."""
+        """Choose a partition's next replica when no node in an unused zone has room."""
+        # Spreading the first two replicas over two zones matters more than the load limit.
         if len(self._chosen) <= min(ZONES_ALWAYS, self._zones):
-            return self._least_loaded(self._apart[turn])
+            return self._least_loaded(self._in_unused_zones[turn])
         members = [chosen[turn] for chosen in self._chosen[:-1]]
         taken = sum(members)
         others = (1 << len(self._names)) - 1 - taken
         for member in members if self._zone_max else ():
-            if (taken & ~self._elsewhere[member]).bit_count() >= self._zone_max:
-                others &= self._elsewhere[member]
-        if eligible := others & self._open:
+            if (taken & ~self._in_other_zones[member]).bit_count() >= self._zone_max:
+                others &= self._in_other_zones[member]
+        if eligible := others & self._with_room:
             near = (node for node in self._ranked[turn] if node & eligible)
             return next(near, 0) or self._search_further(turn, eligible)
         return self._least_loaded(others)
 
     def _least_loaded(self, eligible: int) -> int:
-        """Choose the eligible node with the lowest relative load, when all of them are full."""
+        """Return the eligible node that has the lowest load relative to its fair share."""
         return min(
             [node for node in self._names if node & eligible],
             key=lambda node: (self._load[node] / self._share[node], node),
@@ -169,11 +176,11 @@ class _TableBuilder:
 
 
 def fair_shares(capacities: Sequence[int], zones: Sequence[int], replicas: int) -> list[float]:
-    """How many partitions each node should hold, by capacity.
+    """Return the number of partitions that each node should store, in proportion to its capacity.
 
-    No node holds a partition twice, and no zone of several can hold all copies of one; what a
-    node or a zone cannot take is divided among the others. `zones` has the number of each node's
-    zone, from 0.
+    A node can store each partition only once, and if there are several zones, none may have all
+    copies of a partition. Any excess is divided among the other nodes. `zones` gives each node's
+    zone as a number from 0.
     """
     members: list[list[int]] = [[] for _ in range(max(zones) + 1)]
     for node, zone in enumerate(zones):
@@ -211,27 +218,27 @@ def _divide(total: float, weights: Sequence[int], limits: Sequence[int]) -> list
     return parts
 
 
-def _point(text: str) -> int:
+def _hash_to_point(text: str) -> int:
     return int.from_bytes(hashlib.sha256(text.encode()).digest()[: POINT_BITS // 8], "big")
 
 
 def _partition_point(partition: int) -> int:
-    """A partition's place in the key space: its prefix, and a hashed rest as tie-breaker."""
+    """Return a partition's position in the key space: its number, followed by hashed bits."""
     rest_bits = POINT_BITS - PARTITION_BITS
-    return partition << rest_bits | _point(f"partition/{partition}") >> PARTITION_BITS
+    return partition << rest_bits | _hash_to_point(f"partition/{partition}") >> PARTITION_BITS
 
 
 _PARTITION_POINTS = tuple(_partition_point(partition) for partition in range(PARTITIONS))
-_PARTITION_ORDER = tuple(sorted(range(PARTITIONS), key=lambda p: _point(f"order/{p}")))
+_PARTITION_ORDER = tuple(sorted(range(PARTITIONS), key=lambda p: _hash_to_point(f"order/{p}")))
 _TURNS = tuple(sorted(range(PARTITIONS), key=_PARTITION_ORDER.__getitem__))
 """For each partition, its place in the order in which partitions choose nodes."""
 
 
 class _Ring:
-    """The virtual ids of all nodes in blocks of equal prefixes, sorted by distance to a partition.
+    """Finds the nodes whose virtual IDs are nearest to a partition by XOR distance.
 
-    In XOR order the block of a point comes first, then the one whose number differs by 1, by 2 and
-    so on; so only the few ids of a block need sorting.
+    The IDs are grouped into blocks by prefix. The nearest IDs are in the partition's own block,
+    then in the block whose number differs by XOR 1, and so on. So only a few IDs need sorting.
     """
 
     def __init__(self, nodes: Sequence[Candidate]) -> None:
@@ -240,33 +247,41 @@ class _Ring:
             self._owner.update(dict.fromkeys(_virtual_ids(node.id, node.capacity), 1 << number))
         bits = min(PARTITION_BITS, (len(self._owner) // IDS_PER_BLOCK).bit_length())
         self._blocks: list[list[int]] = [[] for _ in range(1 << bits)]
-        for each in sorted(self._owner):
-            self._blocks[each >> POINT_BITS - bits].append(each)
-        self._forks = [_forks(block) for block in self._blocks]
+        for virtual_id in sorted(self._owner):
+            self._blocks[virtual_id >> POINT_BITS - bits].append(virtual_id)
+        self._fork_bits = [_find_fork_bits(block) for block in self._blocks]
         self._orders: list[dict[int, list[int]]] = [{} for _ in self._blocks]
         self._partition_bits = PARTITION_BITS - bits
 
     def rank(self, partition: int, distance: int) -> list[int]:
-        """Owners of the ids in the block at a distance from the partition's own, nearest first."""
+        """Return the nodes in the block at XOR `distance` from a partition's own, nearest first."""
         block = partition >> self._partition_bits ^ distance
         point = _PARTITION_POINTS[partition]
-        orders, turns = self._orders[block], point & self._forks[block]
+        orders = self._orders[block]
+        # Points that agree in these bits sort the block alike, so they share a cached order.
+        turns = point & self._fork_bits[block]
         order = orders.get(turns)
         if order is None:
             nearest = sorted(self._blocks[block], key=point.__xor__)
-            order = orders[turns] = [self._owner[each] for each in nearest]
+            order = [self._owner[virtual_id] for virtual_id in nearest]
+            orders[turns] = order
         return order
 
 
-def _forks(ids: Sequence[int]) -> int:
-    """A mask of the bits that decide the XOR order of sorted ids: where neighbours first differ."""
+def _find_fork_bits(ids: Sequence[int]) -> int:
+    """Return a mask of the highest bit in which each pair of adjacent sorted `ids` differs.
+
+    Only these bits of a point affect how the IDs are ordered by their XOR distance from it.
+    """
     forks = 0
-    for one, other in pairwise(ids):
-        forks |= 1 << (one ^ other).bit_length() - 1
+    for lower, higher in pairwise(ids):
+        forks |= 1 << (lower ^ higher).bit_length() - 1
     return forks
 
 
 @functools.lru_cache(NODES_CACHED_MAX)
 def _virtual_ids(node: str, capacity: int) -> tuple[int, ...]:
-    """The virtual ids of a node. Cached, since most nodes of a layout were in the one before."""
-    return tuple([_point(f"{node}/{each}") for each in range(VIRTUAL_IDS_PER_UNIT * capacity)])
+    """Return a node's pseudorandom positions in the key space, 32 per unit of capacity."""
+    return tuple(
+        [_hash_to_point(f"{node}/{index}") for index in range(VIRTUAL_IDS_PER_UNIT * capacity)]
+    )

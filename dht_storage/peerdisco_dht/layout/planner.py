@@ -1,8 +1,7 @@
-"""Decides which changes of the layout are due. Pure; runs on the leader of the layout's group.
+"""Pure rules that decide when nodes are added to or removed from the layout.
 
-`plan` returns the command to propose now, `choose_voters` the voters of the group. Neither reads a
-clock or communicates; the composition root calls them on the leader about every second and proposes
-the result. Commands are safe to propose twice.
+The leader of the layout's Raft group calls `plan` and `choose_voters` about once a second, and
+proposes the results. Proposing a command twice is harmless.
 """
 
 from __future__ import annotations
@@ -32,22 +31,23 @@ AUTO_REMOVED_SHARE = 5
 """At most one node in this many may be missing at a time through automatic removal."""
 REBUILD_TIMEOUTS = 6
 """A removed node counts as missing for this multiple of `dead_after_s`, while it is rebuilt."""
-LARGE_FROM, LARGE_UNTIL = 7, 6
-"""The storing nodes with which registers get five replicas, and the fewest with which they keep
-them. The gap keeps a node that comes and goes from resizing every replica set."""
+LARGE_FROM = 7
+"""Registers get five replicas when the cluster grows to this many storage nodes."""
+LARGE_UNTIL = 6
+"""They keep five down to this size, so that one flapping node does not resize every replica set."""
 
 
 @dataclass(frozen=True, slots=True)
 class MemberView:
-    """A member as the leader of the layout sees it.
+    """What the layout's planner knows about one member of the cluster.
 
     Attributes:
-        node: The member's entry for the layout.
-        alive: Whether gossip believes the member alive.
-        since: Since when it has been alive, or dead.
-        stores: Whether it offers storage.
-        is_drained: Whether its last report said that all its data has moved to others.
-        is_upgraded: Whether it is known to understand replica sets of registers.
+        node: The entry that the member should have in the layout.
+        alive: True if the failure detector considers the member alive.
+        since: The time at which the member last became alive, or dead.
+        stores: True if the member offers storage.
+        is_drained: True if the member has reported that all its data has moved to other nodes.
+        is_upgraded: True if the member's release supports separate replica sets for registers.
     """
 
     node: StorageNode
@@ -75,10 +75,11 @@ class PlannerConfig:
 
 
 class LostNodes:
-    """Which nodes were removed from the layout while they were silent, and when.
+    """Remembers which nodes were recently removed from the layout because they were dead.
 
-    Every voter tracks this separately. One that has just started knows of none, but it must itself
-    have found a node silent for `dead_after_s` before it removes any.
+    This limits how many nodes are removed before their data has been rebuilt. The record is kept in
+    memory by each voter. A restarted voter has none, but must wait `dead_after_s` before it removes
+    any node.
     """
 
     def __init__(self) -> None:
@@ -86,7 +87,7 @@ class LostNodes:
         self._lost: dict[str, tuple[StorageNode, float]] = {}
 
     def watch(self, layout: Layout, members: Sequence[MemberView], now: float) -> None:
-        """Record the nodes that have left the layout while silent, since the last call."""
+        """Record the dead nodes that have been removed from the layout since the previous call."""
         present = {node.id: node for node in layout.nodes}
         living = {member.node.id: member for member in members if member.alive}
         for node in self._holding:
@@ -97,7 +98,7 @@ class LostNodes:
         self._holding = tuple(node for node in layout.nodes if node.state is NodeState.UP)
 
     def recent(self, now: float, config: PlannerConfig) -> tuple[StorageNode, ...]:
-        """The removed nodes whose copies may not be rebuilt yet."""
+        """Return the nodes that were removed so recently that their data may not be rebuilt yet."""
         rebuild_s = REBUILD_TIMEOUTS * config.dead_after_s
         self._lost = {name: lost for name, lost in self._lost.items() if now - lost[1] < rebuild_s}
         return tuple(node for node, _ in self._lost.values())
@@ -113,15 +114,20 @@ def plan(
     handed_over: bool = False,
     is_mixed: bool = False,
 ) -> Command | None:
-    """The next command that is due, or None.
+    """Return the next change that the storage layout needs, or None if it is up to date.
 
-    `now` is on the clock of the members' `since`. `lost` are the nodes that were removed recently
-    (`LostNodes`), and `handed_over` is the result of `Storage.handed_over`. `is_mixed` says that a
-    living node, even an ephemeral one, runs a release without replica sets of registers.
+    Args:
+        layout: The current layout.
+        members: The state of each member of the cluster.
+        now: The current time, on the same clock as the members' `since`.
+        config: The delays before nodes are added and removed.
+        lost: The recently removed nodes, from `LostNodes.recent`.
+        handed_over: True if all registers have moved to their new replicas.
+        is_mixed: True if some live node runs a release without separate register replica sets.
     """
     if layout.previous and handed_over:
         return FinishHandover(layout.since)
-    joining = _joining(layout, members, now, config)
+    joining = _find_joining(layout, members, now, config)
     if joining:
         return AddNodes(joining)
     for member in members:
@@ -129,25 +135,30 @@ def plan(
         if entry is not None and entry.state is NodeState.DRAINING:
             # A removed node would be added again after a reboot.
             return SetState(entry.id, NodeState.GONE)
-    silent = _silent(layout, members, now, config, lost)
-    return RemoveNodes(silent) if silent else _resize(layout, members, is_mixed=is_mixed)
+    silent = _choose_nodes_to_remove(layout, members, now, config, lost)
+    return RemoveNodes(silent) if silent else _plan_resize(layout, members, is_mixed=is_mixed)
 
 
-def _resize(layout: Layout, members: Sequence[MemberView], *, is_mixed: bool) -> Command | None:
-    """The command that gives registers the replicas that they should have, if it is safe now.
-
-    It waits while a node is down: two nodes that are a minority of five are a majority of three.
-    """
+def _plan_resize(
+    layout: Layout, members: Sequence[MemberView], *, is_mixed: bool
+) -> Command | None:
+    """Return a command that changes the number of register replicas, if that is due and safe."""
     wanted = WITH_BLOBS if is_mixed else register_replicas_wanted(layout)
     if wanted == layout.register_replicas or layout.previous:
         return None
-    ready = {one.node.id for one in members if one.alive and (one.is_upgraded or is_mixed)}
-    needed = [*(one.id for one in layout.placement.candidates()), *layout.voters]
+    # Wait while any node is down. Two dead nodes are a minority of five, but a majority of three.
+    ready = {
+        member.node.id for member in members if member.alive and (member.is_upgraded or is_mixed)
+    }
+    needed = [*(node.id for node in layout.placement.candidates()), *layout.voters]
     return SetRegisterReplicas(wanted) if all(node in ready for node in needed) else None
 
 
 def register_replicas_wanted(layout: Layout) -> int:
-    """The `register_replicas` that suit a layout's nodes, and an operator's request."""
+    """Return how many replicas registers should have, or WITH_BLOBS to store them like blobs.
+
+    The result depends on the number of storage nodes, their zones, and any operator's request.
+    """
     few, many = REGISTER_REPLICAS
     large = LARGE_UNTIL if layout.register_replicas == many else LARGE_FROM
     storing = len(layout.placement.candidates())
@@ -157,20 +168,18 @@ def register_replicas_wanted(layout: Layout) -> int:
     if is_large and layout.replicas < many:
         return many
     # No more replicas than blobs have: sets of their own are worth it only if they save a zone.
-    shared, apart = (
-        msgspec.structs.replace(layout.placement, register_replicas=one)
-        for one in (WITH_BLOBS, few)
-    )
+    shared = msgspec.structs.replace(layout.placement, register_replicas=WITH_BLOBS)
+    apart = msgspec.structs.replace(layout.placement, register_replicas=few)
     return few if apart.survives_zone and not shared.survives_zone else WITH_BLOBS
 
 
-def _joining(
+def _find_joining(
     layout: Layout, members: Sequence[MemberView], now: float, config: PlannerConfig
 ) -> tuple[StorageNode, ...]:
-    """The nodes to add: all that wait, once one has waited long enough, to share one epoch.
+    """Return the nodes to add to the layout, or whose zone or capacity must be updated.
 
-    An entry that its node changed (zone, capacity) is renewed the same way. Nodes that an operator
-    drained or removed stay as they are.
+    Once one node has waited for `join_after_s`, all waiting nodes are returned, so that data moves
+    only once. Nodes that an operator has drained or retired are left alone.
     """
     offers = [
         (member.since, _with_zone(layout, member.node))
@@ -178,16 +187,18 @@ def _joining(
         if member.alive and member.stores and member.node.id not in layout.lost
         if member.is_upgraded or not layout.has_register_sets
     ]
-    waiting = [(since, node) for since, node in offers if _is_news(layout.node(node.id), node)]
+    waiting = [
+        (since, node) for since, node in offers if _is_new_or_changed(layout.node(node.id), node)
+    ]
     if not any(now - since >= config.join_after_s for since, _ in waiting):
         return ()
     return tuple(node for _, node in waiting)
 
 
 def _with_zone(layout: Layout, node: StorageNode) -> StorageNode:
-    """Give a node without a zone its earlier one, or if new the zone that all others share.
+    """Fill in a node's missing zone with its previous zone, or the one that all others share.
 
-    As a zone of its own it would be given a copy of everything that the others hold.
+    Otherwise the node would count as a second zone, and be assigned a copy of everything.
     """
     if node.zone:
         return node
@@ -196,21 +207,20 @@ def _with_zone(layout: Layout, node: StorageNode) -> StorageNode:
     return msgspec.structs.replace(node, zone=next(iter(zones)) if len(zones) == 1 else "")
 
 
-def _is_news(known: StorageNode | None, node: StorageNode) -> bool:
+def _is_new_or_changed(known: StorageNode | None, node: StorageNode) -> bool:
     return known is None or (known.state is NodeState.UP and known != node)
 
 
-def _silent(
+def _choose_nodes_to_remove(
     layout: Layout,
     members: Sequence[MemberView],
     now: float,
     config: PlannerConfig,
     lost: Sequence[StorageNode],
 ) -> tuple[str, ...]:
-    """Choose the nodes to remove for being silent too long, preferring the longest silent.
+    """Choose dead nodes to remove from the layout, preferring those dead for the longest.
 
-    A node is removed only if its data can be rebuilt: with no more than `replicas` nodes there is
-    no other node for it, and a smaller replica set would tolerate fewer failures.
+    At least `replicas` nodes are kept, because a removed node's data needs somewhere to go.
     """
     up = {node.id: node for node in layout.nodes if node.state is NodeState.UP}
     silent = sorted(
@@ -222,7 +232,7 @@ def _silent(
     promised = (max(layout.replicas, layout.register_replicas) - 1) // 2
     chosen: list[str] = []
     for _, name in silent[: max(0, len(up) - layout.replicas)]:
-        if _is_tolerable([*lost, *(up[each] for each in chosen), up[name]], all_nodes, promised):
+        if _is_tolerable([*lost, *(up[other] for other in chosen), up[name]], all_nodes, promised):
             chosen.append(name)
     return tuple(sorted(chosen))
 
@@ -230,9 +240,10 @@ def _silent(
 def _is_tolerable(
     lost: Sequence[StorageNode], all_nodes: Sequence[StorageNode], promised: int
 ) -> bool:
-    """Whether these nodes may be missing at once: as `promised`, a fifth, or one of three zones.
+    """Return True if all `lost` nodes may be removed automatically.
 
-    More silent nodes suggest a network failure, and the rest could not store all their data.
+    The limit is `promised` nodes, a fifth of all nodes, or one zone out of at least three. More
+    failures suggest a network partition, and the remaining nodes could not store all the data.
     """
     if len(lost) <= max(promised, len(all_nodes) // AUTO_REMOVED_SHARE):
         return True
@@ -242,23 +253,22 @@ def _is_tolerable(
 def choose_voters(
     present: Sequence[str], members: Sequence[MemberView], now: float, config: PlannerConfig
 ) -> tuple[str, ...]:
-    """The voters of the layout's group: one below three live nodes, else three or five.
+    """Return the nodes that should be the voters of the layout's Raft group.
 
-    Current voters that are alive are kept, so the group changes only when it must, unless their
-    zone would have a majority; then come nodes in the zones with the fewest voters, then the
-    longest alive. When no node is alive, the current voters stay.
-
-    The group does not shrink for a voter that was silent for less than `dead_after_s`,
-    since it may only be restarting; and it never shrinks to one for a silent voter that is not
-    forgotten, however long: the disk of the remaining voter would be the only copy of the layout,
-    although another node is alive.
+    The group has one voter if fewer than three nodes are alive, and otherwise three or five. Live
+    voters in `present` are kept, unless one zone would have a majority. New voters come from the
+    zones with the fewest voters, preferring the nodes that have been alive longest.
     """
     living = {member.node.id: member for member in members if member.alive}
-    size = _voters_wanted(len(living), config.voters)
-    silent_s = [now - m.since for m in members if m.node.id in present and not m.alive]
+    size = _choose_group_size(len(living), config.voters)
+    dead_voters = [member for member in members if member.node.id in present and not member.alive]
+    silent_s = [now - member.since for member in dead_voters]
+    # A silent voter may only be restarting, so the group does not shrink at once. It never shrinks
+    # to one voter for that reason, because a single disk would then hold the only copy of the log.
     if size < len(present) and silent_s and (size == 1 or min(silent_s) < config.dead_after_s):
         return tuple(present)
-    zones = {m.node.id: _zone(m.node) for m in sorted(living.values(), key=_seniority)}
+    by_seniority = sorted(living.values(), key=_seniority)
+    zones = {member.node.id: _zone(member.node) for member in by_seniority}
     kept = [node for node in present if node in living]
     chosen = spread_voters(kept, [node for node in zones if node not in kept], zones, size)
     return tuple(sorted(chosen)) if chosen else tuple(present)
@@ -267,10 +277,10 @@ def choose_voters(
 def spread_voters(
     voters: Sequence[str], candidates: Sequence[str], zones: Mapping[str, str], size: int
 ) -> list[str]:
-    """Choose up to `size` voters, so that no zone has a majority if that can be avoided.
+    """Choose up to `size` Raft voters so that no zone has a majority, if that is possible.
 
-    Apart from that, current voters stay. Candidates without an entry in `zones` come last, those
-    in the zones with the fewest voters first, and ties go to the earlier one.
+    Subject to that, the current `voters` are kept. Further places go to the `candidates` in the
+    zones with the fewest voters, in the given order. Candidates without a known zone come last.
     """
     left = [*voters, *candidates]
     most = (size - 1) // 2
@@ -285,13 +295,14 @@ def spread_voters(
         return (is_crowded,) if node in voters else (is_crowded, node not in zones, count)
 
     while left and len(chosen) < size:
-        chosen.append(best := min(left, key=rank))
+        best = min(left, key=rank)
+        chosen.append(best)
         left.remove(best)
         taken[zones.get(best, best)] += 1
     return chosen
 
 
-def _voters_wanted(living: int, voters: int) -> int:
+def _choose_group_size(living: int, voters: int) -> int:
     if living < 3:
         return min(living, 1)
     return voters if living >= voters else 3

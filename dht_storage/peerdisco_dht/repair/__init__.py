@@ -1,1 +1,4 @@
-"""Repair: every blob has as many good copies as it should, and no node keeps more."""
+"""Keeps the right number of intact copies of every blob on the right nodes.
+
+`repair.py` explains how missing copies are found and sent. `scrub.py` detects corruption.
+"""

@@ -1,8 +1,7 @@
-"""The copies that a node has yet to send for repair, and its progress: pure.
+"""`Backlog`: a pure priority queue of the copies that this node has to send for repair.
 
-Blobs with the fewest copies go first, then small ones. When too many wait, the least urgent are
-dropped. No node is sent a copy that arrived after it was found missing, and a failed transfer is
-repeated only after a pause.
+Blobs with the fewest copies go first, and among those the smallest. If the queue is full, the least
+urgent transfers are dropped. A failed transfer is repeated only after a pause.
 """
 
 from __future__ import annotations
@@ -16,8 +15,9 @@ from peerdisco_common.codec import Message
 from peerdisco_dht.ports import NodeId
 
 BACKLOG_MAX = 100_000
-"""Transfers that may wait."""
-BACKOFF_S_MIN, BACKOFF_S_MAX = 0.5, 30.0
+"""Maximum number of waiting transfers."""
+BACKOFF_S_MAX = 30.0
+BACKOFF_S_MIN = 0.5
 """The pause after a failed transfer of a copy to a node; it doubles with each failure."""
 REMEMBERED_MAX = 10_000
 """How many deliveries and failures are remembered; forgetting one costs a message or a copy."""
@@ -25,15 +25,14 @@ REMEMBERED_MAX = 10_000
 _Copy = tuple[str, NodeId]
 
 
+# With gc=False, Python's collector skips transfers. Walking a full backlog would block the loop.
 class Transfer(Struct, frozen=True, order=True, gc=False):
-    """One copy of one blob for one node. Transfers sort by urgency.
-
-    Python's garbage collector skips transfers: walking a full backlog would block the event loop.
+    """A pending transfer of one blob to one node. Transfers sort with the most urgent first.
 
     Attributes:
-        copies: How many nodes are known to have the blob.
-        stand_in: The receiver replaces a full node of the replica set.
-        asked: When the node was asked whether it has the blob.
+        copies: The number of nodes that are known to have the blob.
+        stand_in: True if the receiver substitutes for a replica that is full or dead.
+        asked: The time at which the receiver was asked whether it has the blob.
     """
 
     copies: int
@@ -45,22 +44,21 @@ class Transfer(Struct, frozen=True, order=True, gc=False):
 
 
 class RepairProgress(Message, frozen=True, array_like=True):
-    """The progress of one node's repair.
+    """One node's progress in restoring missing copies of its blobs.
 
     Attributes:
-        walking: Whether the node is scanning its blobs; those not reached are not counted yet.
-        checked: Blobs checked by the current or last scan.
-        blobs_left: Copies that it knows it has to send.
-        bytes_left: The size of those copies.
-        blobs_sent: Copies sent since it was last idle.
-        bytes_sent: The size of the copies sent.
-        bytes_per_s: The average speed since the repair was last idle.
-        since: The epoch of the newest placement for which it has scanned all its blobs; -1 from an
-            older version.
-        fewest: The fewest copies of any blob here that has too few; 0 if none has.
-        walk_s: How long the rest of the scan takes; -1 while that is unknown.
-        scarce: A few of the blobs with the fewest copies.
-        needs_zone: Whether a blob here has all its copies in one zone, and should not.
+        walking: True while the node is scanning its blobs, so that the counts are incomplete.
+        checked: The number of blobs that the current or last scan has checked.
+        blobs_left: The number of copies that the node still has to send.
+        bytes_left: The total size of those copies.
+        blobs_sent: The number of copies sent since repair was last idle.
+        bytes_sent: The total size of the copies sent.
+        bytes_per_s: The average speed since repair was last idle.
+        since: The epoch of the newest placement that was fully scanned, or -1 from older releases.
+        fewest: The lowest number of copies of any under-replicated blob here, or 0 if none.
+        walk_s: The estimated seconds until the scan ends, or -1 if unknown.
+        scarce: The IDs of a few blobs with the fewest copies.
+        needs_zone: True if some blob has all its copies in one zone, although it should not.
     """
 
     walking: bool = False
@@ -78,14 +76,14 @@ class RepairProgress(Message, frozen=True, array_like=True):
 
     @property
     def left_s(self) -> float | None:
-        """Seconds that the remaining transfers take at this speed; None while that is unknown."""
+        """The estimated seconds until the remaining copies are sent, or None if unknown."""
         if not self.blobs_left:
             return 0.0
         return self.bytes_left / self.bytes_per_s if self.bytes_per_s else None
 
 
 class Backlog:
-    """All transfers of one node, each at most once."""
+    """A priority queue of the blob transfers that repair has to make, without duplicates."""
 
     def __init__(self) -> None:
         self.dropped = False
@@ -107,22 +105,23 @@ class Backlog:
         return len(self._known)
 
     def __contains__(self, blob: str) -> bool:
-        """Whether copies of the blob wait or are under way."""
+        """Return True if a transfer of `blob` is waiting or in progress."""
         return blob in self._nodes
 
     def serves(self, blob: str, node: NodeId) -> bool:
-        """Whether a copy of the blob waits for a node, is on its way, or was delivered."""
+        """Return True if a transfer of `blob` to `node` is waiting, running or recently done."""
         return (blob, node) in self._known or (blob, node) in self._delivered
 
     def add(self, transfer: Transfer, now: float) -> bool:
-        """Enqueue a transfer, unless the copy has arrived since the node was asked.
+        """Queue a transfer, unless it is already queued or has been delivered in the meantime.
 
-        A waiting transfer becomes more urgent when fewer copies are left. Returns False when the
-        same transfer failed a moment ago: check later whether it is still needed.
+        Returns False if the same transfer has failed recently. It is not queued then, and the
+        caller should check the blob again later.
         """
         key = transfer.blob, transfer.node
         known = self._known.get(key)
         if known is not None:
+            # The blob may have lost another copy, which makes the transfer more urgent.
             if transfer < known and self._withdraw(known):
                 self._enter(transfer)
             return True
@@ -131,7 +130,8 @@ class Backlog:
         if now < self._failed.get(key, (0.0, now))[1]:
             return False
         if not self._known:
-            self._blobs_sent = self._bytes_sent = 0
+            self._blobs_sent = 0
+            self._bytes_sent = 0
             self._began = now
         self._enter(transfer)
         if len(self._waiting) > BACKLOG_MAX:
@@ -140,13 +140,13 @@ class Backlog:
         return True
 
     def take(self) -> Transfer | None:
-        """Remove and return the most urgent transfer; it counts as under way until `finish`."""
+        """Return the most urgent waiting transfer, or None. Call `finish` when it has ended."""
         return self._waiting.pop(0) if self._waiting else None
 
     def finish(self, transfer: Transfer, now: float, *, sent: bool, failed: bool = False) -> None:
-        """Record the end of a transfer; `sent` means that the node has its copy now.
+        """Record that a transfer has ended. `sent` means that the receiver now has the blob.
 
-        After one that `failed`, the next transfer of this copy is delayed.
+        If it has `failed`, the same transfer is refused for a while, with exponential backoff.
         """
         key = transfer.blob, transfer.node
         self._forget(transfer)
@@ -162,7 +162,7 @@ class Backlog:
             self._bytes_sent += transfer.size
 
     def progress(self, now: float) -> RepairProgress:
-        """The progress of the transfers; `coverage.py` adds that of the scan."""
+        """Return the counts and speed of the transfers, without the fields that describe scans."""
         elapsed_s = (now if self._known else self._latest) - self._began
         speed = self._bytes_sent / elapsed_s if elapsed_s > 0 else 0.0
         return RepairProgress(
@@ -180,11 +180,11 @@ class Backlog:
         insort(self._waiting, transfer)
 
     def _withdraw(self, transfer: Transfer) -> bool:
-        """Remove a waiting transfer; False when it is under way."""
-        place = bisect_left(self._waiting, transfer)
-        if self._waiting[place : place + 1] != [transfer]:
+        """Remove a transfer from the queue. Return False if it has already started."""
+        index = bisect_left(self._waiting, transfer)
+        if self._waiting[index : index + 1] != [transfer]:
             return False
-        del self._waiting[place]
+        del self._waiting[index]
         self._forget(transfer)
         return True
 

@@ -1,4 +1,4 @@
-"""Counts the copies of some blobs for display. It repairs nothing."""
+"""Counts the copies of blobs on all nodes, without repairing anything."""
 
 from __future__ import annotations
 
@@ -21,11 +21,12 @@ RESPONSE_TIMEOUT_S = 2.0
 
 @dataclass(frozen=True, slots=True)
 class Copies:
-    """How many copies some blobs have, and should have.
+    """How many copies of some blobs exist, and how many there should be.
 
     Attributes:
-        found: For each blob, its copies on nodes that have responded. Caches do not count.
-        silent: How many nodes seem alive, and did not respond.
+        wanted: The number of copies that each blob should have.
+        found: The number of replicas that were found for each blob, in order, excluding caches.
+        silent: The number of nodes that appear to be alive, but did not respond.
     """
 
     wanted: int
@@ -36,14 +37,18 @@ class Copies:
 async def count_copies(
     context: StorageContext, blobs: Sequence[str], attributes: Mapping[str, str], enough: int = 0
 ) -> Copies:
-    """Count the copies of at most BATCH_MAX different blobs of a tag with these attributes.
+    """Ask the live nodes how many copies they have of up to BATCH_MAX distinct blobs.
 
-    Further copies of a blob that has `enough`, by default all that it should, may be missed.
+    `attributes` are those of the blobs' tag, and set the wanted number of copies. Nodes outside a
+    blob's replica set are searched only if it has fewer than `enough` copies, which
+    defaults to the wanted number.
     """
     assert len(blobs) <= BATCH_MAX
-    sets, replicas = ReplicaSets(context.layouts), replicas_of(attributes)
-    wanted, alive = sets.count(replicas), set(context.members.alive())
-    homes = {blob: sets.nodes(blob, replicas) for blob in blobs}
+    sets = ReplicaSets(context.layouts)
+    replicas = replicas_of(attributes)
+    wanted = sets.count(replicas)
+    alive = set(context.members.alive())
+    assigned_nodes = {blob: sets.nodes(blob, replicas) for blob in blobs}
     found = dict.fromkeys(blobs, 0)
     silent: set[NodeId] = set()
 
@@ -58,13 +63,17 @@ async def count_copies(
             silent.add(node)
 
     # Non-replicas are asked only for scarce blobs: they may stand in, or have yet to send a copy.
-    for is_home in (True, False):
+    for is_assigned in (True, False):
         lacking = [blob for blob in blobs if found[blob] < (enough or wanted)]
         tasks = [
             (node.id, some)
             for node in context.layouts.layout.nodes
             if node.id in alive and node.id not in silent
-            if (some := tuple(blob for blob in lacking if (node.id in homes[blob]) is is_home))
+            if (
+                some := tuple(
+                    blob for blob in lacking if (node.id in assigned_nodes[blob]) is is_assigned
+                )
+            )
         ]
         await each(tasks, ask)
     return Copies(wanted, tuple(found.values()), len(silent))

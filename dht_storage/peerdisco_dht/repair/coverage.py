@@ -1,7 +1,7 @@
-"""How well a node's blobs are replicated, as far as it knows: pure.
+"""Pure bookkeeping of how well this node's blobs are replicated.
 
-Repair records here how many nodes have each blob that it checks, and every copy that it sends. So a
-node knows how many machines can be lost without losing any of its blobs.
+Repair records here how many nodes have each blob that it checks, and every copy that it sends. So
+the node knows how many further machines could fail before one of its blobs is lost.
 """
 
 from __future__ import annotations
@@ -22,7 +22,11 @@ NAMED_MAX = 3
 
 
 class ScarceBlobs:
-    """Blobs that lack copies, and have at most half of them or as many as nodes may be lost."""
+    """Tracks the blobs that are dangerously under-replicated.
+
+    A blob is scarce if it lacks copies, and has at most half of them, or so few that the number of
+    node failures that the cluster should tolerate could destroy them all.
+    """
 
     def __init__(self) -> None:
         self._copies: dict[str, int] = {}
@@ -30,11 +34,14 @@ class ScarceBlobs:
         """Blobs by the number of their copies."""
 
     def __iter__(self) -> Iterator[str]:
-        """The blobs, the rarest first."""
+        """Iterate over the blob IDs, starting with those that have the fewest copies."""
         return chain.from_iterable(self._scarce[copies] for copies in sorted(self._scarce))
 
     def note(self, blob: str, copies: int, wanted: int, tolerated: int = 0) -> bool:
-        """Record a blob's number of copies if it is scarce; False if there is no room for it."""
+        """Record that `blob` has `copies` of `wanted` copies, and track it if that is too few.
+
+        Returns False if the blob should be tracked, but too many blobs are tracked already.
+        """
         self._forget(blob)
         if copies >= wanted or copies > max(wanted // 2, tolerated):
             return True
@@ -45,14 +52,13 @@ class ScarceBlobs:
         return True
 
     def copies(self, blob: str) -> int | None:
-        """How many nodes have a blob; None when it has enough copies."""
+        """Return the number of copies of an under-replicated blob, or None if it is not tracked."""
         return self._copies.get(blob)
 
     def fewest(self, matters: Callable[[str], bool]) -> int:
-        """The copies of the rarest blob that `matters`, or 0; forgets blobs that do not matter.
+        """Return the lowest number of copies among the tracked blobs, or 0 if there are none.
 
-        At most CHECKED_MAX are checked at a time; until the next call the others are assumed to
-        matter.
+        Blobs for which `matters` returns False are dropped first, up to CHECKED_MAX per call.
         """
         unchecked = CHECKED_MAX
         for copies in sorted(self._scarce):
@@ -71,7 +77,7 @@ class ScarceBlobs:
 
 
 class Coverage:
-    """The progress of the scan of a node's blobs, and which of them have few copies."""
+    """Tracks the progress of repair's scan of this node's blobs, and which blobs are at risk."""
 
     def __init__(self) -> None:
         self._scanning = False
@@ -81,31 +87,41 @@ class Coverage:
         self._next_since = 0
         self._since = 0
         self._overflowed = False
-        self._unlisted = self._unlisted_before = 0
-        """The fewest copies, above one, of blobs for which this scan or the last had no room."""
+        self._unlisted = 0
+        """The fewest copies, above one, among scarce blobs that this scan had no room to track."""
+        self._unlisted_before = 0
+        """The same for the previous scan, while the current one is running."""
         self._rarest = ScarceBlobs()
         self._in_one_zone = ScarceBlobs()
 
     def scan_begins(self, now: float, since: int) -> None:
         """Record that a scan of all blobs begins, under the placement of the epoch `since`."""
-        self._scanning, self._checked = True, 0
-        self._began, self._passed, self._next_since = now, 0.0, since
-        self._unlisted_before, self._unlisted = self._unlisted, 0
+        self._scanning = True
+        self._checked = 0
+        self._began = now
+        self._passed = 0.0
+        self._next_since = since
+        self._unlisted_before = self._unlisted
+        self._unlisted = 0
         self._overflowed = False
 
     def scan_passes(self, blob: str, count: int) -> None:
-        """Record `count` more checked blobs, up to `blob`, whose hash shows the scan's progress."""
+        """Record that the scan has checked `count` more blobs, and has reached the ID `blob`."""
         self._checked += count
         self._passed = (partition_of_blob(blob) + 1) / PARTITIONS
 
     def scan_ends(self) -> None:
-        """Record the end of a scan; it counts for its placement unless scarce blobs overflowed."""
-        self._scanning, self._unlisted_before = False, 0
+        """Record that the scan has ended. It is complete unless too many blobs were at risk."""
+        self._scanning = False
+        self._unlisted_before = 0
         if not self._overflowed:
             self._since = self._next_since
 
     def note(self, blob: str, copies: int, wanted: int, tolerated: int = 0) -> None:
-        """Record how many nodes have a blob, in a cluster that may lose `tolerated` nodes."""
+        """Record that `blob` has `copies` of `wanted` copies.
+
+        `tolerated` is the number of node failures that the cluster should survive.
+        """
         if self._rarest.note(blob, copies, wanted, tolerated):
             return
         if copies == 1:
@@ -122,7 +138,7 @@ class Coverage:
         return bool(self._rarest.copies(blob) or self._in_one_zone.copies(blob))
 
     def at_risk(self) -> list[str]:
-        """The blobs that are on too few nodes or in too few zones, the rarest first."""
+        """Return the blobs that are on too few nodes or in too few zones, most endangered first."""
         return list(dict.fromkeys(chain(self._rarest, self._in_one_zone)))
 
     def sent(self, blob: str, wanted: int, tolerated: int = 0) -> None:
@@ -134,10 +150,10 @@ class Coverage:
     def complete(
         self, progress: RepairProgress, now: float, matters: Callable[[str], bool], lost: int = 0
     ) -> RepairProgress:
-        """Add the state of the scan, and the rarest blob's copies, to the backlog's progress.
+        """Return `progress` with the state of the scan and the most endangered blobs filled in.
 
-        `lost` is how many nodes have the rarest blob that this node has lost, 0 when none is rare.
-        Blobs that no longer matter are forgotten.
+        `lost` is the lowest number of remaining copies among the blobs that this node has lost, or
+        0. Blobs for which `matters` returns False are no longer tracked.
         """
         left_s = 0.0
         if self._scanning:

@@ -1,9 +1,9 @@
-"""Finds the blobs that tags name, and that no responding node has. It repairs nothing.
+"""`LostBlobs`: reports the blobs that tags reference, but that no responding node has.
 
-Repair starts from copies, so it cannot know of a blob whose only two copies died before the third
-was made. When several nodes are down at once, or one is given up, the first node of the layout
-therefore reads all tags, and counts the copies of their blobs. A register keeps what it has found,
-and whether a search is unfinished, for the next node that is first.
+Repair starts from existing copies, so it cannot notice a blob whose only two copies were lost
+before the third was made. When several nodes are down at once, or one is given up, the first live
+node of the layout therefore reads all tags, and counts the copies of their blobs. A register stores
+the results, and whether a search is unfinished, so that another node can take over.
 """
 
 from __future__ import annotations
@@ -42,10 +42,10 @@ class _Findings(Message, frozen=True, array_like=True):
 
 
 class LostBlobs:
-    """This node's search for lost blobs.
+    """Searches all tags for blobs that have no copy left, after several nodes have failed.
 
     Attributes:
-        found: For each tag that names lost blobs, the first of them.
+        found: Maps each affected tag to the ID of its first lost blob.
     """
 
     def __init__(
@@ -71,7 +71,7 @@ class LostBlobs:
                     self.found = {}
                     continue
                 try:
-                    await self._while_first()
+                    await self._search_while_first()
                 except (StorageError, BadMessage) as error:
                     logger.debug(f"event=findings_unavailable {error=}")
 
@@ -89,12 +89,14 @@ class LostBlobs:
                 self._due.set()
             before = down
 
-    async def _while_first(self) -> None:
+    async def _search_while_first(self) -> None:
         stored = await self._registers.read(REGISTER)
         saved = decode(stored.value, _Findings) if stored else _Findings()
-        self.found, backoff = dict(saved.found), Backoff(INTERVAL_S, RETRY_S_MAX)
+        self.found = dict(saved.found)
+        backoff = Backoff(INTERVAL_S, RETRY_S_MAX)
         while self._is_first():
-            if is_searching := saved.is_searching or self._due.is_set():
+            is_searching = saved.is_searching or self._due.is_set()
+            if is_searching:
                 saved = await self._save(saved, is_searching=True)
                 self._due.clear()
                 is_searching = not await self._search()
@@ -107,13 +109,14 @@ class LostBlobs:
     async def _save(self, saved: _Findings, *, is_searching: bool) -> _Findings:
         findings = _Findings(tuple(sorted(self.found.items())), is_searching)
         if findings != saved:
-            version = stored.version if (stored := await self._registers.read(REGISTER)) else 0
+            stored = await self._registers.read(REGISTER)
+            version = stored.version if stored else 0
             if not await self._registers.compare_and_set(REGISTER, version, encode(findings)):
                 raise Unavailable("another node searches for lost blobs, too")
         return findings
 
     async def _search(self) -> bool:
-        """Check all tags; False if some were left out."""
+        """Check every tag for lost blobs. Return False if some tags could not be checked."""
         is_complete = True
         after: str | None = ""
         while after is not None:
@@ -126,11 +129,11 @@ class LostBlobs:
         return is_complete
 
     async def _check(self, tags: list[str]) -> bool:
-        """Update what is known of some tags; False if that failed for any of them."""
+        """Check `tags` for lost blobs and update `found`. Return False if any check failed."""
         is_complete = True
         for tag in tags:
             try:
-                lost = await self._lost_in(tag)
+                lost = await self._find_lost_blobs(tag)
             except (StorageError, BadMessage, OSError) as error:
                 logger.info(f"event=tag_not_checked {tag=} {error=}")
                 is_complete = False
@@ -142,7 +145,7 @@ class LostBlobs:
                 self.found[tag] = lost[0]
         return is_complete
 
-    async def _lost_in(self, tag: str) -> list[str]:
+    async def _find_lost_blobs(self, tag: str) -> list[str]:
         contents = await self._tags.contents(tag)
         blobs = list(dict.fromkeys(contents[1])) if contents else []
         lost: list[str] = []

@@ -1,11 +1,12 @@
-"""Requesting copies that turned out to be corrupt or unreadable on this node.
+"""`MissingCopies`: asks other nodes to replace the copies that this node has found corrupt.
 
-The other replicas are asked first: one that has a copy sends it. If none has, all other nodes are
-asked, since a writer's cache or the copy of a former replica may be the last one. From then on the
-node that has a copy repairs the blob, see `repair.py`; so a missing copy is forgotten as soon as
-enough nodes have one, or all have responded that they have none. While few have one, this node
-knows their number better than they do: they counted this copy in their last scan. Scans of other
-nodes find what is not remembered here (after a restart, or when too many copies are missing).
+The blob's other replicas are asked first, and one that has a copy sends it. If none has, all other
+nodes are asked, because a cache or a former replica may be the last copy. Whichever node has a copy
+then repairs the blob (see `repair.py`).
+
+A lost copy is tracked until enough other nodes are known to have the blob, or all have responded
+that they do not. Until then this node reports the blob as scarce, because the others still count
+the lost copy. The list is kept in memory only, and other nodes' scans find whatever it misses.
 """
 
 from __future__ import annotations
@@ -28,15 +29,17 @@ logger = logging.getLogger(__name__)
 
 CHECK = Method("dht/blob/look", CheckRequest, Held)
 LOST_MAX = 10_000
-"""Missing copies that are remembered. One message names BATCH_MAX of them, and one batch goes out
-in each `retry_s`, so that a broken disk does not keep the cluster busy with requests."""
+"""Maximum number of lost copies that are tracked.
+
+Only one batch is requested every `retry_s`, so that a broken disk does not flood the cluster.
+"""
 
 
 class MissingCopies:
-    """The copies that this node should have and has lost.
+    """Requests replacements for the blobs that have become corrupt or unreadable on this node.
 
     Attributes:
-        news: Set when it has become known how many other nodes have the lost copies.
+        news: An event that is set after each search for other copies of the lost blobs.
     """
 
     def __init__(self, context: StorageContext, blob_store: BlobStore) -> None:
@@ -50,7 +53,7 @@ class MissingCopies:
         blob_store.on_lost(self._on_lost)
 
     async def run(self) -> None:
-        """Ask for the missing copies until cancelled, with backoff for unresolved ones."""
+        """Ask other nodes to replace the lost copies, retrying with backoff, until cancelled."""
         loop = asyncio.get_running_loop()
         while True:
             self._due.clear()
@@ -66,13 +69,16 @@ class MissingCopies:
                     await self._due.wait()
 
     def fewest(self) -> int:
-        """How many nodes have the rarest blob lost here; 0 when all have enough copies."""
+        """Return the fewest remaining copies of any blob lost here, or 0 if all have enough."""
         return self._rarest.fewest(
             lambda blob: blob in self._lost and not self._blob_store.has_good(blob)
         )
 
     async def replicated_elsewhere(self, blobs: Sequence[str]) -> set[str]:
-        """Ask which of at most BATCH_MAX blobs are held by a replica other than this node."""
+        """Return those of `blobs` that another node of their replica set has confirmed it stores.
+
+        At most BATCH_MAX blobs may be given.
+        """
         replica_sets = {
             blob: self._context.layouts.replica_set(partition_of_blob(blob)) for blob in blobs
         }
@@ -81,14 +87,17 @@ class MissingCopies:
     async def replicas_among(
         self, nodes_by_blob: Mapping[str, Sequence[NodeId]]
     ) -> dict[str, list[NodeId]]:
-        """Ask the given nodes, except this one; return for each blob those with a replica."""
+        """Ask the nodes listed for each blob, and return those that have a replica of it.
+
+        This node is never asked, and blobs without any replica are omitted.
+        """
         held, _ = await self._ask(nodes_by_blob, report_only=True)
         return held
 
     def _on_lost(self, blob: str) -> None:
         if len(self._lost) < LOST_MAX:
             self._lost[blob] = (0.0, self._context.config.retry_s)
-            self._note(blob, 1)
+            self._record_copies(blob, 1)
             self._due.set()
 
     async def _find_copies(self, blobs: Sequence[str]) -> None:
@@ -97,15 +106,17 @@ class MissingCopies:
             blob: self._context.layouts.replica_set(partition_of_blob(blob)) for blob in blobs
         }
         lost = [
-            b
-            for b in blobs
-            if self._context.me in replica_sets[b] and not self._blob_store.has_good(b)
+            blob
+            for blob in blobs
+            if self._context.me in replica_sets[blob] and not self._blob_store.has_good(blob)
         ]
         held, silent = await self._ask({blob: replica_sets[blob] for blob in lost})
         rest = [blob for blob in lost if blob not in held]
         layout = [node.id for node in self._context.layouts.layout.nodes]
         all_nodes = dict.fromkeys([*self._context.members.alive(), *layout])
-        others = {b: [node for node in all_nodes if node not in replica_sets[b]] for b in rest}
+        others = {
+            blob: [node for node in all_nodes if node not in replica_sets[blob]] for blob in rest
+        }
         held_elsewhere, silent_elsewhere = await self._ask(others)
         nowhere = [blob for blob in rest if blob not in held_elsewhere]
         if nowhere and not (silent or silent_elsewhere):
@@ -115,13 +126,13 @@ class MissingCopies:
             _, pause_s = self._lost.pop(blob)
             holders = held.get(blob) or held_elsewhere.get(blob, [])
             is_unsure = blob in nowhere and (blob in silent or blob in silent_elsewhere)
-            if is_unsure or (holders and self._note(blob, len(holders))):
+            if is_unsure or (holders and self._record_copies(blob, len(holders))):
                 longer_s = min(2 * pause_s, self._context.config.repair_interval_s)
                 self._lost[blob] = (now + pause_s, longer_s)
         self.news.set()
 
-    def _note(self, blob: str, copies: int) -> bool:
-        """Record how many other nodes have a lost blob; return whether that is too few."""
+    def _record_copies(self, blob: str, copies: int) -> bool:
+        """Record how many other nodes have a lost blob, and return True if that is too few."""
         replica_set = self._context.layouts.replica_set(partition_of_blob(blob))
         self._rarest.note(blob, copies, len(replica_set), self._context.layouts.failures_tolerated)
         return self._rarest.copies(blob) is not None
@@ -129,25 +140,28 @@ class MissingCopies:
     async def _ask(
         self, nodes_by_blob: Mapping[str, Sequence[NodeId]], *, report_only: bool = False
     ) -> tuple[dict[str, list[NodeId]], list[str]]:
-        """Ask nodes for blobs; return the holders of each, and those a silent node may have."""
-        asks: dict[NodeId, list[str]] = {}
+        """Ask the nodes listed for each blob whether they have it.
+
+        Returns the nodes that have each blob, and the blobs for which some node did not respond.
+        """
+        blobs_by_node: dict[NodeId, list[str]] = {}
         for blob, nodes in nodes_by_blob.items():
             for node in nodes:
                 if node != self._context.me:
-                    asks.setdefault(node, []).append(blob)
+                    blobs_by_node.setdefault(node, []).append(blob)
         responses = await ask_all(
-            list(asks),
+            list(blobs_by_node),
             lambda node: self._context.call(
-                node, CHECK, CheckRequest(tuple(asks[node]), report_only)
+                node, CHECK, CheckRequest(tuple(blobs_by_node[node]), report_only)
             ),
         )
         held: dict[str, list[NodeId]] = {}
         silent: list[str] = []
         for node, response in responses.items():
             if isinstance(response, Exception):
-                silent += asks[node]
+                silent += blobs_by_node[node]
             else:
-                for blob, has in zip(asks[node], response.held, strict=False):
+                for blob, has in zip(blobs_by_node[node], response.held, strict=False):
                     if has:
                         held.setdefault(blob, []).append(node)
         return held, silent

@@ -1,28 +1,25 @@
-"""Repair: every blob gets its copies on its replica set.
+"""`Repair`: restores the missing copies of blobs, and removes copies that are in the wrong place.
 
-Each node scans the copies in its own store: at start, after every change of the layout, and
-periodically. Blobs that a put or a peer reported are checked in between. It asks the replicas of
-each blob whether they have it (merging pins on the way) and enqueues transfers for those that do
-not. Of several nodes with a copy one sends, chosen by hash, so a new replica gets one copy and not
-two, and when a node is lost all that have copies of its blobs share the work. A node that has
-finished takes over from the others, from the other end of their work.
+Each node scans its own blobs at startup, after every change to the placement, and periodically. In
+between, it checks single blobs that an upload or a peer has reported. It asks each blob's replicas
+whether they have the blob, merges pins on the way, and queues a transfer to those that lack it.
 
-Caches do not count for durability, but one may be the only copy after an unreachable replica or the
-loss of all replicas (`missing.py`), so they are checked as well.
+Of the nodes that have a blob, one is chosen by hash to send it. Suppose that x is on a, b and c,
+and that d replaces c in the layout. Both a and b find that d lacks x, but the hash selects a, so d
+receives one copy. For other blobs it selects b, so the survivors share the work. If b finishes
+first, it takes over from the other end of a's work.
 
-A few tasks send what the backlog contains, most urgent first, at a rate that yields to the
-foreground; only a blob with one copy left does not yield. Several checks of one blob may overlap:
-the backlog prevents duplicate transfers. Nothing has to be saved: after a restart the scan asks
-again, and what has arrived is not sent again.
+A few tasks send the queued transfers, most urgent first. They slow down while the node is busy,
+except for a blob with only one copy left. Nothing is saved to disk, because a restarted node simply
+scans again. Caches are checked too, since one may be the only copy left (`missing.py`).
 
-Where several nodes may be lost at once, the two copies that acknowledge a put are too few, and its
-writer may die before it has sent the third. So each replica confirms a new blob with the others a
-moment later. There, a blob with one copy left also gets a second on a stand-in at once, without
-waiting until the layout drops its dead replicas.
+A cluster that must survive several simultaneous failures needs more. An upload is acknowledged with
+two copies, and its writer may die before it sends the third, so each replica confirms a new blob
+with the others a moment later. And a blob with one copy left gets a second on a *stand-in*, a node
+outside its replica set, without waiting for the layout to drop the dead replicas.
 
-A node outside the replica set removes its copy once all replicas have theirs (`ExcessCopies`), and
-a copy whose pins were all released elsewhere is deleted. Blobs that a garbage collection marked for
-deletion are not repaired.
+A node outside the replica set gives up its copy once all replicas have theirs (`ExcessCopies`). A
+copy whose pins were all released elsewhere is deleted. Blobs in the trash are not repaired.
 """
 
 from __future__ import annotations
@@ -83,7 +80,11 @@ RECENTLY_READ_S = 86400.0
 
 
 class Repair:
-    """One node's share of the repair of all blobs; `missing` tracks the copies lost here."""
+    """Finds the blobs on this node that lack replicas, and sends copies to where they belong.
+
+    Attributes:
+        missing: Requests replacements for the copies that this node itself has lost.
+    """
 
     def __init__(
         self,
@@ -101,7 +102,7 @@ class Repair:
         self._backlog = Backlog()
         self.sent_bytes = 0
         """The size of all copies that were sent since the node started."""
-        self._filled = asyncio.Event()
+        self._has_work = asyncio.Event()
         self._urgent: dict[str, None] = {}
         self._left_to_others: dict[str, float] = {}
         self._news = asyncio.Event()
@@ -126,15 +127,16 @@ class Repair:
         self._news.set()
 
     def scan_soon(self) -> None:
-        """Check all copies of this node without waiting for the next scan."""
+        """Start checking the replication of all local blobs, without waiting for the next scan."""
         self._scan_due.set()
 
     def progress(self) -> RepairProgress:
         now = asyncio.get_running_loop().time()
-        backlog, lost = self._backlog.progress(now), self.missing.fewest()
-        return self._coverage.complete(backlog, now, self._matters, lost)
+        backlog = self._backlog.progress(now)
+        lost = self.missing.fewest()
+        return self._coverage.complete(backlog, now, self._is_repairable, lost)
 
-    def _matters(self, blob: str) -> bool:
+    def _is_repairable(self, blob: str) -> bool:
         row = self._blob_store.row(blob)
         return row is not None and row.where is not Where.NOWHERE and row.trashed is None
 
@@ -150,7 +152,7 @@ class Repair:
                 group.create_task(self._send_transfers())
 
     def _on_layout(self, layout: Layout) -> None:
-        """Scan when replica sets change, not for other voters or a finished handover."""
+        """Schedule a scan if a new layout has changed the replica sets."""
         if layout.since != self._since:
             self._since = layout.since
             self._scan_due.set()
@@ -166,7 +168,7 @@ class Repair:
             self._new.append(blob)
 
     async def _serve_check(self, _peer: NodeId, request: CheckRequest) -> Held:
-        """Queue a peer's blobs for a check, unless `report_only`; return which of them are here."""
+        """Tell a peer which of some blobs are here, and check them unless `report_only` is set."""
         blobs = request.ids[:BATCH_MAX]
         if request.report_only:
             return Held(tuple(self._blob_store.counts(blob) for blob in blobs))
@@ -175,13 +177,12 @@ class Repair:
                 self.check_soon(blob)
         return Held(tuple(self._blob_store.has_good(blob) for blob in blobs))
 
-    # -- finding missing copies
+    # Finding missing copies.
 
     async def _scan_periodically(self) -> None:
-        """Scan at once, after a change of the layout, and periodically.
+        """Check all local blobs at startup, after each layout change, and periodically.
 
-        A scan after a change of the layout skips caches, since the change removes no replica's
-        copy.
+        A scan after a layout change skips caches, because such a change destroys no replica.
         """
         pause_s = 0.0
         while True:
@@ -200,14 +201,15 @@ class Repair:
             await asyncio.sleep(self._context.config.retry_s)
 
     async def _check_reported(self) -> None:
-        """Check single blobs, with backoff while their replicas do not respond."""
+        """Check the blobs that were reported individually, and retry with backoff."""
         retry_s = self._context.config.retry_s
         longest_s = self._context.config.repair_interval_s
         backoff = Backoff(min(2 * retry_s, longest_s), longest_s)
         while True:
             self._news.clear()
-            urgent, self._urgent = list(self._urgent), {}
-            for rows in self._batches(urgent):
+            urgent = list(self._urgent)
+            self._urgent = {}
+            for rows in self._read_in_batches(urgent):
                 await self._check(rows)
             if not self._urgent:
                 backoff.reset()
@@ -217,19 +219,24 @@ class Repair:
                 backoff.reset()
             await asyncio.sleep(retry_s)
 
-    def _batches(self, blobs: Sequence[str]) -> Iterator[list[tuple[str, BlobRow]]]:
+    def _read_in_batches(self, blobs: Sequence[str]) -> Iterator[list[tuple[str, BlobRow]]]:
         for start in range(0, len(blobs), BATCH_MAX):
             some = blobs[start : start + BATCH_MAX]
             yield [(blob, row) for blob in some if (row := self._blob_store.row(blob)) is not None]
 
     async def _confirm_new(self) -> None:
-        """Ask the other replicas of new copies whether they have theirs, and check the rest."""
+        """Confirm that newly stored blobs have reached their other replicas, or repair them."""
         while await self._survives_several.wait():
             await asyncio.sleep(self._context.config.retry_s)
-            new, self._new = self._new, []
-            for rows in self._batches(new):
+            new = self._new
+            self._new = []
+            for rows in self._read_in_batches(new):
                 alive = set(self._context.members.alive())
-                others = {b: self._others(b, row) for b, row in rows if row.role is Role.REPLICA}
+                others = {
+                    blob: self._list_other_replicas(blob, row)
+                    for blob, row in rows
+                    if row.role is Role.REPLICA
+                }
                 held = await self.missing.replicas_among(
                     {blob: nodes for blob, nodes in others.items() if alive.issuperset(nodes)}
                 )
@@ -238,7 +245,7 @@ class Repair:
                         self.check_soon(blob)
 
     async def _follow_members(self) -> None:
-        """Count scarce blobs again when nodes die or return; scan all when several are down."""
+        """Recheck endangered blobs when a node dies or returns, and all if several are down."""
         before: list[NodeId] = []
         while await self._survives_several.wait():
             await asyncio.sleep(self._context.config.retry_s)
@@ -247,13 +254,18 @@ class Repair:
                 before = down
                 if len(down) > 1:
                     self._scan_due.set()
-                for rows in self._batches(self._coverage.at_risk()):
+                for rows in self._read_in_batches(self._coverage.at_risk()):
                     await self._check(rows)
 
     async def _wait_for_news(self, seconds: float) -> bool:
-        """Wait up to `seconds` for a reported blob; True if live nodes or placement changed."""
-        loop, alive = asyncio.get_running_loop(), self._context.members.alive()
-        until, since = loop.time() + seconds, self._since
+        """Wait up to `seconds` for a blob to be reported for repair.
+
+        Returns True early if the set of live nodes or the placement has changed.
+        """
+        loop = asyncio.get_running_loop()
+        alive = self._context.members.alive()
+        until = loop.time() + seconds
+        since = self._since
         while not self._news.is_set() and loop.time() < until:
             await set_within(self._news, min(self._context.config.retry_s, until - loop.time()))
             if self._context.members.alive() != alive or self._since != since:
@@ -261,17 +273,15 @@ class Repair:
         return False
 
     async def _scan(self, *, caches: bool) -> None:
-        """Check every copy on this node, or every replica.
-
-        This continues however many transfers wait: the last copy of a blob may be further on.
-        """
+        """Check the replication of every local replica and, with `caches`, of every cached copy."""
         after = ""
         self._coverage.scan_begins(
             asyncio.get_running_loop().time(), self._context.layouts.layout.since
         )
+        # The scan goes on however many transfers wait, because a blob's last copy may come later.
         while rows := self._blob_store.scan(after, BATCH_MAX):
             after = rows[-1][0]
-            chosen = [each for each in rows if caches or each[1].role is Role.REPLICA]
+            chosen = [(blob, row) for blob, row in rows if caches or row.role is Role.REPLICA]
             await self._check(chosen, scanning=True)
             self._coverage.scan_passes(after, len(rows))
         self._coverage.scan_ends()
@@ -283,37 +293,44 @@ class Repair:
         scanning: bool = False,
         take_over: bool = False,
     ) -> None:
-        """Check a batch of blobs; those whose replicas did not all respond are tried again.
+        """Ask the replicas of a batch of blobs whether they have them, and queue any transfers.
 
-        A scan skips caches of which a replica has a copy: the replicas repair each other. With
-        `take_over` this node sends the copies even if another node was chosen to.
+        While `scanning`, caches of safely replicated blobs are skipped. With `take_over`, this node
+        sends the copies even if another node was chosen to send them.
         """
-        mine = {
+        repairable = {
             blob: row
             for blob, row in rows
-            if row.where is not Where.NOWHERE and row.trashed is None and self._nodes(blob, row)
+            if row.where is not Where.NOWHERE
+            and row.trashed is None
+            and self._list_replicas(blob, row)
         }
         asked = asyncio.get_running_loop().time()
-        responses = await self._ask_replicas(mine)
-        stranded = self._stranded(mine)
-        stand_ins = await self._standing_in(mine, responses, stranded)
+        responses = await self._ask_replicas(repairable)
+        stranded = self._find_stranded(repairable)
+        stand_ins = await self._find_stand_in_copies(repairable, responses, stranded)
         others: dict[NodeId, list[str]] = {}
-        for blob, row in mine.items():
+        for blob, row in repairable.items():
             # A replica of a new layout was not asked and counts as silent.
             state = {
-                replica: responses.get(replica, {}).get(blob) for replica in self._others(blob, row)
+                replica: responses.get(replica, {}).get(blob)
+                for replica in self._list_other_replicas(blob, row)
             }
-            holding = [h for h, s in state.items() if s and s.copy is Copy.HELD]
+            holding = list(_select(state, Copy.HELD))
             holders = (*holding, *stand_ins.get(blob, ()))
-            self._note(blob, row, holders)
+            self._record_holders(blob, row, holders)
             is_safe = not self._coverage.is_at_risk(blob)
             if scanning and holding and row.role is Role.CACHE and is_safe:
                 continue
-            if blob in stranded and not holders and self._context.me in self._nodes(blob, row):
-                self._spill(blob, row, holders, 1, asked)
-            sender = self._context.me if take_over else self._sender_of(blob, row, holding)
+            if (
+                blob in stranded
+                and not holders
+                and self._context.me in self._list_replicas(blob, row)
+            ):
+                self._queue_for_stand_ins(blob, row, holders, 1, asked)
+            sender = self._context.me if take_over else self._choose_sender(blob, row, holding)
             try:
-                if await self._act(blob, row, state, holders, sender, asked):
+                if await self._handle_responses(blob, row, state, holders, sender, asked):
                     others.setdefault(sender, []).append(blob)
             except OSError as error:  # this node's own disk or index has failed
                 logger.warning(f"event=repair_failed {blob=} {error=}")
@@ -324,27 +341,28 @@ class Repair:
             lambda node: self._context.call(node, CHECK, CheckRequest(tuple(others[node]))),
         )
 
-    def _note(self, blob: str, row: BlobRow, holders: Sequence[NodeId]) -> None:
-        """Record which other nodes have a blob."""
-        layouts, nodes = self._context.layouts, self._nodes(blob, row)
+    def _record_holders(self, blob: str, row: BlobRow, holders: Sequence[NodeId]) -> None:
+        """Record how many nodes and zones have a blob, given the other nodes that hold it."""
+        layouts = self._context.layouts
+        nodes = self._list_replicas(blob, row)
         self._coverage.note(blob, 1 + len(holders), len(nodes), layouts.failures_tolerated)
         zones = {*map(layouts.zone, (self._context.me, *holders))}
         wanted = len({*map(layouts.zone, nodes)}) if self._survives_several.is_set() else 1
         self._coverage.note_zones(blob, len(zones), wanted)
 
-    def _stranded(self, rows: Mapping[str, BlobRow]) -> dict[str, None]:
-        """The blobs of which several replicas are down, and at most one is not.
-
-        There are none if more nodes are down than the layout survives: the network may be split.
-        """
+    def _find_stranded(self, rows: Mapping[str, BlobRow]) -> dict[str, None]:
+        """Return the blobs that have at least two dead replicas, and at most one live replica."""
         layouts = self._context.layouts
         down = set(layouts.down(self._context.members.alive()))
+        # If more nodes are down than the layout survives, the network is probably partitioned.
         if len(down) < 2 or not layouts.layout.placement.survives(down):
             return {}
-        sets = ((blob, self._nodes(blob, row)) for blob, row in rows.items())
-        return {b: None for b, nodes in sets if len(down & {*nodes}) >= max(2, len(nodes) - 1)}
+        sets = ((blob, self._list_replicas(blob, row)) for blob, row in rows.items())
+        return {
+            blob: None for blob, nodes in sets if len(down & {*nodes}) >= max(2, len(nodes) - 1)
+        }
 
-    async def _act(
+    async def _handle_responses(
         self,
         blob: str,
         row: BlobRow,
@@ -353,21 +371,25 @@ class Repair:
         sender: NodeId,
         asked: float,
     ) -> bool:
-        """Act on the responses of a blob's replicas; True when another node should send.
+        """Send, keep or give up the local copy of a blob, depending on what its replicas report.
 
-        Raises OSError when this node cannot change its own copy.
+        `state` has each replica's response, or None if it failed. Returns True if a copy is missing
+        that `sender`, another node, should send. Raises OSError if a local write fails.
         """
         if None in state.values():
             self._try_again(blob)
-        released = [s for s in state.values() if s and s.copy is Copy.RELEASED]
+        released = list(_select(state, Copy.RELEASED).values())
         if released:
+            # This node has missed a deletion. Merging the released pins applies it here.
             await self._blob_store.hold(blob, released[0].pins, 0.0)
             return False
-        if await self._adopted(blob, state) or await self._is_garbage(blob, row, state.values()):
+        if await self._adopt_replica_count(blob, state):
             return False
-        missing = {h: s.arriving for h, s in state.items() if s and s.copy is Copy.MISSING}
-        lacking = [replica for replica, arriving in missing.items() if not arriving]
-        full = [h for h, s in state.items() if s and s.copy is Copy.FULL]
+        if await self._delete_if_garbage(blob, row, state):
+            return False
+        missing = _select(state, Copy.MISSING)
+        lacking = [replica for replica, stored in missing.items() if not stored.arriving]
+        full = _select(state, Copy.FULL)
         copies = 1 + len(holding)
         if lacking and sender == self._context.me:
             self._add(Transfer(copies, row.size, blob, replica, asked=asked) for replica in lacking)
@@ -379,59 +401,65 @@ class Repair:
         elif (
             len(holding) >= len(state)
             # Only a leaving node may rely on stand-ins: they would all rely on each other.
-            and (not full or self._excess.leaves)
-            and self._context.me not in self._nodes(blob, row)
+            and (not full or self._excess.is_leaving)
+            and self._context.me not in self._list_replicas(blob, row)
         ):
             self._excess.add(blob, row, holding[0])
         elif full:
             if sender == self._context.me:
-                self._spill(blob, row, holding, len(full), asked)
-            if self._excess.leaves or self._must_recount(blob):
+                self._queue_for_stand_ins(blob, row, holding, len(full), asked)
+            if self._excess.is_leaving or self._must_recount(blob):
                 self._try_again(blob)
         return False
 
-    async def _standing_in(
+    async def _find_stand_in_copies(
         self,
         rows: Mapping[str, BlobRow],
         responses: Mapping[NodeId, Mapping[str, Stored]],
         stranded: Iterable[str],
     ) -> Mapping[str, Sequence[NodeId]]:
-        """Ask which other nodes store each blob in place of its full or dead replicas."""
-        reported = [each for response in responses.values() for each in response.items()]
+        """Return the nodes that store each blob in place of its full or dead replicas."""
+        reported = [item for response in responses.values() for item in response.items()]
         full = dict.fromkeys(blob for blob, stored in reported if stored.copy is Copy.FULL)
         return await self.missing.replicas_among(
-            {blob: self._stand_ins(blob, rows[blob]) for blob in (*full, *stranded)}
+            {blob: self._list_stand_ins(blob, rows[blob]) for blob in (*full, *stranded)}
         )
 
-    async def _adopted(self, blob: str, state: Mapping[NodeId, Stored | None]) -> bool:
-        """Outside the replica set, adopt a replica's number of copies; True if that changed it."""
+    async def _adopt_replica_count(self, blob: str, state: Mapping[NodeId, Stored | None]) -> bool:
+        """Take a blob's requested number of copies from its replicas. Return True if it changed.
+
+        This applies only outside the replica set, where garbage collection does not report it.
+        """
         replica_set = self._context.layouts.replica_set(partition_of_blob(blob))
         if self._context.me in replica_set:
             return False
-        reported = [s.replicas for h in replica_set if (s := state.get(h)) and s.copy is Copy.HELD]
+        held = _select(state, Copy.HELD)
+        reported = [held[node].replicas for node in replica_set if node in held]
         if not reported or not await self._blob_store.set_replicas(blob, reported[0]):
             return False
         self._try_again(blob)
         return True
 
-    async def _is_garbage(self, blob: str, row: BlobRow, reported: Iterable[Stored | None]) -> bool:
-        """Delete an extra copy if the replicas have trashed theirs; True if it was deleted."""
-        held = [s.trashed for s in reported if s and s.copy is Copy.HELD]
-        if self._context.me in self._nodes(blob, row) or not held or not all(held):
+    async def _delete_if_garbage(
+        self, blob: str, row: BlobRow, state: Mapping[NodeId, Stored | None]
+    ) -> bool:
+        """Delete a misplaced copy if the replicas have trashed theirs. Return True if deleted."""
+        trashed = [stored.trashed for stored in _select(state, Copy.HELD).values()]
+        if self._context.me in self._list_replicas(blob, row) or not trashed or not all(trashed):
             return False
 
         def judgement(_: str, now: BlobRow) -> tuple[Verdict, BlobRow]:
-            # A changed row was just pinned.
+            # If the row has changed since the replicas were asked, the blob may have a new pin.
             return (Verdict.REMOVE if now == row else Verdict.KEEP), now
 
         return await self._blob_store.judge(blob, judgement) is Verdict.REMOVE
 
-    def _spill(
+    def _queue_for_stand_ins(
         self, blob: str, row: BlobRow, holding: Sequence[NodeId], full: int, asked: float
     ) -> None:
-        """Queue copies for stand-ins, until each full replica has one in its place."""
+        """Queue transfers to substitute nodes, until `full` unusable replicas each have one."""
         having = (self._context.me, *holding)
-        stand_ins = self._stand_ins(blob, row)
+        stand_ins = self._list_stand_ins(blob, row)
         free = [node for node in stand_ins if node not in having]
         lacking = max(0, full - (len(stand_ins) - len(free)))
         self._add(
@@ -439,11 +467,12 @@ class Repair:
             for node in free[:lacking]
         )
 
-    def _stand_ins(self, blob: str, row: BlobRow) -> list[NodeId]:
-        """Live nodes that could replace a full replica of the blob, in the order that puts use."""
-        nodes, alive = self._nodes(blob, row), self._context.members.alive()
+    def _list_stand_ins(self, blob: str, row: BlobRow) -> list[NodeId]:
+        """Return the live nodes that could substitute for one of a blob's replicas, best first."""
+        nodes = self._list_replicas(blob, row)
+        alive = self._context.members.alive()
         return [
-            each for each in self._replica_sets.others(blob) if each in alive and each not in nodes
+            node for node in self._replica_sets.others(blob) if node in alive and node not in nodes
         ]
 
     def _try_again(self, blob: str) -> None:
@@ -454,7 +483,10 @@ class Repair:
             self._overflowed = True
 
     def _must_recount(self, blob: str) -> bool:
-        """Whether a blob would count as scarce until the next scan, even with all its copies."""
+        """Return True if a blob is still recorded as endangered, but has no transfer pending.
+
+        Without another check, it would be reported as endangered until the next scan.
+        """
         is_watched = self._survives_several.is_set() and self._coverage.is_at_risk(blob)
         return is_watched and blob not in self._backlog
 
@@ -462,53 +494,57 @@ class Repair:
         """Leave a blob for another node to send, and check it again when this node is idle."""
         if len(self._left_to_others) < URGENT_MAX:
             self._left_to_others[blob] = asyncio.get_running_loop().time()
-            self._filled.set()  # wakes idle workers
+            self._has_work.set()  # wakes idle workers
         else:
             self._overflowed = True
 
-    def _nodes(self, blob: str, row: BlobRow) -> tuple[NodeId, ...]:
-        """The nodes that should have a copy: the replica set, a part of it, or additional nodes."""
+    def _list_replicas(self, blob: str, row: BlobRow) -> tuple[NodeId, ...]:
+        """Return the nodes that should store a blob, given its requested number of copies."""
         return self._replica_sets.nodes(blob, row.replicas)
 
-    def _others(self, blob: str, row: BlobRow) -> list[NodeId]:
-        return [node for node in self._nodes(blob, row) if node != self._context.me]
+    def _list_other_replicas(self, blob: str, row: BlobRow) -> list[NodeId]:
+        return [node for node in self._list_replicas(blob, row) if node != self._context.me]
 
-    def _sender_of(self, blob: str, row: BlobRow, holding: Sequence[NodeId]) -> NodeId:
-        """The node that should send: one of the replicas that have the blob, or else this node.
+    def _choose_sender(self, blob: str, row: BlobRow, holding: Sequence[NodeId]) -> NodeId:
+        """Choose which node sends a blob: one of the replicas that have it, or else this node.
 
-        By hash, so that the copies of one partition come from all its replicas.
+        The choice is made by hash, so that all nodes agree, and the replicas share the work.
         """
-        nodes = self._nodes(blob, row)
-        able = [replica for replica in nodes if replica == self._context.me or replica in holding]
-        return min(able, key=lambda replica: rank(blob, replica), default=self._context.me)
+        nodes = self._list_replicas(blob, row)
+        senders = [
+            replica for replica in nodes if replica == self._context.me or replica in holding
+        ]
+        return min(senders, key=lambda replica: rank(blob, replica), default=self._context.me)
 
     async def _ask_replicas(self, rows: dict[str, BlobRow]) -> dict[NodeId, dict[str, Stored]]:
-        """Ask the live replicas to hold blobs; return their responses, by replica and blob."""
-        asks: dict[NodeId, list[Hold]] = {}
+        """Send each blob's pins to its live replicas, and return the results by node and blob."""
+        holds_by_node: dict[NodeId, list[Hold]] = {}
         for blob, row in rows.items():
             hold = Hold(blob, row.pins, row.lease, row.replicas)
-            for replica in self._others(blob, row):
-                asks.setdefault(replica, []).append(hold)
+            for replica in self._list_other_replicas(blob, row):
+                holds_by_node.setdefault(replica, []).append(hold)
         alive = self._context.members.alive()
         responses = await ask_all(
-            [replica for replica in asks if replica in alive],
-            lambda replica: self._sender.hold(replica, asks[replica]),
+            [replica for replica in holds_by_node if replica in alive],
+            lambda replica: self._sender.hold(replica, holds_by_node[replica]),
         )
-        reported: dict[NodeId, dict[str, Stored]] = {replica: {} for replica in asks}
+        reported: dict[NodeId, dict[str, Stored]] = {replica: {} for replica in holds_by_node}
         for replica, response in responses.items():
             if not isinstance(response, Exception):
-                items = zip(asks[replica], response, strict=True)
-                reported[replica] = {hold.id: s for hold, s in items if s.copy is not Copy.FAILED}
+                items = zip(holds_by_node[replica], response, strict=True)
+                reported[replica] = {
+                    hold.id: stored for hold, stored in items if stored.copy is not Copy.FAILED
+                }
         return reported
 
-    # -- sending what is lacking
+    # Sending copies.
 
     def _add(self, transfers: Iterable[Transfer]) -> None:
         now = asyncio.get_running_loop().time()
         for transfer in transfers:
             if not self._backlog.add(transfer, now) or self._must_recount(transfer.blob):
                 self._try_again(transfer.blob)
-        self._filled.set()
+        self._has_work.set()
 
     async def _send_transfers(self) -> None:
         """Send the backlog's transfers, one after the other, until cancelled."""
@@ -518,21 +554,22 @@ class Repair:
                 if self._backlog.dropped:  # a scan finds the dropped transfers again
                     self._backlog.dropped = False
                     self._scan_due.set()
-                self._filled.clear()
-                await self._idle()
+                self._has_work.clear()
+                await self._wait_or_take_over()
                 continue
             stored = await self._send(transfer)
-            sent, failed = stored.copy is Copy.HELD, stored.copy is Copy.FAILED
+            sent = stored.copy is Copy.HELD
+            failed = stored.copy is Copy.FAILED
             now = asyncio.get_running_loop().time()
             self._backlog.finish(transfer, now, sent=sent, failed=failed)
             self.sent_bytes += transfer.size if sent else 0
             logger.debug(f"event=repaired blob={transfer.blob} node={transfer.node} {stored.copy=}")
             if stored.copy is Copy.FULL:
-                self._send_on(transfer)
+                self._redirect_transfer(transfer)
             elif not sent:
                 self._try_again(transfer.blob)
             elif row := self._blob_store.row(transfer.blob):
-                nodes = self._nodes(transfer.blob, row)
+                nodes = self._list_replicas(transfer.blob, row)
                 self._coverage.sent(
                     transfer.blob, len(nodes), self._context.layouts.failures_tolerated
                 )
@@ -542,13 +579,13 @@ class Repair:
                     # Once all replicas have it, this node's copy may be unnecessary.
                     self.check_soon(transfer.blob)
 
-    def _send_on(self, transfer: Transfer) -> None:
-        """Queue a refused transfer for the next stand-in; after the last, it waits for a scan."""
+    def _redirect_transfer(self, transfer: Transfer) -> None:
+        """Redirect a transfer that a full node has refused to the next substitute, if any."""
         row = self._blob_store.row(transfer.blob)
         if row is None:
             return
         stand_ins = [
-            node for node in self._stand_ins(transfer.blob, row) if node != self._context.me
+            node for node in self._list_stand_ins(transfer.blob, row) if node != self._context.me
         ]
         if transfer.node in stand_ins:
             stand_ins = stand_ins[stand_ins.index(transfer.node) + 1 :]
@@ -556,12 +593,13 @@ class Repair:
         free = [node for node in stand_ins if not self._backlog.serves(transfer.blob, node)]
         self._add(replace(transfer, node=node, stand_in=True) for node in free[:1])
 
-    async def _idle(self) -> None:
-        """Wait for work, or take over what others should have sent and have not.
+    async def _wait_or_take_over(self) -> None:
+        """Wait for more transfers, or take over blobs that other nodes have not sent yet.
 
-        The other nodes send blobs in the order of their ids, so this node begins at the end.
+        Other nodes work through their blobs from the start, so this node begins at the end.
         """
-        now, delay_s = asyncio.get_running_loop().time(), 2 * self._context.config.retry_s
+        now = asyncio.get_running_loop().time()
+        delay_s = 2 * self._context.config.retry_s
         chosen: list[tuple[str, BlobRow]] = []
         while self._left_to_others and len(chosen) < TAKEN_OVER:
             blob, since = self._left_to_others.popitem()
@@ -573,14 +611,14 @@ class Repair:
         if chosen:
             await self._check(chosen, take_over=True)
         elif self._left_to_others:
-            await set_within(self._filled, self._context.config.retry_s)
+            await set_within(self._has_work, self._context.config.retry_s)
         else:
-            await self._filled.wait()
+            await self._has_work.wait()
 
     async def _send(self, transfer: Transfer) -> Stored:
         row = self._blob_store.row(transfer.blob)
         if row is None or not (
-            transfer.stand_in or transfer.node in self._nodes(transfer.blob, row)
+            transfer.stand_in or transfer.node in self._list_replicas(transfer.blob, row)
         ):
             return Stored(Copy.FAILED, reason="the replicas of the blob have changed")
         if transfer.stand_in:
@@ -597,16 +635,20 @@ class Repair:
         )
 
 
-class ExcessCopies:
-    """Deletes excess copies while this node leaves, or else turns them into caches.
+def _select(responses: Mapping[NodeId, Stored | None], outcome: Copy) -> dict[NodeId, Stored]:
+    """Return the responses that report `outcome`, by node."""
+    return {node: stored for node, stored in responses.items() if stored and stored.copy is outcome}
 
-    Corruption is unknown until the next scrub, so a copy here may be the last good one although
-    every replica reports its own. Therefore one of the replicas reads its copy first; what it read
-    long ago, or before the replica set changed, does not count. That may take longer than a call:
-    the replica continues to read, and is asked again.
+
+class ExcessCopies:
+    """Gives up this node's copies of blobs that now belong on other nodes.
+
+    A node that is leaving deletes such copies, and any other node turns them into caches. Because
+    corruption can go unnoticed, the local copy may be the last good one. So one of the replicas
+    must verify its own copy first.
 
     Args:
-        again: Called with each copy that must stay for now, so that repair checks it again.
+        again: Called with each blob that must stay for now, so that repair checks it again.
     """
 
     def __init__(
@@ -621,43 +663,44 @@ class ExcessCopies:
         self._blob_store = blob_store
         self._sender = sender
         self._replica_sets = replica_sets
-        self._again = again
+        self._check_again = again
         self._waiting: dict[NodeId, dict[str, BlobRow]] = {}
-        self._filled = asyncio.Event()
+        self._has_work = asyncio.Event()
         self._since = context.layouts.layout.since
         self._settled_at = math.inf
         context.layouts.subscribe(self._on_layout)
 
     @property
-    def leaves(self) -> bool:
-        """Whether this node is leaving the layout."""
+    def is_leaving(self) -> bool:
+        """True if this node is being drained, or has been retired from the storage layout."""
         entry = self._context.layouts.layout.node(self._context.me)
         return entry is not None and entry.state is not NodeState.UP
 
     def add(self, blob: str, row: BlobRow, replica: NodeId) -> None:
-        """Queue a copy for removal once `replica` has verified its own; a cache only if leaving."""
-        if row.role is Role.CACHE and not self.leaves:
+        """Queue a local copy to be given up once the node `replica` has verified its own copy."""
+        if row.role is Role.CACHE and not self.is_leaving:
             return
         waiting = self._waiting.setdefault(replica, {})
         if len(waiting) < EXCESS_WAITING_MAX:
             waiting[blob] = row
-            self._filled.set()
+            self._has_work.set()
         else:
-            self._again(blob)
+            self._check_again(blob)
 
     async def run(self) -> None:
         """Remove excess copies until cancelled."""
         self._settled_at = asyncio.get_running_loop().time()
         while True:
-            await self._filled.wait()
-            self._filled.clear()
-            waiting, self._waiting = self._waiting, {}
+            await self._has_work.wait()
+            self._has_work.clear()
+            waiting = self._waiting
+            self._waiting = {}
             async with asyncio.TaskGroup() as group:
                 for replica, rows in waiting.items():
                     group.create_task(self._remove_all(replica, list(rows.items())))
 
     def _on_layout(self, layout: Layout) -> None:
-        """Note when the replica sets changed: earlier reads of copies no longer count."""
+        """Record when the replica sets changed, because earlier verifications no longer count."""
         if layout.since != self._since:
             self._since = layout.since
             self._settled_at = asyncio.get_running_loop().time()
@@ -665,19 +708,24 @@ class ExcessCopies:
     async def _remove_all(self, replica: NodeId, copies: Sequence[tuple[str, BlobRow]]) -> None:
         for start in range(0, len(copies), EXCESS_AT_A_TIME):
             some = copies[start : start + EXCESS_AT_A_TIME]
-            read = await self._read(replica, some)
+            read = await self._request_verification(replica, some)
             for blob, row in some:
                 # Meanwhile the copy may have been pinned, or this node may need it after all.
                 needed = self._context.me in self._replica_sets.nodes(blob, row.replicas)
                 if blob in read and not needed and self._blob_store.row(blob) == row:
                     await self._remove(blob)
                 else:
-                    self._again(blob)
+                    self._check_again(blob)
             if not read:
                 await asyncio.sleep(self._context.config.retry_s)
 
-    async def _read(self, replica: NodeId, copies: Sequence[tuple[str, BlobRow]]) -> list[str]:
-        """Ask a replica to verify its copies of these blobs; return the ids of the good ones."""
+    async def _request_verification(
+        self, replica: NodeId, copies: Sequence[tuple[str, BlobRow]]
+    ) -> list[str]:
+        """Ask `replica` to verify its copies of some blobs, and return the intact ones' IDs.
+
+        If the call times out, the replica keeps reading, so a later request can succeed.
+        """
         within_s = min(RECENTLY_READ_S, asyncio.get_running_loop().time() - self._settled_at)
         holds = [
             Hold(blob, row.pins, row.lease, row.replicas, read_within_s=within_s)
@@ -688,12 +736,16 @@ class ExcessCopies:
         except (OSError, BadMessage):
             return []
         return [
-            hold.id for hold, each in zip(holds, responses, strict=True) if each.copy is Copy.HELD
+            hold.id
+            for hold, stored in zip(holds, responses, strict=True)
+            if stored.copy is Copy.HELD
         ]
 
     async def _remove(self, blob: str) -> None:
         try:
-            await (self._blob_store.drop(blob) if self.leaves else self._blob_store.demote(blob))
+            await (
+                self._blob_store.drop(blob) if self.is_leaving else self._blob_store.demote(blob)
+            )
         except OSError as error:  # this node's own disk or index has failed
             logger.warning(f"event=excess_not_removed {blob=} {error=}")
-            self._again(blob)
+            self._check_again(blob)

@@ -1,9 +1,9 @@
-"""Requesting more copies at once when a tag's replication factor grows.
+"""`ReplicaRequests`: creates more copies at once when a tag's replication factor is raised.
 
-The proposer of a tag sees every new head. When the tag has its own number of copies, it notifies
-the replicas of the blobs that the head names, and these let repair send the missing copies. Only
-more copies are requested this way: reducing them depends on all tags together, which only a garbage
-collection knows. The next collection also repeats lost requests.
+A tag's proposer sees every new head. If the tag sets its own number of copies, the proposer tells
+the replicas of the tag's blobs, whose repair then sends the missing copies. The number is only ever
+raised this way. Lowering it depends on all tags that share a blob, which only garbage collection
+knows. The next collection also makes up for any requests that were lost.
 """
 
 from __future__ import annotations
@@ -33,11 +33,11 @@ SENT_MAX = 50_000
 
 
 class ReplicaRequests:
-    """Sends requests for more copies, and serves them on this node.
+    """Sends and handles the requests for extra copies of a tag's blobs.
 
     Args:
-        named: Ids of all blobs that a head names; raises StorageError.
-        repair: Checks a blob on this node soon.
+        named: Returns the IDs of all blobs that a tag references.
+        repair: Schedules a repair check of a local blob.
     """
 
     def __init__(
@@ -58,7 +58,7 @@ class ReplicaRequests:
         context.serve(REQUEST, self._serve)
 
     def observe(self, register: str, head: TagHead) -> None:
-        """Request more copies in the background if a tag's new head sets their number."""
+        """If a changed tag sets its own number of copies, tell its blobs' replicas about it."""
         if replicas_of(dict(head.attributes)) == USUAL:
             return
         busy = register in self._newest
@@ -71,13 +71,13 @@ class ReplicaRequests:
             del self._newest[register]
 
     async def _notify(self, register: str) -> None:
-        """Notify the replicas of what the newest head names, until there is no newer one."""
+        """Send a tag's number of copies to its blobs' replicas, and repeat if the tag changes."""
         notified = None
         try:
             while (head := self._newest[register]) is not notified:
                 notified = head
                 replicas = replicas_of(dict(head.attributes))
-                blobs = await self._named(self._unsent(head, replicas))
+                blobs = await self._named(self._drop_notified_segments(head, replicas))
                 fresh = [blob for blob in blobs if (blob, replicas) not in self._sent]
                 await self._notify_replicas(fresh, replicas)
         except StorageError as error:
@@ -85,27 +85,29 @@ class ReplicaRequests:
         finally:
             del self._newest[register]
 
-    def _unsent(self, head: TagHead, replicas: int) -> TagHead:
-        """The head without the segments whose blobs were all requested already."""
+    def _drop_notified_segments(self, head: TagHead, replicas: int) -> TagHead:
+        """Return a copy of the tag without the segments whose blobs were already handled."""
         sent = dict.fromkeys(blob for blob in segments(head) if (blob, replicas) in self._sent)
         for blob in sent:
             # A forgotten segment would have to be read again.
             self._sent.move_to_end((blob, replicas))
-        items = [i for i in head.items if not (isinstance(i, Segment) and i.blob in sent)]
+        items = [
+            item for item in head.items if not (isinstance(item, Segment) and item.blob in sent)
+        ]
         return msgspec.structs.replace(head, items=tuple(items))
 
     async def _notify_replicas(self, blobs: Sequence[str], replicas: int) -> None:
-        asks: dict[NodeId, list[str]] = {}
+        blobs_by_node: dict[NodeId, list[str]] = {}
         for blob in blobs:
             for replica in self._context.layouts.replica_set(partition_of_blob(blob)):
-                asks.setdefault(replica, []).append(blob)
+                blobs_by_node.setdefault(replica, []).append(blob)
 
         async def notify(node: NodeId) -> None:
-            for start in range(0, len(asks[node]), BATCH_MAX):
-                some = tuple(asks[node][start : start + BATCH_MAX])
+            for start in range(0, len(blobs_by_node[node]), BATCH_MAX):
+                some = tuple(blobs_by_node[node][start : start + BATCH_MAX])
                 await self._context.call(node, REQUEST, ReplicaRequest(some, replicas))
 
-        responses = await ask_all(list(asks), notify)
+        responses = await ask_all(list(blobs_by_node), notify)
         if any(isinstance(response, Exception) for response in responses.values()):
             return
         self._sent.update(dict.fromkeys((blob, replicas) for blob in blobs))

@@ -1,12 +1,12 @@
-"""The scrub: reads every copy on this node slowly, to find corruption before a client does.
+"""`Scrub`: slowly reads every blob on this node, to find corruption before a client does.
 
-A pass goes through all copies in order of ids, reads each to its end and compares its hashes. A
-corrupt copy is set aside, not deleted, and reported to repair; one that the disk cannot read counts
-as missing until repair has replaced it. The position of a pass is saved periodically, so that it
-continues after a restart. The next pass begins one period after the last one began.
+A pass reads all copies in order of their IDs, and verifies their hashes. A corrupt copy is set
+aside and reported to repair. An unreadable copy counts as missing until repair has replaced it. The
+position is saved periodically, so a pass continues after a restart. The next pass begins one period
+after the previous one began.
 
-A file that was set aside is deleted only when this node has a good copy again: until then it may be
-the best one left.
+A file that was set aside is deleted only when this node has a good copy again. Until then, it may
+be the best copy that is left.
 """
 
 from __future__ import annotations
@@ -35,15 +35,15 @@ CHECK_INTERVAL_S = 60.0
 
 
 class ScrubPass(Message, frozen=True, array_like=True):
-    """One pass over all copies.
+    """The statistics of one pass that verifies the checksums of all blobs on a node.
 
     Attributes:
-        began: The wall time at which the pass began; 0 when there was none.
-        finished: The wall time at which the pass ended; 0 while it runs.
-        blobs: Copies that were read to their end.
-        bytes: The size of those copies.
-        corrupt: Copies that had changed, and were set aside.
-        unreadable: Copies that could not be read.
+        began: The wall time at which the pass began, or 0 if there has been none.
+        finished: The wall time at which the pass ended, or 0 while it runs.
+        blobs: The number of blobs that were found intact.
+        bytes: The total size of those blobs.
+        corrupt: The number of blobs that had a wrong hash, and were set aside.
+        unreadable: The number of blobs that could not be read.
     """
 
     began: float = 0.0
@@ -55,14 +55,14 @@ class ScrubPass(Message, frozen=True, array_like=True):
 
 
 class ScrubState(Message, frozen=True, array_like=True):
-    """The position of a node's scrub, as it is saved.
+    """The saved progress of a node's periodic verification of its blobs.
 
     Attributes:
-        since: Wall time from which the period of the first pass counts.
-        after: The running pass continues after this id.
-        running: The current pass; None between passes.
-        last: The last pass that was finished.
-        aside: Copies that are set aside because this node has no good one in their place.
+        since: The wall time from which the delay before the first pass is measured.
+        after: The ID of the last blob that the current pass has checked.
+        running: The current pass, or None between passes.
+        last: The last finished pass.
+        aside: The number of corrupt copies that are kept because they have not been replaced yet.
     """
 
     since: float
@@ -73,7 +73,7 @@ class ScrubState(Message, frozen=True, array_like=True):
 
 
 class Scrub:
-    """Scrubs the copies of this node, at the rate of `throttle`."""
+    """Periodically verifies the checksums of all blobs on this node, at a limited rate."""
 
     def __init__(self, context: StorageContext, blob_store: BlobStore, throttle: Throttle) -> None:
         self._context = context
@@ -84,53 +84,53 @@ class Scrub:
         self.state = self._load()
 
     def ask(self) -> None:
-        """Begin a pass now, unless one is under way."""
+        """Start verifying all blobs now, unless a pass is already running."""
         if self.state.running is None:
             self._asked.set()
 
     async def run(self) -> None:
-        """Scrub until cancelled; a disk error interrupts it for a while."""
+        """Verify all blobs once per period, until cancelled. A disk error causes a pause."""
         while True:
             try:
                 await self._save()
                 while True:
-                    await self._until_due()
+                    await self._wait_until_due()
                     self._asked.clear()
-                    await self._pass()
+                    await self._run_pass()
             except OSError as error:
                 logger.warning(f"event=scrub_interrupted error={error}")
                 await asyncio.sleep(CHECK_INTERVAL_S)
 
-    async def _until_due(self) -> None:
+    async def _wait_until_due(self) -> None:
         while self.state.running is None and not self._is_due():
             await set_within(self._asked, min(CHECK_INTERVAL_S, self._period_s))
 
     def _is_due(self) -> bool:
-        """Whether a pass must begin; a wall clock that was set back makes one begin early."""
+        """Return True if a pass was requested, its period has passed, or the clock was set back."""
         last = self.state.last
         since = last.began if last is not None else self.state.since
         return self._asked.is_set() or not 0.0 <= self._context.wall_time() - since < self._period_s
 
-    async def _pass(self) -> None:
+    async def _run_pass(self) -> None:
         """Verify all copies after the saved position, and finish the pass."""
         loop = asyncio.get_running_loop()
         if self.state.running is None:
-            self._change(running=ScrubPass(self._context.wall_time()), after="")
+            self._update_state(running=ScrubPass(self._context.wall_time()), after="")
         saved_at = loop.time()
         while rows := self._blob_store.scan(self.state.after, PAGE_ROWS):
             for blob, row in rows:
                 if row.where is not Where.NOWHERE:
                     await self._check(blob)
-                self._change(after=blob)
+                self._update_state(after=blob)
                 if loop.time() - saved_at >= SAVE_INTERVAL_S:
                     saved_at = loop.time()
                     await self._save()
             await asyncio.sleep(0)
-        await self._tidy()
+        await self._delete_replaced_copies()
         done = self.state.running
         assert done is not None
         done = msgspec.structs.replace(done, finished=self._context.wall_time())
-        self._change(running=None, last=done, after="")
+        self._update_state(running=None, last=done, after="")
         await self._save()
         logger.info(
             f"event=scrubbed blobs={done.blobs} bytes={done.bytes} corrupt={done.corrupt} "
@@ -166,8 +166,8 @@ class Scrub:
                 return index
         return None
 
-    async def _tidy(self) -> None:
-        """Delete copies that were set aside and have been replaced."""
+    async def _delete_replaced_copies(self) -> None:
+        """Delete the corrupt copies that were set aside, if this node has the blob again."""
         aside = 0
         for blob in await self._context.disk.list(SET_ASIDE):
             if not (is_id(blob) and self._blob_store.holds(blob)):
@@ -177,25 +177,24 @@ class Scrub:
                 await self._context.disk.remove(f"{SET_ASIDE}/{blob}")
             except OSError as error:  # the next pass tries again
                 logger.warning(f"event=remove_failed blob={blob} {error=}")
-        self._change(aside=aside)
+        self._update_state(aside=aside)
 
     def _count(
         self, *, blobs: int = 0, size: int = 0, corrupt: int = 0, unreadable: int = 0
     ) -> None:
         so_far = self.state.running
         assert so_far is not None
-        self._change(
+        self._update_state(
             running=ScrubPass(
-                so_far.began,
-                0.0,
-                so_far.blobs + blobs,
-                so_far.bytes + size,
-                so_far.corrupt + corrupt,
-                so_far.unreadable + unreadable,
+                began=so_far.began,
+                blobs=so_far.blobs + blobs,
+                bytes=so_far.bytes + size,
+                corrupt=so_far.corrupt + corrupt,
+                unreadable=so_far.unreadable + unreadable,
             )
         )
 
-    def _change(self, **changes: object) -> None:
+    def _update_state(self, **changes: object) -> None:
         self.state = msgspec.structs.replace(self.state, **changes)
 
     def _load(self) -> ScrubState:
