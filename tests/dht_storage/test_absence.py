@@ -136,7 +136,7 @@ async def test_a_node_that_returns_after_it_was_given_up_overrules_no_other(clus
 
 
 @in_cluster(5)
-async def test_of_two_islands_only_the_larger_changes_a_tag_and_nothing_is_lost(cluster):
+async def test_only_the_majority_side_of_a_partition_changes_a_tag(cluster):
     acked: list[str] = []
     tried: list[str] = []
 

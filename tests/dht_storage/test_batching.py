@@ -44,7 +44,7 @@ async def lines(peer, calls_max=1):
         service.cancel()
 
 
-async def test_an_idle_line_asks_at_once_and_a_busy_one_collects():
+async def test_idle_peer_is_called_at_once_and_busy_peer_gets_a_batch():
     peer = Peer()
     async with lines(peer) as line:
         first = line.ask("a", 1)
@@ -86,7 +86,7 @@ async def test_peers_do_not_wait_for_each_other_and_calls_are_bounded():
 
 
 @pytest.mark.parametrize("error", [TimeoutError("silent"), StaleEpoch(), BadMessage("no")])
-async def test_a_call_that_fails_fails_for_all_in_it(error):
+async def test_failed_call_fails_every_request_in_its_batch(error):
     peer = Peer()
     peer.error = error
     async with lines(peer) as line:
@@ -97,7 +97,7 @@ async def test_a_call_that_fails_fails_for_all_in_it(error):
                 await future
 
 
-async def test_too_few_answers_are_no_answers():
+async def test_incomplete_response_fails_the_batch():
     peer = Peer()
     peer.short = True
     async with lines(peer) as line:
@@ -108,7 +108,7 @@ async def test_too_few_answers_are_no_answers():
                 await future
 
 
-async def test_a_call_takes_so_many_and_a_queue_is_bounded():
+async def test_batch_size_and_queue_length_are_limited():
     peer = Peer()
     async with lines(peer) as line:
         line.ask("a", 0)

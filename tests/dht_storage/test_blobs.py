@@ -29,7 +29,7 @@ async def stream(data, step=300_001):
 
 @pytest.mark.parametrize("nodes", [1, 2, 3, 5])
 @pytest.mark.parametrize("size", [0, 1, 64 << 10, (64 << 10) + 1, MIB, 3 * MIB + 17])
-def test_what_was_put_is_read_from_every_node(world, nodes, size):
+def test_stored_blob_is_readable_from_every_node(world, nodes, size):
     async def story(cluster):
         data = content(size)
         info = await cluster[0].storage.blobs.put(stream(data))
@@ -151,7 +151,7 @@ async def test_reading_survives_the_loss_of_all_replicas_but_one(cluster):
 
 
 @in_cluster(6)
-async def test_a_holder_that_dies_in_mid_stream_costs_no_byte(cluster):
+async def test_read_fails_over_when_a_replica_dies_in_mid_stream(cluster):
     data = content(8 * MIB)
     info = await cluster[0].storage.blobs.put(stream(data), durability=Durability.ALL)
     replica_set = cluster[0].storage.blobs.replica_set(info.id)
@@ -258,7 +258,7 @@ async def test_a_put_uses_other_nodes_while_replicas_are_down_and_repair_restore
 
 @in_cluster(3)
 async def test_the_replica_that_should_send_a_copy_is_notified(cluster):
-    """Found by seed 3: all others left it to the first replica, which did not know."""
+    """Regression: all nodes waited for the first replica to send, but it was never told."""
     info = await cluster[0].storage.blobs.put_bytes(b"needs three copies")
     await cluster.eventually(lambda: len(cluster.replicas(info.id)) == 3)
     first, second, third = (cluster.by_id(n) for n in cluster[0].storage.blobs.replica_set(info.id))
@@ -272,7 +272,7 @@ async def test_the_replica_that_should_send_a_copy_is_notified(cluster):
 
 @in_cluster(4)
 async def test_a_writer_outside_the_replica_set_repairs_a_replica_that_it_did_not_reach(cluster):
-    """Found by seed 6: only replicas were looked after, and the writer had but a cache."""
+    """Regression: repair ignored the writer's copy, because that was only a cache."""
     data = b"written by a stranger"
     replica_set = cluster[0].storage.blobs.replica_set(chunk_list_of(data).id)
     writer = next(n for n in cluster.nodes.values() if n.id not in replica_set)
@@ -335,7 +335,7 @@ async def test_a_crash_before_the_sync_loses_nothing_that_was_acknowledged(clust
 
 
 @in_cluster(3)
-async def test_a_file_is_offered_with_its_bytes_which_a_node_that_has_them_does_not_take(cluster):
+async def test_node_that_has_an_offered_blob_does_not_store_it_again(cluster):
     data, network = content(MIB), cluster.network
     first = await cluster[0].storage.blobs.put_bytes(data, durability=Durability.ALL, owner="one")
     assert network.pushed_bytes == 2 * MIB
@@ -366,7 +366,7 @@ async def test_one_owner_deleting_leaves_the_same_content_of_another(cluster):
 
 
 @in_cluster(5)
-async def test_an_owner_that_ends_leaves_only_what_others_hold(cluster):
+async def test_disown_keeps_only_blobs_that_other_owners_pinned(cluster):
     blobs = cluster[0].storage.blobs
     contents = [content(MIB), b"of a twin", b"tagged", b"alone"]
     large, twin, tagged, small = [
@@ -401,7 +401,7 @@ async def test_a_node_that_was_down_is_told_that_an_owner_has_ended(cluster):
 
 @pytest.mark.quick
 @in_cluster(3)
-async def test_a_tag_names_the_last_replica_of_a_blob_only_when_it_has_another(cluster):
+async def test_tagging_a_blob_with_one_replica_waits_for_a_second(cluster):
     info = await cluster[0].storage.blobs.put_bytes(b"collected elsewhere")
     await cluster.eventually(lambda: len(cluster.replicas(info.id)) == 3)
     for number in (1, 2):
@@ -497,7 +497,7 @@ async def test_new_nodes_get_their_copies_and_lost_ones_are_replaced(cluster):
 
 
 @in_cluster(3)
-async def test_a_tag_names_at_once_what_was_stored_with_local_durability(cluster):
+async def test_blob_with_local_durability_can_be_tagged_at_once(cluster):
     for number in (1, 2):
         cluster[number].disk.total_bytes = 1
     storage = cluster[0].storage

@@ -61,7 +61,7 @@ async def until_gone(cluster, *blobs):
 
 
 @pytest.mark.parametrize("read_by_one", [100, 0])
-def test_what_no_tag_names_goes_when_its_lease_and_its_time_in_the_trash_are_over(
+def test_unreferenced_blob_is_deleted_after_its_lease_and_trash_time(
     world,
     caplog,
     monkeypatch,
@@ -95,7 +95,7 @@ def test_what_no_tag_names_goes_when_its_lease_and_its_time_in_the_trash_are_ove
 
 
 @in_cluster(3, config=COLLECTED)
-async def test_what_a_tag_names_stays_however_it_names_it(cluster):
+async def test_every_kind_of_tag_reference_keeps_a_blob(cluster):
     with_calendar(cluster)
     blobs, tags = cluster[0].storage.blobs, cluster[1].storage.tags
     kept = [(await blobs.put_bytes(f"kept {n}".encode())).id for n in range(3)]
@@ -119,7 +119,7 @@ async def test_what_a_tag_names_stays_however_it_names_it(cluster):
 
 
 @in_cluster(3, config=COLLECTED)
-async def test_what_a_living_owner_has_put_stays_until_the_owner_is_gone(cluster):
+async def test_blob_is_kept_while_its_owner_is_alive(cluster):
     with_calendar(cluster)
     registers = cluster[0].storage.registers
     blob = (await cluster[0].storage.blobs.put_bytes(b"half a job", owner="job@1")).id
@@ -136,7 +136,7 @@ async def test_what_a_living_owner_has_put_stays_until_the_owner_is_gone(cluster
 
 @pytest.mark.quick
 @in_cluster(3, config=COLLECTED)
-async def test_a_blob_of_very_many_owners_is_collected_when_all_that_could_have_put_it_are_gone(
+async def test_shared_blob_is_collected_when_all_possible_owners_have_ended(
     cluster,
 ):
     with_calendar(cluster)
@@ -270,7 +270,7 @@ async def test_a_node_that_answers_nonsense_counts_as_silent(cluster):
 
 
 @in_cluster(3, config=COLLECTED)
-async def test_naming_a_trashed_blob_restores_it_and_naming_a_deleted_one_is_refused(cluster):
+async def test_tagging_restores_a_trashed_blob_and_rejects_a_deleted_one(cluster):
     with_calendar(cluster)
     blobs, tags = cluster[0].storage.blobs, cluster[1].storage.tags
     named = (await blobs.put_bytes(b"named late")).id
@@ -290,7 +290,7 @@ async def test_naming_a_trashed_blob_restores_it_and_naming_a_deleted_one_is_ref
 
 
 @in_cluster(3)
-async def test_a_lone_copy_is_read_before_a_tag_may_name_it(cluster):
+async def test_last_copy_is_verified_before_it_is_tagged(cluster):
     """The other copies were garbage and are deleted; this one missed that, and is corrupt (seed
     30216)."""
     put = cluster[0].storage.blobs.put_bytes
@@ -304,7 +304,7 @@ async def test_a_lone_copy_is_read_before_a_tag_may_name_it(cluster):
 
 @in_cluster(3, config=COLLECTED)
 async def test_no_corrupt_copy_is_taken_out_of_the_trash(cluster):
-    """A tag could name a blob without any good copy (seed 10537)."""
+    """Regression: a tag could reference a blob that had no intact copy (seed 10537)."""
     with_calendar(cluster)
     tags = cluster[1].storage.tags
     sizes = (100_000, 200_000)
@@ -327,8 +327,8 @@ async def test_no_corrupt_copy_is_taken_out_of_the_trash(cluster):
 
 @pytest.mark.quick
 @in_cluster(3)
-async def test_a_record_names_what_is_gone_although_a_node_is_silent(cluster):
-    """A killed job whose pack was gone could not be archived while a node was away (seed 51)."""
+async def test_record_accepts_missing_blobs_while_a_node_is_down(cluster):
+    """Regression: a job without its pack could not be archived while a node was down."""
     gone = chunk_list_of(b"never stored").id
     await cluster.crash("n2")
     tags = cluster[0].storage.tags
@@ -352,7 +352,7 @@ async def test_a_tag_keeps_what_a_job_made_when_the_job_is_purged(cluster):
 
 
 @in_cluster(5, config=COLLECTED)
-async def test_a_writers_cache_and_the_files_of_a_crash_are_cleared_away(cluster):
+async def test_expired_caches_and_orphan_files_are_deleted(cluster):
     with_calendar(cluster)
     data = random.Random(1).randbytes(100_000)
     blob = (await cluster[0].storage.blobs.put_bytes(data)).id
@@ -371,7 +371,7 @@ async def test_a_writers_cache_and_the_files_of_a_crash_are_cleared_away(cluster
 
 @pytest.mark.quick
 @in_cluster(1, config=COLLECTED)
-async def test_others_have_their_turn_while_very_many_files_are_looked_through(cluster):
+async def test_orphan_scan_yields_to_the_event_loop(cluster):
     disk, loop = cluster[0].disk, asyncio.get_running_loop()
     for number in range(5000):
         disk.files[file_path(f"b3-77{number:062}")] = bytearray()
@@ -412,7 +412,7 @@ async def test_garbage_does_not_come_back_from_a_node_that_keeps_no_data(cluster
 
 
 @in_cluster(4, config=COLLECTED)
-async def test_a_cache_that_is_the_last_copy_of_what_a_tag_names_stays(cluster):
+async def test_cache_is_kept_if_it_is_the_last_copy_of_a_tagged_blob(cluster):
     """The replicas have lost theirs, and are too full to receive others."""
     with_calendar(cluster)
     data = random.Random(1).randbytes(100_000)
@@ -437,7 +437,7 @@ async def test_a_cache_that_is_the_last_copy_of_what_a_tag_names_stays(cluster):
 @pytest.mark.parametrize("size", [300, 100_000])
 @in_cluster(6, config=COLLECTED)
 async def test_garbage_is_deleted_although_one_of_its_replicas_is_full(cluster, size):
-    """Another node replaces that one, and used to restore the blob on the other replicas."""
+    """Regression: the full replica's stand-in restored the garbage on the other replicas."""
     with_calendar(cluster)
     data = random.Random(1).randbytes(size)
     replica_set = cluster[0].storage.blobs.replica_set(chunk_list_of(data).id)
@@ -455,7 +455,7 @@ async def test_garbage_is_deleted_although_one_of_its_replicas_is_full(cluster, 
 
 @pytest.mark.quick
 @in_cluster(3, config=COLLECTED)
-async def test_a_tag_that_holds_up_all_collections_is_named_and_can_be_deleted(cluster):
+async def test_unreadable_tag_that_blocks_collection_is_reported_and_deletable(cluster):
     with_calendar(cluster)
     tags = cluster[0].storage.tags
     await tags.append("damaged", [[f"raw://{number}"] for number in range(300)])
@@ -490,7 +490,7 @@ async def test_collections_go_on_after_a_clock_was_ahead(cluster):
     assert (await cluster[0].storage.collector.state()).generation == 2
 
 
-def test_a_collection_that_failed_is_tried_again_soon_and_then_ever_more_seldom(
+def test_failed_collection_is_retried_with_backoff(
     world,
 ):
     interval_s = 6 * 3600.0
@@ -602,7 +602,7 @@ async def test_the_bytes_of_a_blob_with_a_corrupt_row_are_kept(cluster):
     assert cluster[0].disk.files[file_path(blobs[1])] == large
 
 
-def test_a_corrupt_key_ends_no_collection(world, monkeypatch):
+def test_corrupt_index_key_does_not_abort_a_collection(world, monkeypatch):
     monkeypatch.setattr(participant, "PAGE_ROWS", 5)
 
     async def story(cluster):
@@ -671,7 +671,7 @@ def test_a_corrupt_key_ends_no_collection(world, monkeypatch):
         ),
     ],
 )
-def test_the_rules_of_a_verdict(row, is_replica, named, held, verdict):
+def test_decide_returns_the_expected_verdict(row, is_replica, named, held, verdict):
     decision = decide(
         row,
         GENERATION,
@@ -687,7 +687,7 @@ def test_the_rules_of_a_verdict(row, is_replica, named, held, verdict):
 
 
 @given(st.integers(0, 400), st.integers(1, 10_000))
-def test_a_filter_never_forgets_and_rarely_invents(count, generation):
+def test_bloom_filter_has_no_false_negatives_and_few_false_positives(count, generation):
     rng = random.Random(generation)
     marks = BloomFilter(count, generation)
     added = [rng.randbytes(32) for _ in range(count)]

@@ -198,7 +198,7 @@ def storm(world, seed, known=None):
 
 
 @pytest.mark.parametrize("seed", [3, pytest.param(0, marks=pytest.mark.slow)])
-def test_no_storm_loses_a_named_blob(world, monkeypatch, seed):
+def test_random_faults_lose_no_referenced_blob(world, monkeypatch, seed):
     monkeypatch.setattr(collector, "SINGLE_MARKER_REGISTERS_MAX", seed % 2 * 1000)
     known = Story()
     assert storm(world, seed, known) == []

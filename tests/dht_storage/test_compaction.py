@@ -55,7 +55,7 @@ async def grow(cluster, times):
     return [item.count for item in standing.items if isinstance(item, Segment)]
 
 
-def test_a_tag_may_grow_for_ever_by_little(world, monkeypatch):
+def test_many_small_appends_keep_the_head_small(world, monkeypatch):
     monkeypatch.setattr(head, "ITEMS_MAX", 20)
 
     async def story(cluster):

@@ -28,20 +28,20 @@ def test_the_rarest_blob_counts_until_it_has_a_majority_of_its_copies():
     assert told(coverage).fewest == 0
 
 
-def test_one_that_was_deleted_is_not_missed():
+def test_deleted_blob_is_not_reported_as_scarce():
     coverage = Coverage()
     coverage.note(A, 1, 3)
     assert told(coverage, A).fewest == 0
     assert told(coverage).fewest == 0
 
 
-def test_a_blob_that_shall_have_one_copy_lacks_none():
+def test_blob_that_wants_one_copy_is_not_scarce():
     coverage = Coverage()
     coverage.note(A, 1, 1)
     assert told(coverage).fewest == 0
 
 
-def test_a_placement_counts_as_seen_when_the_walk_is_over():
+def test_placement_counts_as_scanned_when_the_scan_ends():
     coverage = Coverage()
     coverage.scan_begins(100.0, 7)
     assert (0, -1.0) == (told(coverage).since, told(coverage).walk_s)
@@ -57,7 +57,7 @@ def test_a_placement_counts_as_seen_when_the_walk_is_over():
     assert (7, 0.0) == (told(coverage).since, told(coverage).walk_s)
 
 
-def test_what_is_too_much_to_remember_is_looked_for_again(monkeypatch):
+def test_scan_with_too_many_scarce_blobs_is_incomplete(monkeypatch):
     monkeypatch.setattr(coverage_module, "SCARCE_MAX", 1)
     coverage = Coverage()
     coverage.scan_begins(0.0, 7)

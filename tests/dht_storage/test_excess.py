@@ -41,7 +41,7 @@ async def test_a_drained_node_is_empty_in_the_end_and_everything_is_elsewhere(cl
 @pytest.mark.quick
 @in_cluster(4)
 async def test_a_drained_node_relies_on_no_corrupt_cache(cluster):
-    """It had the last good copy, and dropped it (seed 961)."""
+    """Regression: the drained node deleted the last intact copy (seed 961)."""
     data = bytes(LARGE)
     blob = chunk_list_of(data).id
     replicas = cluster[0].storage._layouts.replica_set(partition_of_blob(blob))
@@ -57,7 +57,7 @@ async def test_a_drained_node_relies_on_no_corrupt_cache(cluster):
 
 @in_cluster(4)
 async def test_a_drained_node_keeps_its_copies_until_others_have_read_theirs(cluster):
-    """Those were all corrupt, and it deleted the last good one (seed 20715)."""
+    """Regression: the other copies were corrupt, and the node deleted its own (seed 20715)."""
     blob = await put_everywhere(cluster)
     leaver, *others = cluster.nodes.values()
     good = leaver.disk.files[file_path(blob)]
@@ -125,7 +125,7 @@ async def test_a_node_is_drained_although_a_disk_cannot_read_what_it_has(cluster
 
 
 @in_cluster(4, config=replace(CONFIG, call_timeout_s=30.0))
-async def test_a_node_that_is_to_stay_after_all_drops_nothing(cluster):
+async def test_cancelled_drain_deletes_no_copies(cluster):
     blobs = await fill(cluster, 12, LARGE)
     leaver = cluster[2]
     before = [blob for blob in blobs if leaver.storage._blob_store.counts(blob)]
@@ -153,7 +153,7 @@ def _after(event, node):
 
 
 @in_cluster(5)
-async def test_a_disk_that_deletes_nothing_and_a_busy_index_do_not_end_the_node(cluster):
+async def test_disk_and_index_errors_do_not_stop_the_storage(cluster):
     """The harness fails when a storage has ended."""
     blobs = await fill(cluster, 10)
     leaver = cluster[2]
@@ -174,7 +174,7 @@ async def test_a_disk_that_deletes_nothing_and_a_busy_index_do_not_end_the_node(
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_a_drained_node_lets_go_of_what_others_sent_for_it_without_another_walk(world, seed):
+def test_drained_node_drops_copies_that_others_sent_without_a_rescan(world, seed):
     async def story(cluster):
         blobs = await fill(cluster, 6)
         leaver = cluster[3]

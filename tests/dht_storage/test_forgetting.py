@@ -58,7 +58,7 @@ async def bury(cluster, tag, at=0):
 
 
 @in_cluster()
-async def test_a_tombstone_goes_in_the_second_round_and_all_else_stays(cluster):
+async def test_second_round_removes_only_tombstones(cluster):
     tags = cluster[0].storage.tags
     await bury(cluster, "dead")
     await tags.append("alive", ENTRY)
@@ -237,7 +237,7 @@ async def test_a_layout_that_an_earlier_release_has_passed_on_keeps_the_versions
 
 @pytest.mark.quick
 @in_cluster(config=replace(CONFIG, tombstone_s=100.0))
-async def test_only_running_time_with_upgraded_nodes_counts(cluster):
+async def test_tombstone_removal_waits_for_running_time_and_upgraded_nodes(cluster):
     await bury(cluster, "dead")
     is_upgraded = False
     runs = [
@@ -399,7 +399,7 @@ def storm(world, seed):
 
 @pytest.mark.quick
 @pytest.mark.parametrize("seed", [0, pytest.param(1, marks=pytest.mark.slow)])
-def test_no_storm_loses_or_revives_a_value(world, seed):
+def test_random_faults_neither_lose_nor_revive_a_value(world, seed):
     story = storm(world, seed)
     assert [] == story.wrong
     assert story.forgotten

@@ -151,7 +151,7 @@ def test_a_full_bucket_keeps_the_old_contact_until_it_is_lost():
     assert len(table) == before
 
 
-def test_a_silent_contact_costs_a_hedge_and_is_not_in_the_result():
+def test_lookup_hedges_around_a_silent_contact_and_omits_it():
     silent, living = Contact(b"\x01" * 20, "a", 1), Contact(b"\x02" * 20, "b", 2)
     crawl = Crawl(b"\xff" * 20, bytes(20), [silent, living])
     assert [ask.contact for ask in crawl.start(0.0)] == [silent, living]
@@ -314,7 +314,7 @@ class Introduced(Alone):
 
 
 @in_cluster(0)
-async def test_a_few_members_greet_each_other_without_lookups(cluster, store):
+async def test_small_cluster_fills_its_tables_with_pings_only(cluster, store):
     bus, rng = Bus(), random.Random(3)
     names = [node_of_key(rng.randbytes(20)) for _ in range(4)]
     kademlias = []
@@ -343,8 +343,8 @@ class Known(Alone):
 
 
 @in_cluster(0)
-async def test_a_datagram_sent_again_from_elsewhere_moves_no_member(cluster, store):
-    """Found by the intruder of seed 36: lookups asked the node that had recorded a datagram."""
+async def test_replayed_datagram_does_not_change_a_members_address(cluster, store):
+    """Regression: lookups were sent to the address from which a datagram was replayed."""
     bus, me = Bus(), "a" * 32
     port = bus.port(me, ("10.0.0.1", 1))
     kademlia = Kademlia(me, port, Known(me), LayoutCache(store()), random.Random(1))

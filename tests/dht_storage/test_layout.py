@@ -115,7 +115,7 @@ def test_however_many_handovers_wait_nodes_can_be_given_up():
     assert [node.id for node in layout.nodes] == names[-1:]
 
 
-def test_all_that_are_left_of_a_lost_majority_must_answer():
+def test_all_survivors_of_a_lost_majority_are_needed_for_a_quorum():
     replica_set = ("a", "b", "c", "d", "e")
     assert remaining_of(replica_set, ("c", "d")) == (("a", "b", "", "", "e"),)
     assert list_acceptors(remaining_of(replica_set, ("c", "d"))) == ("a", "b", "e")
@@ -130,7 +130,7 @@ def test_unfinished_handovers_are_limited():
     assert "still in progress" in change(layout, add("one more")).refused
 
 
-def test_the_machine_tells_changes_once_and_survives_a_snapshot():
+def test_layout_machine_reports_each_change_once_and_restores_snapshots():
     seen: list[int] = []
     machine = LayoutMachine(lambda layout: seen.append(layout.epoch))
     machine.apply(1, encode(add("a")))
@@ -164,8 +164,8 @@ def test_nodes_that_wait_are_added_together_when_one_has_waited_long_enough():
         ("", None, ""),
     ],
 )
-def test_a_node_without_a_zone_is_where_it_was_or_where_all_others_are(others, before, after):
-    """One machine that was started without --zone got a copy of everything."""
+def test_node_without_a_zone_gets_its_previous_or_the_common_zone(others, before, after):
+    """Regression: a machine that was started without --zone got a copy of everything."""
     nodes = [StorageNode(f"n{number}", zone.strip()) for number, zone in enumerate(others)]
     entry = [] if before is None else [StorageNode("x", before)]
     layout = Layout(epoch=1, nodes=(*nodes, *entry))

@@ -148,8 +148,8 @@ async def test_many_missing_copies_share_requests_which_end_when_no_node_has_one
 
 
 @in_cluster(3, config=UNWALKED)
-async def test_a_node_tells_that_what_it_has_lost_is_rare_until_it_has_a_copy_again(cluster):
-    """The last holder counted three copies when it looked, and would not look again for hours."""
+async def test_lost_copy_is_reported_as_scarce_until_it_is_replaced(cluster):
+    """Regression: the last holder went on reporting three copies until its next scan."""
     blob = (await cluster[0].storage.blobs.put_bytes(b"x" * 300, durability=Durability.ALL)).id
     first, second, last = (
         cluster.by_id(node) for node in cluster[0].storage.blobs.replica_set(blob)

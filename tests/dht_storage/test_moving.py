@@ -41,7 +41,7 @@ async def fetch(node, blob=BLOB):
 
 
 @in_cluster(5)
-async def test_no_daemon_streams_a_large_blob(cluster):
+async def test_large_blobs_are_transferred_by_movers(cluster):
     assert await fetch(await put(cluster)) == (DATA, b"")
     assert PUSH not in cluster.network.calls
 
@@ -79,7 +79,7 @@ async def test_a_corrupt_source_is_set_aside_and_the_rest_comes_from_another(clu
 
 
 @pytest.mark.parametrize("size", [2 * MIB, 2 * MIB + 17])
-def test_a_file_that_has_grown_is_given_to_no_task(world, size):
+def test_blob_file_with_extra_bytes_is_not_given_to_a_task(world, size):
     async def scenario(cluster):
         blob = (await cluster[0].storage.blobs.put_bytes(DATA[:size])).id
         cluster[0].disk.files[file_path(blob)] += b"one more line\n"

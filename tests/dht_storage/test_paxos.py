@@ -90,8 +90,8 @@ class SlowDisk:
 
 
 @pytest.mark.parametrize("failing", [False, True])
-async def test_a_peek_tells_what_a_crash_would_leave(failing):
-    """A reader counted a value that one acceptor of two could not keep, and it was lost."""
+async def test_peek_returns_only_durable_values(failing):
+    """Regression: a reader counted a value that was not yet synced, and a crash lost it."""
     disk = SlowDisk()
     disk.failing = failing
     layouts = SimpleNamespace(epoch=1, layout=Layout(), unsaved=list, saved=lambda _: None)
@@ -117,7 +117,7 @@ def test_a_joint_quorum_needs_a_majority_of_every_set():
     assert not quorum.is_reached(["a"], (("a", "b"),))
 
 
-def test_a_read_is_settled_only_when_majorities_agree():
+def test_read_finds_a_chosen_value_only_when_a_quorum_agrees():
     sets = (("a", "b", "c"),)
     old, new = (
         AcceptorResponse(True, accepted=Ballot(1, "x")),
@@ -146,7 +146,7 @@ def test_a_repeated_operation_gets_its_first_answer():
 
 
 def test_a_late_duplicate_of_a_refused_operation_is_refused_for_the_same_reason():
-    """It was judged again, and "only if there is none" had come true meanwhile."""
+    """Regression: the duplicate was evaluated again, after its condition had become true."""
     opened, _ = perform(EMPTY, write(0, 1, "t"), KIND)
     opened, first = perform(opened, write(0, 1), KIND)
     opened, _ = perform(opened, Operation(encode(Delete()), "t", 2), KIND)
@@ -158,7 +158,7 @@ def test_a_late_duplicate_of_a_refused_operation_is_refused_for_the_same_reason(
     assert reply.result is Result.APPLIED
 
 
-def test_losing_a_race_leaves_nothing_to_remember():
+def test_failed_compare_and_set_is_not_recorded_in_the_session():
     """Clients that compare and set in a loop would fill the register with their refusals."""
     opened = EMPTY
     for number in range(3):
@@ -167,7 +167,7 @@ def test_losing_a_race_leaves_nothing_to_remember():
     assert (reply.result, same) == (Result.REFUSED, opened)
 
 
-def test_refusals_that_are_forgotten_are_not_judged_again():
+def test_retry_of_an_evicted_refusal_is_not_applied():
     opened, _ = perform(EMPTY, write(0, 1, "t"), KIND)
     for sequence in range(1, REFUSALS_MAX + 11):
         opened, _ = perform(opened, write(0, sequence), KIND)
@@ -185,19 +185,19 @@ def test_many_losers_of_a_race_do_not_displace_the_winners_session():
     assert perform(opened, write(0, 1, "winner"), KIND) == (opened, won)
 
 
-def test_nodes_that_know_no_refusals_judge_a_duplicate_anew():
-    """They took all that is listed as an operation for a success."""
+def test_older_releases_do_not_mistake_a_refusal_for_a_success():
+    """Regression: older releases treated every recorded operation as successful."""
     opened, _ = perform(EMPTY, write(0, 1, "t"), KIND)
     opened, _ = perform(opened, write(0, 7), KIND)
     assert opened.sessions[-1].sequences == ()
 
 
-def test_what_answers_something_takes_no_session():
+def test_operation_with_an_output_must_not_have_a_session():
     same, reply = perform(EMPTY, Operation(encode(Create(b"v")), "s", 1), KIND)
     assert (reply.result, same) == (Result.REFUSED, EMPTY)
 
 
-def test_a_late_duplicate_of_what_found_nothing_to_change_changes_nothing():
+def test_late_duplicate_of_a_no_op_changes_nothing():
     delete = Operation(encode(Delete()), "s", 1)
     opened, reply = perform(EMPTY, delete, KIND)
     assert (reply.result, reply.version, opened.content) == (Result.KEPT, 0, None)
@@ -208,7 +208,7 @@ def test_a_late_duplicate_of_what_found_nothing_to_change_changes_nothing():
     assert (again.content, reply.result) == (None, Result.APPLIED)
 
 
-def test_a_retry_beyond_memory_is_never_applied():
+def test_retry_older_than_the_session_record_is_not_applied():
     opened = EMPTY
     for sequence in range(1, RECENT_MAX + 11):
         opened, _ = perform(opened, write(sequence - 1, sequence), KIND)
@@ -238,7 +238,7 @@ def test_sessions_are_limited_and_the_least_recent_goes_first():
     assert names == [f"s{number}" for number in range(1, SESSIONS_MAX + 1)]
 
 
-def test_a_crowd_of_writers_is_remembered_for_an_hour():
+def test_sessions_beyond_the_minimum_are_kept_for_an_hour():
     def late(version, session, at):
         return msgspec.structs.replace(write(version, 1, session), at=at)
 
@@ -279,7 +279,7 @@ def test_round_0_counts_only_when_all_acceptors_accepted():
 
 
 @given(seed=st.integers(0, 10**6), moves=st.booleans())
-def test_two_values_are_never_chosen_one_after_the_other_without_the_first(seed, moves):
+def test_every_chosen_value_extends_the_previous_one(seed, moves):
     """Three proposers append to a list with lost messages, restarts and a joint layout change.
 
     Proposals of round 0 are made at any time and arrive in any order, while readers read: of two
@@ -378,7 +378,7 @@ def attempt(
 
 
 @pytest.mark.parametrize("name", ["", "x" * 1025])
-def test_names_that_no_register_can_have_are_malformed(name):
+def test_invalid_register_names_are_rejected(name):
     with pytest.raises(BadMessage):
         row_key(name)
 
@@ -387,7 +387,7 @@ def test_names_that_no_register_can_have_are_malformed(name):
     ("size", "kept"),
     [(100, PROMISES_MAX), (1 << 20, PROMISES_BYTES_MAX >> 20), (PROMISES_BYTES_MAX + 1, 1)],
 )
-def test_a_coordinator_remembers_the_newest_values_as_far_as_they_fit(size, kept):
+def test_promise_cache_evicts_the_oldest_beyond_its_limits(size, kept):
     promises = PromiseCache()
     for round_ in range(2):
         for number in range(PROMISES_MAX + 10):

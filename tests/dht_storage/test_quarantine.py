@@ -50,7 +50,7 @@ def deleted(head, version=3):
     return verdict.content
 
 
-def test_a_deleted_tag_is_there_for_undelete_alone():
+def test_deleted_tag_is_visible_only_to_undelete():
     old = TagHead((Entry(("x",)),), {"a": "v"}, 1.0, "ann")
     gone = deleted(old)
     assert KIND.is_hidden(gone)
@@ -89,8 +89,8 @@ def test_a_quarantine_ends_when_two_generations_ask_for_it():
     assert isinstance(KIND.apply(TagHead(), 4, encode(EndQuarantine(4, 8))), Refuse)
 
 
-def test_nodes_that_know_no_quarantine_see_no_tag():
-    """They look at the second field only, and took a deleted tag for a living one."""
+def test_older_releases_see_a_quarantined_tag_as_missing():
+    """Regression: older releases read only `data`, and took a deleted tag for a live one."""
     opened = DecodedValue(4, deleted(TagHead(attributes={"a": "v"})), ())
     data = encode_value(opened, KIND)
     assert cbor2.loads(data)[:2] == [4, None]
@@ -144,7 +144,7 @@ async def test_a_new_tag_takes_the_place_of_the_deleted_one(cluster):
 
 
 @in_cluster()
-async def test_what_is_deleted_now_is_gone_for_good(cluster):
+async def test_tag_deleted_with_now_cannot_be_restored(cluster):
     tags = cluster[0].storage.tags
     for name in ("a", "b"):
         await tags.append(name, [["x"]], caller=Caller("secret"))

@@ -59,7 +59,7 @@ async def test_writes_over_a_quota_are_refused_on_every_node(cluster):
 
 
 @in_cluster(3)
-async def test_what_was_deleted_counts_no_more_after_the_next_count(cluster):
+async def test_deleted_tags_free_their_quota_after_the_next_count(cluster):
     node = cluster[0]
     await node.storage.quotas.set(PREFIX)
     await store(node, "logs:a", 900)
@@ -99,7 +99,7 @@ async def test_nothing_is_refused_while_usage_cannot_be_counted(cluster):
     await cluster[0].storage.quotas.admit(covering, size=10**9)
 
 
-def test_a_node_outlives_quotas_that_are_too_much_to_count(world, monkeypatch):
+def test_node_keeps_working_when_usage_is_too_large_to_count(world, monkeypatch):
     """And it tries again after a minute only, not with each write."""
     monkeypatch.setattr(usage, "BLOBS_MAX", 1)
 
@@ -135,7 +135,7 @@ async def test_an_old_count_refuses_nothing_once_there_is_too_much_to_count(clus
 
 
 @in_cluster(1)
-async def test_a_prefix_that_no_tag_can_have_is_refused_and_harmless_where_it_is_kept(cluster):
+async def test_invalid_quota_prefix_is_rejected_and_harmless_if_stored(cluster):
     bad = Quota(QuotaKind.PREFIX, "logs.", tags_max=1)
     with pytest.raises(BadName):
         await cluster[0].storage.quotas.set(bad)
@@ -177,7 +177,7 @@ async def test_a_count_that_takes_long_holds_writers_up_only_once(cluster, monke
     assert loop.time() == waited
 
 
-def test_there_are_not_too_many_quotas(world, monkeypatch):
+def test_number_of_quotas_is_limited(world, monkeypatch):
     monkeypatch.setattr(quotas, "QUOTAS_MAX", 2)
 
     async def story(cluster):

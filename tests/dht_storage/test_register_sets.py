@@ -57,7 +57,7 @@ def planned(layout, *, dead="", unknown="", now=100.0, more=(), **options):
         ("aabb", 0, 0, 0),
     ],
 )
-def test_size_zones_and_request_decide(nodes, present, requested, wanted):
+def test_register_replicas_depend_on_size_zones_and_request(nodes, present, requested, wanted):
     layout = layout_of(nodes, register_replicas=present, requested=requested)
     assert wanted == register_replicas_wanted(layout)
 

@@ -512,7 +512,7 @@ async def test_registers_of_some_partitions_are_listed_page_by_page(cluster):
 
 
 @in_cluster(1)
-async def test_others_have_their_turn_while_registers_are_listed(cluster, monkeypatch):
+async def test_listing_registers_yields_to_the_event_loop(cluster, monkeypatch):
     store, at_once = cluster[0].log, [0]
     store.fill({row_key(f"r/{number}"): b"" for number in range(PAGE_ROWS)})
     scan = store.scan
@@ -555,7 +555,7 @@ async def test_a_corrupt_value_on_one_disk_changes_nothing_and_is_replaced(
 
 @pytest.mark.parametrize("corrupt", range(3))
 @in_cluster(3)
-async def test_a_corrupt_promise_costs_one_acceptor_and_no_node(cluster, corrupt):
+async def test_corrupt_promise_disables_only_that_register_on_that_node(cluster, corrupt):
     for name in ("x", "y"):
         await cluster[0].storage.registers.create(name, b"first")
     await asyncio.sleep(1)
@@ -580,7 +580,7 @@ async def test_a_tag_is_listed_although_one_node_cannot_read_its_entry(cluster, 
 
 
 @in_cluster(1)
-async def test_no_flipped_bit_of_a_row_passes_for_another_promise_or_value(cluster):
+async def test_every_flipped_bit_in_a_row_is_detected(cluster):
     await cluster[0].storage.registers.create("x", b"first")
     await asyncio.sleep(1)
     [before] = await cluster[0].storage._rows.respond([Peek("r/x")])
@@ -652,7 +652,7 @@ async def test_a_corrupt_row_is_not_returned_and_hides_no_other(cluster):
 
 @pytest.mark.parametrize("flip", [0x80, 0x01])
 @in_cluster(3)
-async def test_a_corrupt_name_ends_neither_listings_nor_handovers(cluster, flip):
+async def test_corrupt_name_does_not_abort_listings_or_handovers(cluster, flip):
     """Nor collections, which read all registers too; it may still look like a name."""
     for number in range(5):
         await cluster[0].storage.tags.append(f"tag{number}", [["raw://x"]])

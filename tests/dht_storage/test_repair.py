@@ -67,7 +67,7 @@ def test_a_node_that_has_received_a_copy_meanwhile_is_not_sent_it_again():
     assert backlog.take() is not None, "it has lost its copy since"
 
 
-def test_to_whom_a_copy_could_not_be_given_it_is_offered_ever_more_seldom():
+def test_failed_transfer_is_retried_with_backoff():
     backlog = Backlog()
     now, pauses = 0.0, []
     for _ in range(9):
@@ -123,7 +123,7 @@ def test_progress_tells_what_is_left_and_how_long_it_takes():
 
 @pytest.mark.quick
 @given(st.lists(st.tuples(st.integers(1, 3), st.integers(0, 9), st.integers(0, 5)), max_size=30))
-def test_what_is_left_is_what_was_added_and_not_finished(adds):
+def test_backlog_counts_only_unfinished_transfers(adds):
     backlog = Backlog()
     known: dict[str, int] = {}
     for number, (copies, size, name) in enumerate(adds):
@@ -142,7 +142,7 @@ def test_what_is_left_is_what_was_added_and_not_finished(adds):
 # -- the pace
 
 
-def test_a_pace_lets_so_many_bytes_pass_and_no_more():
+def test_rate_limiter_enforces_its_rate():
     pace = RateLimiter()
     assert pace.reserve(50, 100, 7.0) == 0.0
     assert pace.reserve(50, 100, 7.0) == 0.5
@@ -153,7 +153,7 @@ def test_a_pace_lets_so_many_bytes_pass_and_no_more():
 
 
 @in_cluster(0)
-async def test_background_work_yields_to_people_unless_it_is_in_a_hurry(cluster):
+async def test_throttle_slows_down_for_foreground_work_unless_hurried(cluster):
     loop, traffic = asyncio.get_running_loop(), Traffic()
     throttle = Throttle(traffic, 1000, 100)
 
@@ -198,7 +198,7 @@ def all_in_place(cluster, blobs):
 
 @in_cluster(10)
 async def test_when_one_of_ten_nodes_is_lost_all_others_send_and_receive(cluster):
-    """No single source, no single target: the issue's demand, on ten nodes."""
+    """Rebuilding must not depend on a single sender or a single receiver."""
     blobs = await fill(cluster, 300)
     victim = cluster[3]
     held = sum(victim.id in replica_set_of(cluster, blob) for blob in blobs)
@@ -390,7 +390,7 @@ async def test_replicas_are_checked_only_when_replica_sets_change(cluster):
 
 @pytest.mark.parametrize("size", [300, LARGE])
 @in_cluster(3, config=replace(CONFIG, repair_interval_s=3600.0))
-async def test_a_copy_that_could_not_be_given_is_offered_again_soon_but_not_at_once(cluster, size):
+async def test_repair_retries_a_failed_transfer_after_a_pause(cluster, size):
     blobs = await fill(cluster, 12, size)
     joined = cluster.start("n3")
     await joined.storage.wait_started()

@@ -46,7 +46,7 @@ def test_a_number_of_copies_is_1_to_7(value):
 
 
 @in_cluster(4)
-async def test_a_put_for_a_tag_waits_for_what_the_tag_says(cluster):
+async def test_put_uses_the_tags_durability(cluster):
     tags = cluster[0].storage.tags
     assert durability_of(await tags.attributes("t")) is Durability.QUORUM
     await tags.append("t", [["http://x/"]])
@@ -88,7 +88,7 @@ def test_a_request_for_copies_never_reduces_them(standing, asked, after):
 @pytest.mark.quick
 @pytest.mark.parametrize("unique", [False, True])
 @in_cluster(6, config=TUNED)
-async def test_the_copies_that_an_append_asks_for_outlast_it(cluster, unique):
+async def test_replicas_requested_by_an_append_become_the_tags_setting(cluster, unique):
     storage = cluster[0].storage
     blob = await storage.blobs.put_bytes(b"a" * 20, replicas=5, durability=Durability.ALL)
     urls = [[f"blob:{blob.id}"]]
@@ -165,7 +165,7 @@ async def test_a_tag_gets_more_copies_at_once_and_fewer_after_a_collection(clust
 
 @pytest.mark.quick
 @in_cluster(4, config=TUNED)
-async def test_a_tag_that_wants_one_copy_of_its_blobs_keeps_its_own_list_as_safe_as_any(cluster):
+async def test_segments_of_a_single_copy_tag_keep_the_default_replicas(cluster):
     loop = asyncio.get_running_loop()
     cluster.wall_time = lambda: 1.5e9 + loop.time()
     storage = cluster[0].storage

@@ -42,7 +42,7 @@ def test_the_id_does_not_depend_on_how_a_stream_is_cut(cuts, seed):
     assert chunker.chunk_list() == chunk_list_of(data)
 
 
-def test_the_id_names_the_content_and_the_size():
+def test_blob_id_depends_on_content_and_size():
     chunks = chunk_list_of(b"hello")
     assert check_id(chunks.id) == chunks.id
     assert chunks.matches(chunks.id)
@@ -162,6 +162,6 @@ def test_a_layout_of_an_earlier_release_is_read():
 
 
 @pytest.mark.parametrize("data", [b"", b"\xff", b"\x01", b"\x81\x81", b"\x9f" * 3000])
-def test_bytes_that_are_no_message_are_malformed(data):
+def test_invalid_bytes_raise_bad_message(data):
     with pytest.raises(BadMessage):
         decode(data, Layout)

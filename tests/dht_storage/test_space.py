@@ -64,7 +64,7 @@ def counting(cluster, blob):
         (GIB - 1, 1000 * GIB, SpaceState.READ_ONLY),
     ],
 )
-def test_the_smaller_of_share_and_bytes_counts(free, total, state):
+def test_space_threshold_is_the_smaller_of_fraction_and_bytes(free, total, state):
     assert state_of(free, total, CONFIG) is state
 
 
@@ -128,7 +128,7 @@ async def test_full_replicas_are_not_asked_repeatedly(cluster):
 
 
 @in_cluster(5)
-async def test_a_full_node_counts_for_nothing_in_its_own_puts(cluster):
+async def test_full_node_does_not_count_as_a_replica_of_its_own_puts(cluster):
     data = random.Random(1).randbytes(100_000)
     blob = chunk_list_of(data).id
     replica_set = cluster[0].storage.blobs.replica_set(blob)
@@ -234,7 +234,7 @@ def test_room_is_made_within_hours_of_a_deletion(world):
 
 @pytest.mark.quick
 @pytest.mark.parametrize("at_a_time", [7, 50_000])
-def test_caches_go_when_space_is_low_and_copies_that_count_stay(world, monkeypatch, at_a_time):
+def test_low_space_evicts_caches_but_not_replicas(world, monkeypatch, at_a_time):
     monkeypatch.setattr(space, "EVICTIONS_MAX", at_a_time)
     monkeypatch.setattr(space, "PAGE_ROWS", 5)
 
@@ -374,7 +374,7 @@ def test_disks_that_fill_up_and_nodes_that_crash_lose_nothing_together(world, se
 
 
 @in_cluster(2)
-async def test_what_jobs_need_to_end_is_taken_by_a_node_that_is_low_on_space(cluster):
+async def test_node_low_on_space_accepts_vital_blobs(cluster):
     first, second = cluster.nodes.values()
     fill_up(second, 8 * MIB)
     await asyncio.sleep(space.AGE_S)
@@ -385,7 +385,7 @@ async def test_what_jobs_need_to_end_is_taken_by_a_node_that_is_low_on_space(clu
 
 @pytest.mark.parametrize("is_noticed", [True, False])
 @pytest.mark.parametrize("size", [*SIZES, 3 * MIB])
-def test_what_jobs_need_to_end_is_stored_through_a_node_whose_disk_is_full(world, size, is_noticed):
+def test_vital_blob_can_be_put_through_a_full_node(world, size, is_noticed):
     async def story(cluster):
         full, *others = cluster.nodes.values()
         fill_up(full, 0)

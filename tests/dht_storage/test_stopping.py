@@ -42,7 +42,7 @@ class _Silent:
 
 
 async def test_operations_that_are_under_way_end_when_the_storage_stops():
-    """Found by seed 4: a request handler waited for ever, and the node's stop for it."""
+    """Regression: a request handler waited forever, which blocked the node's shutdown."""
     background = Background()
     proposer = _proposer(background)
     async with asyncio.TaskGroup() as group:

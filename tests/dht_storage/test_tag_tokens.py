@@ -102,7 +102,7 @@ async def test_the_token_that_creates_a_tag_is_demanded_from_then_on(cluster):
 
 
 @in_cluster()
-async def test_what_was_denied_stays_undone_when_it_arrives_once_more(cluster):
+async def test_duplicate_of_a_denied_write_is_denied_too(cluster):
     tags, ann = cluster[0].storage.tags, Caller("secret")
     await tags.append("a", [["x"]], caller=ann)
     for _ in range(2):
@@ -113,7 +113,7 @@ async def test_what_was_denied_stays_undone_when_it_arrives_once_more(cluster):
 
 
 @in_cluster()
-async def test_tokens_change_go_and_are_forgotten_with_the_tag(cluster):
+async def test_tokens_can_be_changed_and_removed_and_end_with_the_tag(cluster):
     tags = cluster[0].storage.tags
     await tags.append("a", [["x"]])
     with pytest.raises(NoSuchTag):
@@ -157,7 +157,7 @@ async def test_no_token_is_kept_in_clear(cluster):
 
 
 @in_cluster()
-async def test_tokens_are_told_to_callers_who_may_know_them(cluster):
+async def test_only_authorized_callers_can_read_tokens(cluster):
     tags, others = cluster[0].storage.tags, cluster[1].storage.tags
     await tags.append("a", [["x"]])
     for kind in TokenKind:
@@ -174,7 +174,7 @@ async def test_tokens_are_told_to_callers_who_may_know_them(cluster):
 
 
 @in_cluster()
-async def test_a_token_of_which_only_a_hash_is_left_says_so(cluster):
+async def test_reading_a_hash_only_token_reports_an_error(cluster):
     tags, writer = cluster[0].storage.tags, Caller("w")
     await tags.append("a", [["x"]], caller=writer)
     old = SetToken(TokenKind.READ, keep("r", SALT, b""), 0.0, Claim("w"))

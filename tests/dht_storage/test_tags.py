@@ -30,7 +30,7 @@ async def test_appending_nothing_creates_a_tag_and_changes_none(cluster):
 
 
 @in_cluster()
-async def test_unique_appends_leave_out_what_is_there_and_reverse_the_rest(cluster):
+async def test_unique_append_skips_duplicates_and_reverses_new_entries(cluster):
     tags = cluster[0].storage.tags
     await tags.append("set", [["a"], ["b"]], unique=True)
     await tags.append("set", [["b"], ["c"], ["c"], ["d"]], unique=True)
@@ -59,7 +59,7 @@ async def test_the_same_operation_twice_is_applied_once(cluster):
 @pytest.mark.quick
 @in_cluster()
 async def test_a_refused_write_that_arrives_twice_is_refused_twice(cluster):
-    """The tag was deleted before the second arrived, which then created an unwanted tag."""
+    """Regression: a duplicate that arrived after a deletion created an unwanted tag."""
     tags = cluster[0].storage.tags
     await tags.append("a", [["x"]])
     for number, unique in enumerate((False, True)):
@@ -75,7 +75,7 @@ async def test_a_refused_write_that_arrives_twice_is_refused_twice(cluster):
 
 
 @in_cluster()
-async def test_a_unique_append_that_found_all_there_does_nothing_later(cluster):
+async def test_retry_of_a_no_op_unique_append_changes_nothing(cluster):
     tags = cluster[0].storage.tags
     await tags.append("a", [["x"]])
     await tags.append("a", [["x"]], unique=True, op_id=("me", 1))
@@ -85,7 +85,7 @@ async def test_a_unique_append_that_found_all_there_does_nothing_later(cluster):
 
 
 @in_cluster()
-async def test_unique_appends_with_numbers_of_their_own_go_on_after_a_lost_race(cluster):
+async def test_unique_append_with_an_operation_id_retries_after_a_conflict(cluster):
     async def append(number):
         tags = cluster[number % 3].storage.tags
         await tags.append("race", [[f"{number}"]], unique=True, op_id=(f"s{number}", 1))
@@ -234,7 +234,7 @@ async def test_a_page_is_full_although_nodes_have_more_than_their_share(cluster,
 
 @pytest.mark.quick
 @in_cluster(6)
-async def test_a_glance_has_what_a_majority_has_of_existing_tags(cluster):
+async def test_read_unconfirmed_returns_existing_tags_that_a_majority_has(cluster):
     storage, names = cluster[0].storage, [f"t{number}" for number in range(30)]
     for name in names:
         blob = await storage.blobs.put_bytes(name.encode(), owner="me")
@@ -266,7 +266,7 @@ async def test_listing_names_the_partitions_that_did_not_answer(cluster):
 
 
 @in_cluster(0)
-async def test_a_node_without_a_layout_says_so(cluster):
+async def test_node_without_a_layout_raises_unavailable(cluster):
     node = cluster.start("n0")
     await node.storage.wait_started()
     with pytest.raises(Unavailable):

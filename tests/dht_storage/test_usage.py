@@ -18,7 +18,7 @@ async def put(cluster, size, seed):
 
 
 @in_cluster(5)
-async def test_each_blob_counts_once_for_each_question(cluster):
+async def test_each_blob_counts_once_per_query(cluster):
     small, large = await put(cluster, 10, 1), await put(cluster, 100_000, 2)
     tags = cluster[1].storage.tags
     await tags.append("logs:a", [[small], [large]], caller=Caller(name="ann"))
@@ -72,7 +72,7 @@ def test_counting_many_blobs_lets_other_tasks_run(world, monkeypatch):
 
 
 @in_cluster(3)
-async def test_a_count_that_would_be_too_small_is_none(cluster):
+async def test_incomplete_usage_count_raises_an_error(cluster):
     await cluster[0].storage.tags.append("t", [["http://x/"]])
     await cluster.crash("n1")
     await cluster.crash("n2")

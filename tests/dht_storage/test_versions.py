@@ -86,7 +86,7 @@ async def test_concurrent_replaces_keep_each_others_versions(cluster):
 
 
 @in_cluster(1)
-async def test_versions_cost_what_their_changes_removed(cluster):
+async def test_versions_store_only_the_removed_entries(cluster):
     tags = cluster[0].storage.tags
     entries = [(f"part-{number:0100}",) for number in range(1000)]
     for hour in range(100):

@@ -15,7 +15,7 @@ def watch_of(node):
 
 
 @in_cluster(3)
-async def test_it_follows_the_selected_registers_with_its_prefix(cluster):
+async def test_watch_tracks_selected_registers_with_its_prefix(cluster):
     registers, watch = cluster[0].storage.registers, watch_of(cluster[1])
     for key in ("job/a", "job/b", "job/c", "other"):
         await registers.create(key, b"active")
@@ -26,7 +26,7 @@ async def test_it_follows_the_selected_registers_with_its_prefix(cluster):
 
 
 @in_cluster(3)
-async def test_it_loads_what_was_there_before_and_can_catch_up(cluster):
+async def test_watch_loads_existing_registers_and_refreshes_stale_ones(cluster):
     registers, names = cluster[0].storage.registers, [f"{n}" for n in range(SCAN_ROWS + 2)]
     for name in names:
         await registers.create(f"job/{name}", b"active")
