@@ -16,9 +16,9 @@ class Durability(enum.StrEnum):
     """How many copies of a blob must be on disk before its upload is acknowledged."""
 
     LOCAL = "local"
-    """This node has a synced copy; for data that can be recreated."""
+    """The receiving node has a synced copy. Use this for data that can be recreated."""
     QUORUM = "quorum"
-    """Two nodes (one in a cluster of one) have synced copies, in two zones if two can take them."""
+    """Two nodes have synced copies, in different zones if possible. A lone node needs one."""
     ALL = "all"
     """Every node of the replica set has a synced copy."""
 

@@ -48,7 +48,7 @@ ROWS = b"dht/blob/"
 CHUNKS = b"dht/chunks/"
 INLINE = b"dht/inline/"
 OWNED = b"dht/owned/"
-"""An empty row for each owner and blob, which is written together with the blob's row."""
+"""The prefix of the index of blobs by owner, which is updated together with each blob's row."""
 SPOOL = "dht/spool"
 INLINE_FILES = "dht/inline"
 SET_ASIDE = "dht/set_aside"
@@ -56,7 +56,7 @@ BLOBS = "dht/blobs"
 
 
 Judgement = Callable[[str, BlobRow], tuple[Verdict, BlobRow]]
-"""Takes a blob's id and row; returns the verdict, and the row to store if the copy stays."""
+"""Given a blob's ID and row, returns the verdict, and the row to store if the copy stays."""
 
 
 class CorruptCopy(Exception):

@@ -12,7 +12,7 @@ from peerdisco_dht.blobs.identity import HASH_BYTES
 BITS_PER_ID = 16
 BITS_MIN = 1 << 12
 PROBES = struct.Struct("<4Q")
-"""Splits an id into four numbers that each pick a bit; ids are hashes already."""
+"""Splits a digest into four numbers that each select a bit, so no further hashing is needed."""
 
 
 class BloomFilter:

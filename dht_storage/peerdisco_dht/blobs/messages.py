@@ -15,13 +15,13 @@ class Role(enum.StrEnum):
     """Whether a node's copy is a replica or a cache."""
 
     REPLICA = "replica"
-    """Counts for durability; kept until it is released."""
+    """The copy counts towards durability, and is kept until it is released."""
     CACHE = "cache"
-    """Kept for speed only."""
+    """The copy only speeds up reads, and may be evicted."""
 
 
 class Where(enum.StrEnum):
-    """Where a node's copy is stored."""
+    """Whether a node stores a blob in a file, inside its index, or no longer at all."""
 
     FILE = "file"
     INLINE = "inline"
@@ -128,15 +128,15 @@ class Holds(Message, frozen=True, array_like=True):
 
 
 class Copy(enum.StrEnum):
-    """The result of a request to hold or to store a blob."""
+    """Whether a node has a blob after being asked to store or keep it, and if not, why."""
 
     HELD = "held"
-    """Verified, durable, and counted as a replica."""
+    """The node has a verified, durable copy that counts as a replica."""
     MISSING = "missing"
     RELEASED = "released"
     """Every pin of the blob was released; the pins are in the response."""
     FULL = "full"
-    """Missing, and there is no space for it."""
+    """The node has no copy, and no space for one."""
     FAILED = "failed"
 
 

@@ -54,7 +54,7 @@ class Moved:
 
 
 Piece = bytes | FileWanted | Moved
-"""What the source of a put yields; only `bytes` if the blob is vital."""
+"""An item from an upload's source. The source of a vital blob may yield only bytes."""
 
 
 @dataclass(frozen=True, slots=True)

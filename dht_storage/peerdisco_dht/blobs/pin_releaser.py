@@ -29,10 +29,10 @@ ENDED_MAX = 1000
 OWNERS_AT_A_TIME = 64
 """How many owners have their pins released concurrently, so that they share commits."""
 LATE_S = 2.0
-"""Late pins are released after this time, so that the put that brings them can end as usual."""
+"""A pin of an ended owner is released after this delay, so that its upload can finish first."""
 RETRY_S = 5.0
 RETRIES_MAX = 120
-"""Retries for a node that missed a request. Releases before 0.4.0 miss every request."""
+"""How often a node that missed a request is asked again. Releases before 0.4.0 miss them all."""
 
 
 class PinReleaser:
@@ -50,7 +50,7 @@ class PinReleaser:
         self._blob_store = blob_store
         self._repair = repair
         self._ended: BoundedDict[str, bool] = BoundedDict(ENDED_MAX)
-        """For each ended owner, whether another release is due."""
+        """For each ended owner, whether the release of a late pin is already scheduled."""
         self._missed: dict[NodeId, BoundedDict[str, None]] = {}
         self._retries: dict[NodeId, int] = {}
         blob_store.on_claimed(self._on_pinned)

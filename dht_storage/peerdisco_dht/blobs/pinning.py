@@ -31,7 +31,7 @@ from peerdisco_dht.ports import NodeId
 
 PIN = Method("dht/blob/pin", PinRequest, StoredItems)
 EPOCH_CHANGES_MAX = 4
-"""How often one pinning is tried while the layout keeps changing."""
+"""Maximum number of attempts to pin blobs while the layout keeps changing."""
 RECENT_MAX = 50_000
 RECENT_S = 600.0
 LONE_COPY_READ_S = 60.0
@@ -39,7 +39,7 @@ LONE_COPY_READ_S = 60.0
 REPLICATION_WAIT_S = 5.0
 """How long a change of a tag waits for repair when only one replica of a blob is left."""
 RECENT_SHARE = 4
-"""A put through this node counts as a pin for RECENT_S, or its lease divided by this if less."""
+"""A recent upload replaces a pin only for `lease_s` divided by this, and at most for RECENT_S."""
 
 
 class Pinner:

@@ -15,11 +15,11 @@ from __future__ import annotations
 from peerdisco_common.codec import Message
 
 LIVE_MAX = 64
-"""Most owners that are tracked for a blob; with more, it stays until garbage collection."""
+"""A blob with more owners than this is marked as SHARED, and only garbage collection deletes it."""
 GONE_MAX = 64
-"""Released pins remembered; forgetting one can bring a blob back, but never lose one."""
+"""How many released pins are remembered. Forgetting one may revive a blob, but never loses one."""
 SHARED = "*"
-"""The pin that stands for more owners than can be distinguished; never released."""
+"""A pin that replaces all others when a blob has too many owners. It is never released."""
 TAG_OWNER = "@tags"
 """The owner of the pins of tags' blobs; only the garbage collection releases them."""
 SEGMENT_OWNER = "tags"

@@ -63,9 +63,9 @@ GET = "dht/blob/get"
 RELEASE = Method("dht/blob/release", Release, Stored)
 
 LENGTH = struct.Struct(">I")
-"""The length in front of a Header."""
+"""The format of the length prefix that precedes a Header in a download."""
 PROGRESS = b"."
-"""Precedes the response to a pull whenever more has arrived, so that the sender keeps waiting."""
+"""A keepalive byte that is sent during a pull, so that the sender does not time out."""
 
 Fill = Callable[[Offer, ChunkList, Spool], AsyncGenerator[None, None]]
 """Writes an offered blob to a spool and verifies it; yields when it has made progress."""

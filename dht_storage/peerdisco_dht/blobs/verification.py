@@ -29,10 +29,10 @@ find none remembered, and read everything twice.
 """
 
 PROMOTIONS_MAX = 4
-"""Concurrent reads of copies that become replicas: a drained node requests hundreds."""
+"""Maximum concurrent verifications of copies that become replicas. A drain requests hundreds."""
 
 DEPARTURES_MAX = 4
-"""Concurrent reads that let another node delete its copy; no client waits for them."""
+"""Maximum concurrent verifications for peers that want to delete their own copies."""
 
 
 class Verifier:
@@ -49,7 +49,7 @@ class Verifier:
         self._departures = asyncio.Semaphore(DEPARTURES_MAX)
         self._read_at: BoundedDict[str, float] = BoundedDict(TRUSTED_MAX)
         self._hurried: Counter[str] = Counter()
-        """Blobs that a foreground caller waits for, also while they are read in the background."""
+        """The blobs that a client is waiting for, whose verification is therefore not throttled."""
 
     async def is_good(self, blob: str, *, within_s: float = TRUSTED_S) -> bool:
         """Return True if this node has an intact copy of a blob. A corrupt copy is set aside.

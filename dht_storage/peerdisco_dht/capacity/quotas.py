@@ -46,7 +46,7 @@ TRIES_MAX = 8
 
 
 class QuotaKind(enum.StrEnum):
-    """How a quota selects its tags."""
+    """Whether a quota applies to the tags of an owner, or to the tags with a name prefix."""
 
     OWNER = "owner"
     PREFIX = "prefix"

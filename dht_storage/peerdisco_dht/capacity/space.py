@@ -25,10 +25,10 @@ from peerdisco_dht.ports import Address, Disk, Members, NodeId
 logger = logging.getLogger(__name__)
 
 AGE_S = 1.0
-"""The disk is asked again when the last measurement is older."""
+"""The free space is measured again when the last measurement is older than this."""
 EVICTION_INTERVAL_S = 30.0
 EVICTION_PAUSE = 4
-"""The pause between two scans, as a multiple of their duration: they may take minutes."""
+"""The pause between two scans for caches, as a multiple of a scan's duration."""
 EVICTIONS_MAX = 20_000
 """Maximum number of caches that are evicted after one scan."""
 PAGE_ROWS = 500
@@ -37,13 +37,13 @@ CACHE_IDLE_S = 600.0
 
 
 class SpaceState(enum.StrEnum):
-    """How a node reacts to the amount of free space."""
+    """Whether a node has enough free disk space, is low on space, or is too full for any writes."""
 
     OK = "ok"
     LOW = "low"
-    """Accepts no new copies."""
+    """The node accepts no new replicas, except small vital blobs."""
     READ_ONLY = "read-only"
-    """Accepts neither new copies nor puts of clients."""
+    """The node accepts neither new replicas nor uploads from clients."""
 
 
 class Space(Message, frozen=True, array_like=True):

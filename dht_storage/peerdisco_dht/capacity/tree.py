@@ -26,7 +26,7 @@ SEPARATOR = ":"
 ROWS_MAX = 1_000_000
 """Maximum number of tags and folders in one count."""
 COUNTS_MAX = 8
-"""Prefixes whose counts a node keeps; the smallest count is evicted for a new one."""
+"""Maximum number of prefixes with cached counts. The smallest count is evicted first."""
 FRESH_S = 2.0
 FRESH_SHARE = 20
 """A count is fresh for FRESH_S, or for this multiple of its duration if that is longer."""
@@ -245,7 +245,7 @@ class _Builder:
         return self._levels
 
     async def _enter(self, tag: str) -> None:
-        """Close the open folders that do not contain the tag, and open those that do."""
+        """Finish the folders that do not contain `tag`, and start those that do."""
         while not tag.startswith(self._open[-1].name):
             await self._close()
         while end := tag.find(SEPARATOR, len(self._open[-1].name)) + 1:

@@ -40,7 +40,7 @@ logger = logging.getLogger(__name__)
 MARK = Method("dht/collection/mark", MarkPartitions, Marked)
 PEEKS_AT_A_TIME = 64
 TRIES_MAX = 3
-"""Maximum number of tries when the layout's epoch changes, but not its placement."""
+"""Maximum number of attempts to mark, if the layout changes without moving any data."""
 
 
 @dataclass(frozen=True, slots=True)

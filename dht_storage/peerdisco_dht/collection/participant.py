@@ -121,7 +121,7 @@ class Participant:
         self._leases.generation = number
         self._open = None
         await self._context.index.commit([(GENERATION_ROW, b"%d" % number)])
-        # Writes that were stamped with the previous number must finish before any tag is read.
+        # Writes that were stamped with the previous number must end before this generation begins.
         await self._blob_store.settle()
         expected = await self._count_blobs()
         is_low = (await self._disk_space.measure()).state is not SpaceState.OK

@@ -28,9 +28,9 @@ MARK = Method("dht/tombstones/mark", Rows, RowsMarked)
 DUE = Method("dht/tombstones/due", Rows, RowsDue)
 ERASE = Method("dht/tombstones/erase", Erase, Erased)
 SCANS_MAX = 20
-"""Scans of the store in one call."""
+"""Maximum number of pages of rows that one remote call scans."""
 DUE_ENOUGH = 200
-"""A response ends with the scan that brings it to this number of names."""
+"""A node stops scanning for removable tombstones once its response has this many names."""
 
 
 class Tombstones:

@@ -26,7 +26,7 @@ CANDIDATES_MAX = 2000
 
 
 class CandidateState(enum.Enum):
-    """The state of the query to a candidate."""
+    """How far a Kademlia lookup has got with querying one node."""
 
     KNOWN = "known"
     ASKED = "asked"

@@ -24,13 +24,13 @@ TABLES_MAX = 12
 """How many placements' tables are kept: all that may await a handover, and a few older ones."""
 
 QuorumSets = tuple[tuple[NodeId, ...], ...]
-"""The replica sets in each of which a majority is needed; the current one comes first."""
+"""The replica sets that must each contribute a majority to a quorum, with the current one first."""
 
 ABSENT = ""
 """A placeholder for a node that was given up. It counts towards a set's size, but never votes."""
 
 SETS_MAX = 8192
-"""Combinations of replica sets that are cached: thousands of partitions share a few."""
+"""How many combinations of replica sets are cached. Thousands of partitions share a few."""
 
 
 @functools.lru_cache(SETS_MAX)

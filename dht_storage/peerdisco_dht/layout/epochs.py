@@ -29,7 +29,7 @@ class StaleEpoch(Exception):
 
 
 class Status(enum.StrEnum):
-    """How a receiver handled a request."""
+    """Whether a node executed a request, or refused it because of its layout or its encoding."""
 
     DONE = "done"
     STALE = "stale"

@@ -38,9 +38,9 @@ REPLICAS_MAX = 7
 REGISTER_REPLICAS = (3, 5)
 """The possible sizes of separate replica sets for registers, which survive one or two failures."""
 WITH_BLOBS = 0
-"""As `register_replicas`: registers are on the replica sets of blobs, as before release 0.4.0."""
+"""The value of `register_replicas` that stores registers on the same replica sets as blobs."""
 AUTOMATIC = 0
-"""As `requested`: the size of the cluster decides how many replicas registers have."""
+"""The value of `requested` that lets the cluster's size decide the number of register replicas."""
 CAPACITY_MAX = 64
 PREVIOUS_MAX = 8
 """Maximum number of old placements that may wait for their handover at the same time."""

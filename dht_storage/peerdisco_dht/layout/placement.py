@@ -30,12 +30,12 @@ LOAD_SLACK = 1.05
 ZONES_ALWAYS = 2
 POINT_BITS = 64
 IDS_PER_BLOCK = 6
-"""The least average number of virtual ids in a block of the ring: enough for most replica sets."""
+"""The target for the number of virtual IDs in a block, which is enough for most replica sets."""
 NODES_CACHED_MAX = 512
 TABLES_CACHED_MAX = 16
 
 Table = tuple[tuple[str, ...], ...]
-"""For each partition its replica set, first choice first."""
+"""The replica set of each partition, with its nodes in order of preference."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -96,7 +96,7 @@ class _TableBuilder:
         self._in_other_zones = {
             node: all_nodes ^ members[zone] for node, zone in zip(self._names, zones, strict=True)
         }
-        """For each node all nodes of other zones."""
+        """For each node, the set of nodes that are in other zones."""
         self._with_room = all_nodes
         """The nodes that have free capacity."""
         self._in_unused_zones = [all_nodes] * PARTITIONS

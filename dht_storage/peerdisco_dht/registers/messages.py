@@ -176,7 +176,7 @@ class Submit(Message, frozen=True, array_like=True):
 
 
 class Result(enum.StrEnum):
-    """The outcome of an operation."""
+    """Whether an operation on a register was applied, changed nothing, or was rejected."""
 
     APPLIED = "applied"
     KEPT = "kept"

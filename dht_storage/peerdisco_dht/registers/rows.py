@@ -54,7 +54,7 @@ PAGE_ROWS = 500
 SCAN_ROWS = 50
 """How many rows are read before yielding to the event loop. Some rows have large values."""
 UNREADABLE = AcceptorResponse(granted=False, accepted=Ballot(0, "?"))
-"""The response for a corrupt row, with an unused ballot so that the register does not seem new."""
+"""The response for a corrupt row. Its ballot is not ZERO, so the register does not appear new."""
 _HEADER = struct.Struct(">IIH")
 ROWS_CACHED_MAX = 4096
 """The cache is cleared when it holds this many rows, including blank ones."""

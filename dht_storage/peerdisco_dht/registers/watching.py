@@ -46,7 +46,7 @@ class Watch(Generic[T]):
         self._select = select
         self._found: dict[str, T] = {}
         self._changed: dict[str, None] = {}
-        """Changed registers; they are decoded on the next access, so that writes do not wait."""
+        """The changed registers. They are decoded on the next access, so writes do not wait."""
         rows.subscribe(self._on_change)
 
     @property

@@ -29,7 +29,7 @@ INTERVAL_S = 2.0
 RECHECK_S = 30.0
 """The pause before tags with lost blobs are read again: a copy may be back, or the tag changed."""
 TAGS_MAX = 100
-"""Tags with lost blobs that are remembered; the log names all."""
+"""Maximum number of tags with lost blobs that are remembered. All of them are logged."""
 RETRY_S_MAX = 3600.0
 """The longest pause between searches, while some tags cannot be read or nodes do not respond."""
 TAGS_AT_A_TIME = 256

@@ -69,14 +69,14 @@ SCAN_PAUSE = 4
 this node and its peers busy for a quarter of an hour."""
 SCAN_PAUSE_S_MAX = 6 * 3600.0
 TAKEN_OVER = 4
-"""Blobs that an idle node takes over from others at a time."""
+"""How many blobs an idle node takes over from other senders at a time."""
 
 EXCESS_WAITING_MAX = 10_000
-"""Copies that may wait for one replica; repair finds the rest again."""
+"""Maximum number of copies that wait for one replica to verify them. Repair finds the rest."""
 EXCESS_AT_A_TIME = 8
-"""Copies that a replica is asked to read at a time: at most 512 MB, if they are DDFS chunks."""
+"""How many copies a replica is asked to verify at a time. Eight DDFS chunks are up to 512 MB."""
 RECENTLY_READ_S = 86400.0
-"""A copy that the replica has read more recently is not read again, since that takes long."""
+"""A replica does not verify a copy again within this time, because that is slow."""
 
 
 class Repair:

@@ -8,7 +8,7 @@ from peerdisco_dht.pacing import in_steps
 from peerdisco_dht.tags.head import Range, Urls
 
 RANGES_MAX = 8192
-"""A list that would need more ranges, such as a shuffled one, is kept whole instead."""
+"""If a difference needs more ranges than this, as after a shuffle, the full list is kept."""
 
 
 async def subtract(old: Sequence[Urls], new: Sequence[Urls]) -> tuple[list[Urls], list[Range]]:

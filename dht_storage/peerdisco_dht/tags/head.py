@@ -378,7 +378,7 @@ NO_SUCH_TAG = "no such tag"
 DENIED = "denied"
 CONFLICT = "conflict"
 LIMIT = "limit"
-"""The prefixes of the reasons of refusals."""
+"""The reason for a refusal begins with one of these four prefixes, which selects the exception."""
 TOO_MANY_ATTRIBUTES = f"{LIMIT}: too many attributes; a tag can have at most {ATTRIBUTES_MAX}"
 
 

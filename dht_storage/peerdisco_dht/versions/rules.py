@@ -42,7 +42,7 @@ RECENT_BYTES_MAX = 16 << 20
 """A head with this many bytes of versions refuses changes until they have moved into a page."""
 VERSIONS_MAX = 100_000
 LOG_BYTES_MAX = 256 << 20
-"""Beyond this size of a tag's pages, or VERSIONS_MAX, its oldest replaced versions are released."""
+"""If a tag's pages exceed this size or VERSIONS_MAX versions, the oldest versions are dropped."""
 FIELD_BYTES = 16
 """The estimated size of a range, and of the framing of an entry."""
 RECORD_BYTES = 128
