@@ -152,21 +152,8 @@ class Storage:
             traffic,
             disk_space.check_put,
         )
+        self._make_tags(context, router, pinner, replica_sets)
 
-        # Tags, and the accounting of their space.
-        segment_store = _BlobSegmentStore(self.blobs)
-        self._compactor = Compactor(router, context.background, segment_store)
-        self._pages = Pages(router, context.background, segment_store)
-        self.tags = VersionedTags(context, router, segment_store, pinner, self._pages)
-        self.few_copies = Watch(self._rows, router, TAG_PREFIX, _get_low_copy_count)
-        self.usage = Usage(context, self.tags)
-        self.tree = TagTree(self.usage, context.background)
-        self.quotas = Quotas(self.registers, self.usage, context.background)
-
-        # Maintenance.
-        self._requests = ReplicaRequests(
-            context, self._blob_store, replica_sets, self.tags.named, self._repair.check_soon
-        )
         self.health = Health(
             context, self._blob_store, disk_space, self._repair, traffic, replica_sets
         )
@@ -194,6 +181,22 @@ class Storage:
         self._handover = Handover(context, proposer)
         self.on_forgetting(proposer.drop_promises)
         return Router(context, proposer, acceptors)
+
+    def _make_tags(
+        self, context: StorageContext, router: Router, pinner: Pinner, replica_sets: ReplicaSets
+    ) -> None:
+        """Create the interface to tags, their background upkeep, and the accounting of space."""
+        segment_store = _BlobSegmentStore(self.blobs)
+        self._compactor = Compactor(router, context.background, segment_store)
+        self._pages = Pages(router, context.background, segment_store)
+        self.tags = VersionedTags(context, router, segment_store, pinner, self._pages)
+        self.few_copies = Watch(self._rows, router, TAG_PREFIX, _get_low_copy_count)
+        self.usage = Usage(context, self.tags)
+        self.tree = TagTree(self.usage, context.background)
+        self.quotas = Quotas(self.registers, self.usage, context.background)
+        self._requests = ReplicaRequests(
+            context, self._blob_store, replica_sets, self.tags.named, self._repair.check_soon
+        )
 
     def _make_collector(self, context: StorageContext, router: Router) -> Collector:
         """Create the components for the mark phase of garbage collection, and its coordinator."""
