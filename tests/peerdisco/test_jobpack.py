@@ -23,7 +23,7 @@ from peerdisco.jobpack import (
     payload,
     read_spec,
 )
-from peerdisco.messages import INPUTS_MAX, Grouping, JobSpec, StageSpec
+from peerdisco.messages import INPUTS_MAX, WIRE, Grouping, JobSpec, StageSpec
 from peerdisco.worker.program.definitions import Definitions
 from peerdisco_common.codec import encode
 from peerdisco_sim.workloads.programs import add_up, count_words
@@ -132,8 +132,8 @@ def test_a_truncated_header_is_reported():
 
 
 def test_an_unknown_version_is_reported():
-    with pytest.raises(BadPack, match="version 7"):
-        parse(MAGIC[:-1] + b"\x07" + bytes(20))
+    with pytest.raises(BadPack, match=f"version {WIRE + 1}"):
+        parse(MAGIC[:-1] + bytes([WIRE + 1]) + bytes(20))
 
 
 def test_a_damaged_header_is_refused():

@@ -43,7 +43,7 @@ def test_a_machine_is_lost_when_all_nodes_allow_it_and_nothing_goes_with_it():
 @pytest.mark.slow
 def test_a_verdict_that_only_counts_nodes_is_found_out(monkeypatch):
     """It allowed the loss of a second machine while registers moved, and tags went with it."""
-    monkeypatch.setattr(cluster, "lacking", lambda *_: ())
+    monkeypatch.setattr(cluster, "list_weaknesses", lambda *_: ())
     assert any("some tags are unavailable" in line for one in growing() for line in lines(one))
 
 
@@ -52,7 +52,7 @@ def test_a_verdict_that_is_withheld_for_a_minute_is_a_violation(
     monkeypatch,
 ):
     lack = Lack(what="nobody knows why")
-    monkeypatch.setattr(cluster, "lacking", lambda *_: (lack,))
+    monkeypatch.setattr(cluster, "list_weaknesses", lambda *_: (lack,))
     schedule = Schedule(nodes=3, duration_s=2.0, trusting=True)
     (line,) = lines(execute(schedule))
     assert "V2 verdict withheld" in line
