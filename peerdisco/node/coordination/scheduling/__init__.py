@@ -1,1 +1,4 @@
-"""The decisions of a job's coordinator: which task runs where, and when. Pure."""
+"""Decides which task of a job runs on which node, and when. Start reading at `core.py`.
+
+This package is pure.
+"""

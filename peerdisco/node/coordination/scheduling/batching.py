@@ -1,12 +1,14 @@
-"""`CommitBatcher`: the events that a coordinator has decided, and when it commits them. Pure.
+"""`CommitBatcher`: collects a coordinator's events and decides when to commit them.
 
-Most events are committed at once. Two kinds wait a moment, to share a commit with later ones:
+Most events are committed immediately. Two kinds are delayed briefly, so that they can share a
+commit with later events (group commit):
 
-- A success that nothing depends on yet. Its node keeps the report meanwhile.
-- All of a new job, while its first coordinator runs it alone: that node *runs ahead* of the log,
-  and a trivial job is committed once, together with its end. Nothing is acknowledged before that.
+- The success of a task that nothing depends on yet. Its node keeps the report in the meantime.
+- All events of a new job, while its tasks run only on its first coordinator. That node *runs ahead*
+  of the log, so that a trivial job needs a single commit, which includes its end. Nothing is
+  acknowledged before that commit.
 
-Part of `core.py`.
+This module is pure, and is used by `core.py`.
 """
 
 from __future__ import annotations
@@ -28,18 +30,22 @@ from peerdisco.node.coordination.state.state import JobState
 from peerdisco.spec.wire_versions import Feature, supports
 
 AHEAD_MAX = 16
-"""Only attempts up to this number run ahead. They may never be committed, so later coordinators
-skip these numbers: otherwise the report of one could be mistaken for that of another task."""
+"""The highest attempt number that may run ahead of the log.
+
+Such attempts may never be committed, so later coordinators skip these numbers. Otherwise a late
+report from one of them could be mistaken for the report of another task.
+"""
 GATHERED_MAX = 128
-"""This many events wait for no more, since voters apply a commit without a pause."""
+"""This many pending events are committed at once, because voters apply a commit without yielding.
+"""
 
 
 class CommitBatcher:
-    """The uncommitted events of a draft.
+    """Holds the events that have been applied to the draft state but not yet committed.
 
     Attributes:
-        due_at: The latest time at which the events are committed; None without events.
-        is_first: Whether the events are the first of the job's log.
+        due_at: The deadline for committing the events, or None if there are no events.
+        is_first: Whether the events are the first in the job's log.
     """
 
     def __init__(self, draft: JobState, config: CoordinationConfig) -> None:
@@ -53,12 +59,12 @@ class CommitBatcher:
 
     @property
     def next_attempt(self) -> int:
-        """A number that no attempt of the job has had."""
+        """The next attempt number, which no earlier attempt of the job can have used."""
         skips = self._is_successor and supports(self._draft.wire, Feature.SMALL_JOBS)
         return max(self._draft.attempts_given, AHEAD_MAX if skips else 0) + 1
 
     def take_due(self, now: float) -> tuple[LogEvent, ...]:
-        """Take the events to commit now; none while all of them may wait for more."""
+        """Remove and return the events to commit now, or an empty tuple if they can all wait."""
         if not self.events:
             return ()
         self._since = now if self._since is None else self._since
@@ -70,22 +76,29 @@ class CommitBatcher:
         return events
 
     def _wait_s(self) -> float:
+        """Return how long the pending events may be delayed, counted from the oldest."""
         if self._draft.complete or len(self.events) >= GATHERED_MAX:
             return 0.0
         if self.is_first and self._runs_ahead():
             return self._config.run_ahead_s
-        if self._draft.items is not None and not self.is_first:  # a client waits for each batch
+        # A client is waiting for the results of each batch.
+        if self._draft.items is not None and not self.is_first:
             return 0.0
         return self._config.gather_s if all(map(_may_wait, reversed(self.events))) else 0.0
 
     def _runs_ahead(self) -> bool:
-        """Whether only the coordinator's node has had attempts, and none has failed."""
+        """Return True if the job may keep running on its coordinator without a commit.
+
+        This requires that all attempts were assigned to the coordinator's node, and none failed.
+        """
         draft = self._draft
         if draft.spec is None or not supports(draft.wire, Feature.SMALL_JOBS) or not draft.attempts:
             return False
-        if any(stage.concurrent for stage in draft.spec.stages):  # these read committed state
+        # Concurrent stages read committed state, so they would wait for the delayed commit.
+        if any(stage.concurrent for stage in draft.spec.stages):
             return False
-        if draft.with_side_results:  # side results are read from committed state, too
+        # Side results are also read from committed state.
+        if draft.with_side_results:
             return False
         return all(
             event.node == draft.coordinator and event.attempt <= AHEAD_MAX
@@ -96,7 +109,7 @@ class CommitBatcher:
 
 
 def _may_wait(event: LogEvent) -> bool:
-    """Whether no work is lost if this event is never committed."""
+    """Return True if no work would be lost if this event were never committed."""
     if isinstance(event, AttemptEnded):
         return isinstance(event.outcome, Finished)
     return isinstance(event, CoordinatorElected | LinesPrinted | NodeChecked)

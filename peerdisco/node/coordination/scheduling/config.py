@@ -1,4 +1,4 @@
-"""Every limit and interval of coordination, in one frozen value. Times are in seconds. Pure."""
+"""The limits and intervals of job coordination. Times are in seconds. This module is pure."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ class Policy(enum.StrEnum):
     """The oldest job, as many as it can use."""
 
     def place(self, priority: int, submitted: float) -> float:
-        """A job with a smaller number goes first; jobs with the same number share."""
+        """Return a job's rank. Lower ranks go first, and jobs of equal rank share the slots."""
         if self is Policy.PRIORITY:
             return -priority
         return submitted if self is Policy.FIRST_COME else 0.0
@@ -52,7 +52,7 @@ class JobDefaults:
     max_failed_inputs: float = 0.0
 
     def fill_in(self, options: RunOptions) -> RunOptions:
-        """The options of a job, with these defaults for those that it does not set."""
+        """Return a copy of `options` in which unset options have these defaults."""
         values = {field.name: getattr(self, field.name) for field in fields(self)}
         missing = {name: value for name, value in values.items() if getattr(options, name) is None}
         is_default = bool(missing.get("memory_bytes"))
@@ -207,5 +207,5 @@ class CoordinationConfig:
     wire: int = WIRE
 
     def backoff(self) -> Backoff:
-        """The pauses between the retries of one operation."""
+        """Return a new backoff sequence for the retries of one operation."""
         return Backoff(self.pause_min_s, self.pause_max_s)

@@ -1,12 +1,28 @@
-"""`CoordinatorCore`: the decisions of the leader of a job's group, without any I/O. Pure.
+"""`CoordinatorCore`: makes the decisions of the node that leads a job's Raft group.
 
-Methods add requests; `turn` processes them together and returns the events to commit, the responses
-to send once they are committed, and the nodes to offer work to. The core keeps a *draft*: the
-replicated state with the events that are not committed yet. So one commit can hold a report, the
-stage that it completes, and that stage's first assignments. When a commit fails, the draft is
-invalid and with it the core: the driver creates a new one.
+Start reading at `CoordinatorCore.turn`. Scheduling is pull-based: a node sends a heartbeat that
+reports its finished attempts and requests more, and the response contains its new assignments. An
+*offer* only prompts a node to send a heartbeat.
 
-Next: `leader/coordinator.py` (the driver), `scheduler.py` (who gets what) and `batching.py`.
+The driver passes requests to the core as they arrive, and then calls `turn`, which processes them
+together. `turn` returns the events to commit, the responses to send after the commit, and the nodes
+to offer work to.
+
+The core works on a *draft*: the replicated state plus the events that are not committed yet. Each
+decision therefore sees the earlier ones without waiting for Raft. Suppose that node A reports the
+last map task of a job and has a free slot:
+
+1. `heartbeat` queues A's request.
+2. `_reconcile` records `AttemptEnded`, which completes the map stage in the draft.
+3. `_advance` sees that, and records `StageOpened` for the reduce stage.
+4. `_assign` chooses a reduce task for A, and records `Assigned`.
+5. The driver commits all three events together, and only then sends A its assignment.
+
+If a commit fails, the draft may contain events that the log does not. The driver must then discard
+the core and create a new one.
+
+This module is pure: it does no I/O. See `leader/coordinator.py` for the driver, `scheduler.py` for
+the choice of tasks, and `batching.py` for when commits may be delayed.
 """
 
 from __future__ import annotations
@@ -104,12 +120,12 @@ from peerdisco_common.codec import encode
 from peerdisco_common.urls import blob_url
 
 ANY_BLOB = Input((blob_url(f"b3-{0:064}"),))
-"""A sample input, whose replicas are counted to learn how many a result gets."""
+"""A placeholder input. Locating it shows how many replicas a result blob would have."""
 
 
 @dataclass(slots=True)
 class _Request:
-    """A heartbeat that is being processed."""
+    """A heartbeat that is being processed, and the parts of its response collected so far."""
 
     node: str
     request: Heartbeat
@@ -119,7 +135,11 @@ class _Request:
 
 
 class CoordinatorCore:
-    """Decides for one job, for as long as one node leads its group without a failed commit."""
+    """Coordinates one job, until this node loses the leadership or a commit fails.
+
+    `locate` returns the nodes that hold an input, and `name_of` returns a node's display name. In
+    all methods, `now` is the time used for timeouts, and `wall` is the timestamp for events.
+    """
 
     def __init__(
         self,
@@ -153,25 +173,27 @@ class CoordinatorCore:
         self._is_paused = False
         """Whether the job has warned that it waits for a paused node."""
         self._stranded_since: float | None = None
-        """Since when the job has work that no node of its release can take."""
+        """The time since which the job has had work that no node of its release can take."""
         self._lines_left = 0
         self._lines_left_until = now
-        """How many printed lines may still be committed, and when that budget is renewed."""
+        """The budget of printed lines that may still be recorded, and when it is renewed."""
         self._unreached: dict[str, dict[str, None]] = {}
         """For each node that holds outputs, the nodes that failed to read them."""
         self._faulty: dict[str, None] = {}
-        """Nodes that failed a task which then succeeded on another one."""
+        """The nodes that failed a task which then succeeded on another node."""
         self._cutter = None if draft.items is None else BatchCutter(draft)
-        if self.wants_inputs and draft.lacks_inputs:  # an earlier coordinator's list is incomplete
+        # An earlier coordinator listed only some of the inputs, so start the list again.
+        if self.wants_inputs and draft.lacks_inputs:
             self._record(InputsListed(encode(()), 0, (), True, False, draft.submitted_at))
         self._adopt_attempts(now)
 
     def _adopt_attempts(self, now: float) -> None:
+        """Start timing the attempts that are already running, as if they had begun now."""
         for number, attempt in self._draft.attempts.items():
             self._began(number, attempt.stage, now)
 
     def _begin_to_schedule(self) -> None:
-        """Start without any knowledge of the job's tasks."""
+        """Create or reset the scheduler and the other in-memory knowledge of the job's tasks."""
         self._scheduler = Scheduler(
             self._config.scheduler, self._locate, self._placement, self.reusable
         )
@@ -183,16 +205,16 @@ class CoordinatorCore:
         self._forecasts = Forecasts(self._draft, self._config.sizes)
         self._disks = Disks(self._draft, self._config.sizes)
         self._awaiting_inputs: dict[int, None] = {}
-        """Stages with attempts that lack inputs."""
+        """The stages that have running attempts which are still waiting for inputs."""
 
     @property
     def ended(self) -> bool:
-        """Whether the job has ended, committed or about to be."""
+        """Whether the job has ended. The end may not be committed yet."""
         return self._draft.ended
 
     @property
     def submitted(self) -> bool:
-        """Whether the job was received, committed or about to be."""
+        """Whether the job has been received. The submission may not be committed yet."""
         return self._draft.spec is not None
 
     @property
@@ -205,12 +227,12 @@ class CoordinatorCore:
 
     @property
     def wire(self) -> int:
-        """The job's wire version: the highest one of the nodes that run its tasks."""
+        """The job's wire version. Only nodes whose highest version equals it run its tasks."""
         return self._draft.wire
 
     @property
     def spec(self) -> JobSpec | None:
-        """The job's specification, as its tasks are placed; None until it was received."""
+        """The job's specification as used for placing tasks, or None before its submission."""
         return self._draft.spec and self._draft.placed_spec
 
     @property
@@ -219,7 +241,7 @@ class CoordinatorCore:
 
     @property
     def attempts(self) -> Collection[int]:
-        """The attempts that run, committed or about to be."""
+        """The numbers of the running attempts, including those that are not committed yet."""
         return self._draft.attempts
 
     @property
@@ -228,29 +250,33 @@ class CoordinatorCore:
 
     @property
     def wants_inputs(self) -> JobSpec | None:
-        """The spec whose inputs are to be resolved, if that is still to be done."""
+        """The job's specification if the driver still has to list its inputs, otherwise None."""
         draft = self._draft
         is_open = draft.inputs is None or draft.lacks_inputs
         return draft.spec if is_open and not draft.ended and draft.items is None else None
 
-    # Requests. Events take effect in the draft at once and are committed by the next turn.
+    # Requests. Their events change the draft immediately, and a later turn commits them.
 
     def elected(self, event: CoordinatorElected) -> None:
-        """Record the first election of a new group, to be committed with the job if it comes."""
+        """Record a new group's first election, which can share a commit with the submission."""
         self._batcher.is_first = True
         self._record(event)
 
     def start(
         self, spec: JobSpec, pack: str, wall: float, *, wire: int = 1, logged_pack: bytes = b""
     ) -> None:
-        """Record the job's submission. Idempotent."""
+        """Record the job's submission, with defaults for unset options. Repeats are ignored."""
         if self._draft.spec is None:
             spec = replace(spec, options=self._config.job.fill_in(spec.options))
             self._record(JobSubmitted(spec, pack, wall, wire, logged_pack))
             self._cutter = None if self._draft.items is None else BatchCutter(self._draft)
 
     def add_items(self, request: AddItems, wall: float) -> None:
-        """Take further items, if the job is open and not full. Idempotent."""
+        """Append items to an open job. If the job is full, close it without adding them.
+
+        A request that does not start at the current end of the items is ignored, so it is safe to
+        repeat a request.
+        """
         draft, items = self._draft, self._draft.items
         if items is None or not items.is_open or request.first != items.total:
             return
@@ -273,13 +299,13 @@ class CoordinatorCore:
     def listed(
         self, inputs: Sequence[Input], nodes: Sequence[str], wall: float, *, is_last: bool
     ) -> None:
-        """Record more of the job's inputs; see `InputsListed`."""
+        """Append inputs to the job's list of inputs. See `InputsListed`."""
         if self.wants_inputs is not None:
             data, is_first = encode(tuple(inputs)), self._draft.inputs is None
             self._record(InputsListed(data, len(inputs), tuple(nodes), is_first, is_last, wall))
 
     def cache_opened(self, changes: Sequence[str], wall: float) -> None:
-        """Record that the job has found its tags in the cache."""
+        """Record that the job's cache tags have been looked up."""
         if not self._draft.ended:
             self._record(CacheOpened(tuple(changes), wall))
 
@@ -293,13 +319,14 @@ class CoordinatorCore:
             self._record(JobEnded(phase, (), error, wall, cause))
 
     def delays_kill(self, wall: float) -> bool:
-        """Whether the job commits its output, which must not be stopped halfway."""
+        """Return True if a kill must wait, because the job is committing its output."""
         return not self.ended and self._draft.commit.delays_kill(self._draft.stages, wall)
 
     def outputs_wanted(self, stage: int, tasks: Sequence[int], lost: Sequence[str]) -> bool:
-        """Have lost outputs of these tasks recomputed for a reader outside the job.
+        """Schedule lost outputs of `tasks` for recomputation, for a reader outside the job.
 
-        `lost` has the URLs that the reader could not read. Returns whether any output is lost.
+        `lost` contains the URLs that the reader failed to read. Returns True if any task was marked
+        to run again.
         """
         self._disks.wanted(stage)
         stages = self._draft.stages
@@ -318,12 +345,15 @@ class CoordinatorCore:
 
     @property
     def wants_sums(self) -> tuple[int, StageState] | None:
-        """The stage whose outputs are to be summed now, with its number."""
+        """The number and state of a finished stage whose outputs need summing, or None."""
         stages = () if self._draft.ended else enumerate(self._draft.stages)
         return next(((n, stage) for n, stage in stages if stage.lacks_sums and stage.is_done), None)
 
     def summed(self, stage: int, changes: int, sums: Sums, lost: Sequence[int]) -> None:
-        """Record the sums of a stage's outputs, or the loss of the tasks that were unreadable."""
+        """Record the sums of a stage's outputs, or mark the unreadable tasks in `lost` to rerun.
+
+        The job fails after LOSSES_MAX consecutive failures, so that it cannot recompute forever.
+        """
         self._failed_sums = self._failed_sums + 1 if lost else 0
         if self._failed_sums >= LOSSES_MAX:
             name = self._draft.task_name(stage, lost[0])
@@ -339,7 +369,7 @@ class CoordinatorCore:
             self._record(OutputsSummed(stage, changes, sums, self._wall))
 
     def bundle(self, stage: int, bundle: str) -> BundleContents:
-        """The contents of a bundle that a stage reads; empty if there is no such bundle."""
+        """Return the contents of a bundle that a stage reads. They are empty if it is unknown."""
         if not self._draft.reads_bundles(stage):
             return BundleContents((), ())
         return self._given_bundles(stage).contents(bundle)
@@ -348,7 +378,10 @@ class CoordinatorCore:
         return self._bundles.get(stage) or self._draft.bundles(stage)
 
     def heartbeat(self, node: str, request: Heartbeat, now: float) -> bool:
-        """Queue a node's heartbeat for the next turn; False if a later one arrived first."""
+        """Queue a node's heartbeat for the next turn, replacing any that it has queued already.
+
+        Returns False, and ignores the heartbeat, if it is a duplicate or a later one arrived first.
+        """
         peer = self._peers.setdefault(node, Peer())
         if peer.session == request.session and request.number <= peer.number:
             return False
@@ -367,16 +400,25 @@ class CoordinatorCore:
     # The turn.
 
     def prepare(self) -> bool:
-        """Take a step of what would make the next turn long; return whether more are left."""
+        """Build part of the shuffle bundles, so that the next `turn` does not block the loop.
+
+        Returns True if there is more to build.
+        """
         return self._draft.prepare_bundles()
 
     def turn(
         self, alive: Sequence[str], now: float, wall: float, fitness: Fitness = ALL_FIT
     ) -> Turn:
-        """Decide everything that can be decided now."""
+        """Process the queued heartbeats and due timers, and return what the driver must do.
+
+        `alive` lists the nodes that gossip considers alive, and `fitness` says which of them can
+        run this job.
+        """
         able = dict.fromkeys(node for node in alive if node not in fitness.unfit)
         self._wall, self._able, self._placement.stages = wall, able, fitness.stages
         pulls, known_faulty = self._take_heartbeats(), len(self._faulty)
+        # Record losses and reports before opening stages, and open stages before assigning tasks. A
+        # slot that a report frees can then be refilled in the same turn.
         self._remove_dead(alive, now)
         waits = self._check_readiness(pulls, fitness, now) if fitness.candidates else ()
         for pull in pulls:
@@ -393,6 +435,7 @@ class CoordinatorCore:
         offers += tuple(node for node in to_delete if node not in offers)
         offers += self.readiness.to_ask(fitness.candidates, now)
         events = self._batcher.take_due(now)
+        # Heartbeats that exceeded this turn's budget need another turn immediately.
         if self._heartbeats:
             again_at = now
         elif not self._draft.ended:
@@ -405,7 +448,10 @@ class CoordinatorCore:
     def _check_readiness(
         self, pulls: Sequence[_Request], fitness: Fitness, now: float
     ) -> tuple[str, ...]:
-        """Record the nodes' readiness, end a job that none can run, and return why it waits."""
+        """Record readiness events, and fail the job if no node can run one of its stages.
+
+        Returns the warnings that explain why the job is waiting, if it is.
+        """
         for event in self.readiness.events((pull.request for pull in pulls), now, self._wall):
             self._record(event)
         for pull in pulls:
@@ -417,7 +463,7 @@ class CoordinatorCore:
         return waits
 
     def _report_needs(self, pulls: Sequence[_Request], waits: tuple[str, ...], now: float) -> None:
-        """Announce to nodes what the next tasks need, and warn the user if no node has that."""
+        """Tell nodes which resources their next tasks need, and record why the job is waiting."""
         for pull in pulls:
             is_refused = len(pull.assignments) < pull.request.slots
             refused = pull.request.need if is_refused else None
@@ -430,23 +476,24 @@ class CoordinatorCore:
             self._record(NodesLacking(lacks, self._wall))
 
     def _check_deadlock(self, fitness: Fitness) -> None:
-        """End a job that waits for runs which cannot end, unless another node may return."""
+        """Fail the job if it is deadlocked with runs, unless another node may become available."""
         may_gain_node = fitness.has_paused or fitness.has_absent
         if not may_gain_node and (deadlock := self._starvation.find_deadlock()):
             self.end(JobPhase.DEAD, TaskError(ErrorKind.USER, deadlock), self._wall)
 
     def _check_faults(self, able: Collection[str], fitness: Fitness, now: float) -> None:
-        """End a job that all nodes keep failing, unless another node or an attempt may succeed."""
+        """Fail the job if its attempts keep failing on every node and nothing else may succeed."""
         able = self._placement.nodes(self._faults.stage, able)
         error = self._faults.verdict(able, now, self._config.all_failing_s)
         if error is None or fitness.has_paused or fitness.has_absent or fitness.may_restart:
             return
+        # An attempt that has been running for a long time may still succeed, so wait for it.
         oldest = next(iter(self._draft.attempts.values()), None)
         if oldest is None or self._wall - oldest.at < self._config.rest_max_s:
             self.end(JobPhase.DEAD, error, self._wall)
 
     def _check_disks(self, now: float) -> Collection[str]:
-        """Release outputs or warn if disks are short; return the nodes that must delete some."""
+        """Release outputs or warn if disks are short. Return the nodes that must delete files."""
         draft = self._draft
         is_exempt = draft.ended or not supports(draft.wire, Feature.FORECASTS)
         if is_exempt or draft.sampling.is_active or not self._disks.may_matter:
@@ -464,7 +511,11 @@ class CoordinatorCore:
             self._record(ForecastMade(text, self._wall))
 
     def _check_stranded(self, fitness: Fitness, now: float) -> float | None:
-        """Restart or warn if no node may take the job's tasks; return when to check again."""
+        """Handle a job that no live node can run, and return when to check again.
+
+        The job warns if it is waiting for a paused node. If only nodes of a newer release could run
+        it, it restarts on that release after a grace period.
+        """
         draft = self._draft
         if self._able or draft.ended:
             self._is_paused, self._stranded_since = False, None
@@ -475,6 +526,7 @@ class CoordinatorCore:
                 self._record(NodesPaused(self._wall))
         for event in self._absences.take_back(self._present, self._wall):
             self._record(event)
+        # A restart is pointless if the job is about to end, or if its results may come back.
         if draft.attempts or draft.complete or draft.fatal_error or self._absences.may_return(now):
             self._stranded_since = None
             return None
@@ -487,7 +539,7 @@ class CoordinatorCore:
         return now + self._config.offer_interval_s
 
     def _take_heartbeats(self) -> list[_Request]:
-        """Take as many queued heartbeats as one turn may process, oldest first."""
+        """Dequeue heartbeats, oldest first, up to a limit that keeps the turn short."""
         pulls, attempts = [], 0
         while self._heartbeats and attempts < self._config.turn_attempts_max:
             node = next(iter(self._heartbeats))
@@ -497,22 +549,23 @@ class CoordinatorCore:
         return pulls
 
     def needs_slot(self, node: str, stage: int, now: float) -> bool:
-        """Whether a node's attempt of a stage that waits for inputs must leave its slot."""
+        """Return True if an attempt that is waiting for inputs must give up its slot on `node`."""
         return self._offers.needs_slot(node, stage, self._present, now)
 
     def knows(self, node: str) -> bool:
-        """Whether this core offered work to a node, or got a heartbeat from it."""
+        """Return True if this core has sent the node an offer or received its heartbeat."""
         return node in self._peers
 
     def _record(self, event: LogEvent) -> None:
+        """Apply an event to the draft immediately, and queue it to be committed."""
         apply(self._draft, event)
         self._batcher.events.append(event)
 
     def _remove_dead(self, alive: Sequence[str], now: float) -> None:
-        """Record the loss of dead nodes that have attempts or segments of the job.
+        """Record the loss of dead nodes that run attempts or hold outputs of the job.
 
-        A node that the coordinator has not seen alive yet gets some time: the job's log or a
-        heartbeat may have named it before gossip has.
+        A node that this coordinator has never seen alive is given a grace period, because the job's
+        log or a heartbeat may mention a node before gossip does.
         """
         present = dict.fromkeys(alive)
         if present == self._present and now < self._check_dead_at:
@@ -523,6 +576,7 @@ class CoordinatorCore:
         self._present, self._check_dead_at = present, now + self._config.unseen_grace_s
         self._seen.update(present)
         self._absences.note(present, now)
+        # No node could recompute the results, so wait for their holders (see `absences.py`).
         if not self._able and self._draft.complete and self._absences.may_return(now):
             return
         for node in self._draft.holders():
@@ -530,28 +584,32 @@ class CoordinatorCore:
                 self._record(NodeLost(node, self._wall))
 
     def _is_dead(self, node: str) -> bool:
-        """Whether a node that was alive before is dead by gossip."""
+        """Return True if this core has seen the node alive, and gossip no longer lists it."""
         return node in self._seen and node not in self._present
 
     def _overdue(self, node: str, now: float) -> bool:
+        """Return True if the node has sent this core no heartbeat for `unseen_grace_s`."""
         peer = self._peers.get(node)
         heard_at = self._began_at if peer is None else max(peer.heard_at, self._began_at)
         return now - heard_at >= self._config.unseen_grace_s
 
     def _reconcile(self, pull: _Request, fitness: Fitness, now: float) -> None:
-        """Process a node's reports, and record as lost the attempts that it does not know."""
+        """Record a node's reports, and mark as lost any attempts that it should have but lacks."""
         request = pull.request
         self._take_lines(request.printed, now)
         self._scheduler.progressed(pull.node, {one.attempt: one.records_in for one in request.live})
         draft = self._draft
         for report in request.reports:
             number, outcome = report.attempt, report.outcome
+            # An attempt that was declared lost may still report. A report of any other unknown
+            # attempt, such as a repeated report, records nothing.
             attempt = draft.attempts.get(number) or draft.lost_attempts.get(number)
             stage, size, records = None, None, 0
             batch = self._unfinished_batch(attempt)
             if batch is not None and isinstance(outcome, Finished):
                 outcome = checked_batch(outcome, draft.item_range(batch)[1])
             if attempt is not None and isinstance(outcome, Finished):
+                # A restored output must not count towards the stage's median duration.
                 stage, size = attempt.stage, None if outcome.made_by else outcome.bytes_in
                 if draft.reads_job_inputs((stage, attempt.task)):
                     records = outcome.records_in
@@ -572,31 +630,36 @@ class CoordinatorCore:
             if batch is not None and self._cutter is not None and draft.task((0, batch)).done:
                 self._cutter.done(batch, outcome, self._able)
             self._scheduler.ended(number, stage, now, size, records)
+        # The node may have restarted, or never received an assignment. Without this check, the job
+        # would wait for an attempt that nobody is running.
         known = dict.fromkeys(request.running)
         for number in list(draft.attempts_on.get(pull.node, ())):
             if number not in known:
                 self._record(AttemptLost(number, "its node does not know this attempt", self._wall))
 
     def _unfinished_batch(self, attempt: Attempt | None) -> int | None:
-        """The task of an attempt, if it has a batch and is not done."""
+        """Return the attempt's task number if the task is an unfinished batch, otherwise None."""
         if attempt is None or self._cutter is None or self._draft.task((0, attempt.task)).done:
             return None
         return attempt.task
 
     def _times(self, report: TaskReport) -> tuple[float, float]:
-        """When an attempt began and ended, by this node's clock."""
+        """Convert a report's relative start and end times to timestamps on this node's clock."""
         if not report.began_s:
             return 0.0, 0.0
         return self._wall - report.began_s, self._wall - report.ended_s
 
     def _compare(self, attempt: Attempt) -> None:
-        """Note as faulty the nodes that failed a task which has now succeeded elsewhere."""
+        """Mark as faulty the other nodes that failed the task of this successful attempt.
+
+        Nodes are blamed only if every failure was of a kind that a machine can cause.
+        """
         task = self._draft.task((attempt.stage, attempt.task))
         if task.failures and not task.done and all(kind in MACHINES for kind in task.failures):
             self._faulty.update((node, None) for node in task.failed_on if node != attempt.node)
 
     def _take_lines(self, printed: Sequence[Printed], now: float) -> None:
-        """Record new printed lines, at most PRINTED_MAX a second; the others are only counted."""
+        """Record newly printed lines, up to PRINTED_MAX per second. The rest are only counted."""
         draft, new_lines = self._draft, []
         if now >= self._lines_left_until:
             self._lines_left, self._lines_left_until = PRINTED_MAX, now + 1.0
@@ -609,7 +672,7 @@ class CoordinatorCore:
             self._record(LinesPrinted(tuple(new_lines), self._wall))
 
     def _check_hopeless(self, attempt: Attempt, outcome: Outcome) -> None:
-        """End the job when no node has the memory or the libraries that a task needs."""
+        """Fail the job if this failure shows that no node has the memory or libraries it needs."""
         if not isinstance(outcome, Failed):
             return
         draft, error, reason = self._draft, outcome.error, None
@@ -623,7 +686,10 @@ class CoordinatorCore:
             self.end(JobPhase.DEAD, reason, self._wall)
 
     def _unbundled(self, attempt: Attempt, outcome: Outcome) -> Outcome:
-        """Replace an outcome's unreached bundles by their tasks, except those known as lost."""
+        """Translate the unreachable bundles in an outcome into the tasks that produced them.
+
+        Tasks whose outputs are already known to be lost are left out.
+        """
         draft = self._draft
         if not isinstance(outcome, InputsLost) or not draft.reads_bundles(attempt.stage):
             return outcome
@@ -633,10 +699,11 @@ class CoordinatorCore:
         return InputsLost((*lost, *unreached), (*outcome.unreached, *unreached))
 
     def _without_doubtful(self, attempt: Attempt, outcome: Outcome) -> Outcome:
-        """Remove from an outcome the lost inputs that only this node may be unable to reach.
+        """Remove from an outcome the lost inputs that may be unreachable only from this node.
 
-        Recomputing them can cost as much as the whole stage, so it takes a second node that cannot
-        reach their holder, or a task that keeps failing. If the holder died, gossip reports it.
+        Recomputing inputs can cost as much as their whole stage. They count as lost only once a
+        second node fails to reach their holder, or the task has lacked inputs `unreached_max`
+        times. If the holder has died, gossip reports that separately.
         """
         if not isinstance(outcome, InputsLost) or not outcome.unreached:
             return outcome
@@ -655,7 +722,7 @@ class CoordinatorCore:
         return InputsLost(tuple(one for one in outcome.producers if one not in doubtful))
 
     def _began(self, attempt: int, stage: int, now: float) -> None:
-        """Start an attempt's clock for backups, unless it still waits for inputs."""
+        """Start timing an attempt for speculative execution, unless it is waiting for inputs."""
         if self._draft.gains_inputs(stage):
             self._awaiting_inputs[stage] = None
         else:
@@ -695,10 +762,10 @@ class CoordinatorCore:
                 self._record(event)
 
     def _assign(self, pulls: Sequence[_Request], alive: Collection[str], now: float) -> None:
-        """Assign tasks to the nodes that request some, one to each per round.
+        """Assign tasks to the nodes that requested them, round-robin, one task at a time.
 
-        A node that is dead by gossip gets none, since they would count as lost at once; it is
-        offered some when it is back.
+        A node that gossip considers dead receives no tasks, because they would immediately count as
+        lost. It is offered work again when it returns.
         """
         asking = []
         for pull in pulls:
@@ -721,6 +788,7 @@ class CoordinatorCore:
                 pull.assignments.append(given)
                 pull.inputs += len(given.inputs)
                 missing = pull.request.slots - len(pull.assignments)
+                # Limit the size of the response. The node is offered the remaining tasks later.
                 if pull.inputs >= self._config.answer_inputs_max:
                     self._peers[pull.node].unserved = missing
                 elif missing:
@@ -728,17 +796,25 @@ class CoordinatorCore:
             asking = served
 
     def _has_enough(self, pull: _Request, stage: int) -> bool:
-        """Whether a node has a task for each slot, and the stage's tasks may be long."""
+        """Return True if the node should receive no more tasks of this stage in this response.
+
+        A node may request several tasks per slot. It receives only one per slot until a task of the
+        stage has finished, because the tasks might be long.
+        """
         has_grown = stage in self._draft.reservations.by_stage
         if has_grown and pull.request.need != self._draft.need(stage):
-            return True  # it has asked before the stage needed more, and would not reserve that
+            # The node asked before the stage's need grew, so it would reserve too little.
+            return True
         width, running = max(1, pull.request.width), len(pull.request.running)
-        if self._draft.gains_inputs(stage):  # such attempts wait in their slots and block others
+        # These attempts occupy their slots while they wait for inputs, and would block any tasks
+        # queued behind them.
+        if self._draft.gains_inputs(stage):
             return len(pull.assignments) >= (pull.request.slots + running) // width - running
         slots = -(-pull.request.slots // width)
         return len(pull.assignments) >= slots and not self._scheduler.knows_pace(stage)
 
     def _assignment(self, choice: Choice, key: TaskKey, node: str, now: float) -> Assignment:
+        """Record a new attempt of a task on `node`, and return the assignment to send."""
         draft = self._draft
         assert draft.spec is not None
         stage, task = key
@@ -790,18 +866,22 @@ class CoordinatorCore:
         )
 
     def _queued_s_max(self, stage: int) -> float:
+        """Return how long a node may queue a task of this stage before handing it back."""
         if not supports(self._draft.wire, Feature.RESOURCES):
             return 0.0
         is_backed = self._draft.has_backups(stage) and not self._placement.stages
         return self._config.queued_backed_s_max if is_backed else self._config.queued_s_max
 
     def _respond(self, pull: _Request) -> DueResponse:
+        """Build the response to a heartbeat, from the draft as it is at the end of the turn."""
         draft = self._draft
         unwanted = [
             number
             for number in pull.request.running
             if number not in draft.attempts and number not in draft.lost_attempts
         ]
+        # While events are uncommitted, the node must keep its reports and send them again. They
+        # would otherwise be lost if this coordinator failed.
         keep = bool(self._batcher.events and (pull.request.reports or pull.request.printed))
         is_over = draft.ended and not (draft.keeps_stages or draft.resumable_until)
         released = tuple(

@@ -1,7 +1,10 @@
-"""`Fitness`: which nodes may run a job's tasks now, by what they announce and say. Pure.
+"""`Fitness`: works out which nodes are currently eligible to run a job's tasks.
 
-The coordinator judges that at intervals, and `core.py` acts on it. What only a failed attempt can
-show, such as a full disk, is in `giving_up.py`.
+Eligibility depends on a node's release, Python version, resources and libraries, and on whether it
+is paused. The coordinator evaluates it periodically, and `core.py` acts on the result. Problems
+that only a failed attempt reveals, such as a full disk, are handled in `state/giving_up.py`.
+
+This module is pure.
 """
 
 from __future__ import annotations
@@ -23,15 +26,16 @@ from peerdisco.spec.wire_versions import Feature, Wires, nodes_of_release, suppo
 
 @dataclass(frozen=True, slots=True)
 class Fitness:
-    """The nodes of the cluster as one job sees them.
+    """Describes which nodes can run one job, and whether others may become able to.
 
     Attributes:
-        unfit: Living nodes that get none of the job's tasks.
+        unfit: The live nodes that must not receive any of the job's tasks.
         has_paused: Whether a node that could run the job is paused.
-        has_absent: Whether a node is down that may return, or is still preparing.
-        may_restart: Whether nodes of the coordinator's newer release could run the job.
-        stages: The nodes for each stage; empty if the job asks for no resources.
-        candidates: The nodes for each stage, ready or not; empty without libraries or environment.
+        has_absent: Whether a node is down and may return, or is still preparing for the job.
+        may_restart: Whether the job could restart on nodes of the coordinator's newer release.
+        stages: The eligible nodes for each stage. Empty if the job requests no resources.
+        candidates: The nodes that could run each stage, whether or not they are ready. Empty if the
+            job requires no libraries or environment.
     """
 
     unfit: Collection[str] = ()
@@ -59,10 +63,11 @@ def judge_fitness(
     readiness: NodeReadiness,
     without_ephemeral: Callable[[Collection[str]], Sequence[str]],
 ) -> Fitness:
-    """The fitness of the nodes for a job, as a coordinator of the version `own_wire` judges it."""
+    """Evaluate which nodes can run a job. `own_wire` is the coordinator's wire version."""
     same = nodes_of_release(alive, wires, job_wire)
     newer = nodes_of_release(alive, wires, own_wire) if own_wire > job_wire else []
-    # If none has the job's Python, they all get tasks: the errors say what the user should do.
+    # If no node has the job's Python version, exclude none of them. The tasks then fail with an
+    # error that tells the user what to do.
     if any(node not in other_python for node in (*same, *newer)):
         same = [node for node in same if node not in other_python]
         newer = [node for node in newer if node not in other_python]
@@ -76,7 +81,8 @@ def judge_fitness(
         has = capacities()
         candidates = tuple(_with_resources(candidates[0], need, has) for need in needs)
         stages = fit_stages(spec, able, has, name_of)
-        if spec.run is not None:  # A run would restart whenever its ephemeral node disappears.
+        # Avoid ephemeral nodes if possible, because a run restarts whenever its node disappears.
+        if spec.run is not None:
             stages = tuple(
                 replace(fit, nodes=without_ephemeral(fit.nodes) or fit.nodes) for fit in stages
             )

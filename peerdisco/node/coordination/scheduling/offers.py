@@ -1,6 +1,7 @@
-"""`Offers`: which nodes a coordinator notifies of work, or asks for a heartbeat. Pure.
+"""`Offers`: chooses the nodes that a coordinator notifies of work or asks for a heartbeat.
 
-Nodes request work; an offer only prompts one to do so. Part of `core.py`, which shares its `peers`.
+Nodes pull their work. An offer assigns nothing, and only prompts a node to send a heartbeat. This
+module is pure, and is used by `core.py`, with which it shares the `peers` dictionary.
 """
 
 from __future__ import annotations
@@ -15,17 +16,18 @@ from peerdisco.node.coordination.scheduling.scheduler import Scheduler
 from peerdisco.node.coordination.state.state import JobState
 
 SPARE_OFFERS = 1
-"""Offers beyond the tasks that wait, in case a node is busy or unreachable."""
+"""How many more offers are sent than there are waiting tasks, in case a node is busy or down."""
 KNOWN_OFFER_INTERVALS = 10
-"""The factor by which further offers are delayed for a node that has responded to one.
+"""The factor by which the offer interval grows for a node that has responded to an offer.
 
-Such a node asks when it can; with hundreds of waiting jobs, offers would keep it from working.
+Such a node requests work by itself when it has room. With hundreds of waiting jobs, frequent offers
+would keep it from working.
 """
 
 
 @dataclass(slots=True)
 class Peer:
-    """What a coordinator knows of a node.
+    """What a coordinator knows about its exchanges with one node.
 
     Attributes:
         session: The id of the current run of the node's daemon.
@@ -43,7 +45,7 @@ class Peer:
 
 
 class Offers:
-    """The offers of one job; `peers` is what the coordinator knows of the nodes."""
+    """Decides which nodes receive offers for one job, and records the offers in `peers`."""
 
     def __init__(
         self,
@@ -64,7 +66,7 @@ class Offers:
     def choose(
         self, alive: Sequence[str], able: Collection[str], now: float
     ) -> tuple[tuple[str, ...], float | None]:
-        """Choose the nodes to send an offer to, and when to check again."""
+        """Return the nodes to send an offer to now, and the time at which to check again."""
         if self._draft.ended or self._draft.spec is None:
             return (), None
         offers: dict[str, None] = {}
@@ -80,10 +82,10 @@ class Offers:
         return tuple(chosen), min(again, default=None)
 
     def needs_slot(self, node: str, stage: int, alive: Collection[str], now: float) -> bool:
-        """Whether an attempt that waits for inputs must yield its slot to an earlier stage.
+        """Return True if an attempt that waits for inputs must yield its slot to other work.
 
-        There may be a thousand such attempts, so in each interval only as many leave as there are
-        tasks for.
+        Waiting attempts could otherwise occupy the slots that their own producers need. There may
+        be a thousand of them, so each interval evicts only as many as there are tasks to run.
         """
         if now >= self._reclaimed_until:
             self._reclaimed, self._reclaimed_until = 0, now + self._config.inputs_wait_s
@@ -98,9 +100,10 @@ class Offers:
     def next_needs(
         self, node: str, refused: Resources | None, able: Collection[str], now: float
     ) -> tuple[Resources, ...]:
-        """Return the needs of the tasks that a node could have now, except the `refused` need.
+        """Return the resource needs of the tasks that a node could run now, except for `refused`.
 
-        The node asks for these when it can. If there are none, it gets an offer for the next task.
+        The node requests such tasks when it has room. If there are none, the node is marked as
+        unserved, so that it receives an offer when a task becomes available.
         """
         needs = tuple(
             need
@@ -114,10 +117,10 @@ class Offers:
     def _to_unserved(
         self, alive: Collection[str], now: float, offers: dict[str, None], again: list[float]
     ) -> None:
-        """Offer work to nodes that got too little and could have some now.
+        """Add offers for nodes that received fewer tasks than requested and could run one now.
 
-        When only backups are left, nodes that were never needed before count as well, and after a
-        while those that did not respond to the last offer: it may have been lost.
+        When only backups remain, this also includes nodes that were never needed before. After an
+        interval it includes nodes that did not respond to the last offer, which may have been lost.
         """
         waiting = sum(map(len, self._draft.idle))
         if not waiting:
@@ -132,7 +135,8 @@ class Offers:
             if not is_unserved or waiting + SPARE_OFFERS <= len(offers):
                 continue
             choice = self._scheduler.choose(self._draft, node, alive=alive, now=now)
-            # Offers of a task that would wait for inputs are paced: the node may still be full.
+            # Rate-limit offers of a task that would wait for inputs, because the node may still be
+            # full.
             would_wait = choice.task is not None and self._draft.gains_inputs(choice.task[0])
             due = now
             if is_silent or would_wait:
@@ -152,9 +156,10 @@ class Offers:
         offers: dict[str, None],
         again: list[float],
     ) -> None:
-        """Offer work to nodes that do not know of it, and ask silent ones for a heartbeat.
+        """Add offers for nodes that may not know of the work, and for silent nodes with attempts.
 
-        The former get no more offers than there are tasks, best nodes first.
+        The first group is limited by the number of waiting tasks, and its best nodes are chosen
+        first. For the second group, the offer is a request for a heartbeat.
         """
         work = sum(map(len, self._draft.idle))
         holders = self._draft.attempts_on
@@ -173,6 +178,7 @@ class Offers:
                 continue
             if due > now:
                 again.append(due)
+                # An unanswered offer may still be taken up, so it counts against the limit.
                 offers_left -= node not in holders and peer.offered_at > peer.heard_at
             elif node in holders:
                 offers[node] = None
@@ -183,14 +189,16 @@ class Offers:
         offers.update(dict.fromkeys(useful))
 
     def _fits_work(self, node: str) -> bool:
-        """Whether a node fits a stage that has idle tasks."""
+        """Return True if the node fits a stage that has tasks waiting."""
         placement, stages = self._scheduler.placement, enumerate(self._draft.idle)
         return not placement.stages or any(idle and placement.admits(n, node) for n, idle in stages)
 
     def _best_first(self, nodes: Sequence[str], alive: Collection[str], now: float) -> list[str]:
-        """Nodes without a recent offer first, then those that hold inputs, then this node.
+        """Sort nodes by preference for an offer.
 
-        The rest is in an order that differs between jobs, so that small jobs use all nodes.
+        The least recently offered come first. Ties go to nodes that could start a task now, such as
+        those that hold inputs, and then to the coordinator's own node. Remaining ties are broken by
+        a hash of the job and the node, so that small jobs spread over the cluster.
         """
 
         def rank(node: str) -> tuple[float, bool, bool, int]:

@@ -1,7 +1,8 @@
-"""Which nodes fit each stage of a job by their total resources, and what is lacking. Pure.
+"""Matches a job's stages to nodes by total capacity, and explains why no node fits.
 
-What is free on a node only that node knows (`coordination/agent/slots.py`). It asks for tasks of
-one need at a time, and the response says which needs the job's next tasks for it have.
+Only a node itself knows which of its resources are free (`coordination/agent/slots.py`). It
+requests tasks for one *need* (a task's resource requirements) at a time, and the response lists the
+needs of the next tasks that it could run. This module is pure.
 """
 
 from __future__ import annotations
@@ -15,9 +16,9 @@ from peerdisco.spec.resources import missing_labels, reserved, resources_of
 from peerdisco_common.units import format_size
 
 ONE_SLOT = Resources()
-"""The need of a task that asks for no resources."""
+"""The need of a task that requests no resources."""
 NEARLY_LARGEST = 0.9
-"""A node with this share of the largest memory counts as equal: like machines differ a little."""
+"""A node with this fraction of the largest memory counts as equal, as similar machines vary."""
 
 Capacities = Mapping[str, Capacity]
 """The capacity of each node that has announced one."""
@@ -25,10 +26,10 @@ Capacities = Mapping[str, Capacity]
 
 @dataclass(frozen=True, slots=True)
 class StageFit:
-    """What the tasks of a stage need, and the nodes that get them.
+    """The resources that each task of a stage needs, and the nodes that may run those tasks.
 
     Attributes:
-        lack: The warning for the user, if no node fits.
+        lack: The warning to show the user if no node fits.
     """
 
     need: Resources
@@ -37,56 +38,60 @@ class StageFit:
 
 
 class Placement:
-    """The fit of a job's stages, shared by the parts of its coordinator.
+    """Holds the eligible nodes for each stage. The parts of a coordinator share one instance.
 
     Attributes:
-        stages: The latest fit of each stage; empty if the job asks for no resources.
+        stages: The latest fit of each stage. Empty if the job requests no resources.
     """
 
     def __init__(self) -> None:
         self.stages: Sequence[StageFit] = ()
 
     def nodes(self, stage: int, able: Collection[str]) -> Collection[str]:
+        """Return the nodes that fit a stage, or `able` if the job requests no resources."""
         return self.stages[stage].nodes if self.stages else able
 
     def admits(self, stage: int, node: str, need: Resources | None = None) -> bool:
-        """Whether a node may have tasks of a stage, if it asks for those with this need."""
+        """Return True if the node fits the stage, and `need` is None or equals the stage's need."""
         if not self.stages:
             return True
         fit = self.stages[stage]
         return node in fit.nodes and need in (None, fit.need)
 
     def needs(self, node: str) -> list[Resources]:
-        """The distinct needs of the stages that a node fits."""
+        """Return the distinct resource needs of the stages that the node fits."""
         return list(dict.fromkeys(fit.need for fit in self.stages if node in fit.nodes))
 
     def lacks(self, idle: Sequence[Sized]) -> tuple[str, ...]:
-        """The warnings of the stages that are not opened yet, or have `idle` tasks."""
+        """Return the warnings of stages that fit no node and are unopened or have waiting tasks."""
         fits = enumerate(self.stages)
         return tuple(fit.lack for n, fit in fits if fit.lack and (n >= len(idle) or idle[n]))
 
 
 def needs_of(spec: JobSpec) -> list[Resources]:
-    """What the tasks of each stage need; empty if none asks for anything."""
+    """Return each stage's resource need, or an empty list if no stage requests resources."""
     needs = [resources_of(spec, stage) for stage in range(len(spec.stages))]
     return needs if any(need != ONE_SLOT for need in needs) else []
 
 
 def suffices(capacity: Capacity, need: Resources) -> bool:
-    """Whether a node could run such a task. Too little memory only makes it run alone."""
+    """Return True if a node has the slots, GPUs and labels that a task needs.
+
+    Memory is not checked, because a task that needs more than the node has can still run alone.
+    """
     is_enough = max(1, need.slots) <= capacity.slots and need.gpus <= capacity.gpus * GPU
     return is_enough and not missing_labels(need.labels, capacity.labels)
 
 
 def suitable(need: Resources, nodes: Collection[str], capacities: Capacities) -> list[str]:
-    """The nodes that can run such a task. One that has announced nothing counts as one slot."""
+    """Return the nodes that can run a task. A node of unknown capacity counts as one slot."""
     return [node for node in nodes if suffices(capacities.get(node, Capacity(1)), need)]
 
 
 def fit_stages(
     spec: JobSpec, able: Collection[str], capacities: Capacities, name_of: Callable[[str], str]
 ) -> tuple[StageFit, ...]:
-    """The fit of each stage, among the nodes that may run the job now."""
+    """Return the fit of each stage among the `able` nodes, with a warning where none fits."""
     fits = []
     for stage, need in zip(spec.stages, needs_of(spec), strict=False):
         nodes, lack = _with_memory(need, suitable(need, able, capacities), capacities), ""
@@ -103,7 +108,8 @@ def fit_stages(
 def refusal(
     spec: JobSpec, nodes: Collection[str], capacities: Capacities, name_of: Callable[[str], str]
 ) -> str:
-    """Why these nodes can never run a job; empty if they can, or if that is not known."""
+    """Explain why these nodes can never run the job, or return "" if they might."""
+    # A node whose capacity is unknown may have what the job needs.
     if not nodes or any(node not in capacities for node in nodes):
         return ""
     for stage, need in zip(spec.stages, needs_of(spec), strict=False):
@@ -117,7 +123,7 @@ def refusal(
 
 
 def sole_nodes(spec: JobSpec, nodes: Collection[str], capacities: Capacities) -> dict[int, str]:
-    """Return the node of each stage that reserves memory or GPUs, and that fits only one node."""
+    """Map each stage that reserves memory or GPUs and fits exactly one node to that node."""
     found = {}
     for stage, need in enumerate(needs_of(spec)):
         fitting = _with_memory(need, suitable(need, nodes, capacities), capacities)
@@ -148,7 +154,10 @@ def refusal_beside_run(spec: JobSpec, stage: int, run: Resources, node: str, has
 
 
 def _with_memory(need: Resources, nodes: Sequence[str], capacities: Capacities) -> Sequence[str]:
-    """The nodes that have the memory, or else the largest; also those whose memory is unknown."""
+    """Return the nodes that have enough memory or, if none has, those with the most.
+
+    Nodes whose memory is unknown are always included.
+    """
     sizes = {node: capacities[node].memory_bytes for node in nodes if node in capacities}
     largest = max(sizes.values(), default=0)
     least = need.memory_bytes if need.memory_bytes <= largest else largest * NEARLY_LARGEST
@@ -156,7 +165,7 @@ def _with_memory(need: Resources, nodes: Sequence[str], capacities: Capacities) 
 
 
 def _is_choosy(need: Resources) -> bool:
-    """Whether a task needs more than any node with one slot offers."""
+    """Return True if a node with one slot, no GPU and no labels could not run the task."""
     return not suffices(Capacity(1), need)
 
 
@@ -173,7 +182,7 @@ def _needs(stage: str, need: Resources) -> str:
 def _best(
     need: Resources, nodes: Collection[str], capacities: Capacities, name_of: Callable[[str], str]
 ) -> str:
-    """Describe the node that comes closest to a need; empty if no node is known."""
+    """Describe the node that comes closest to meeting a need, or return "" if none is known."""
 
     def shortfall(node: str) -> float:
         has = capacities[node]

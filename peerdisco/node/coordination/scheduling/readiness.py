@@ -1,8 +1,11 @@
-"""`NodeReadiness`: what nodes say of a job's libraries or environment, and what follows. Pure.
+"""`NodeReadiness`: tracks which nodes have the libraries or environment that a job requires.
 
-Offers say what the job requires, and heartbeats say whether a node is ready, preparing or unable
-(`coordination/agent/preparation.py`). Only the coordinator knows that; its successor asks again.
-`fitness.py` uses it to keep nodes off the job, and `core.py` records the events that it returns.
+Offers carry the job's requirements, and each node's heartbeats report whether it is ready,
+preparing or unable to run the job (`coordination/agent/preparation.py`). This knowledge is not
+replicated, so a new coordinator asks the nodes again.
+
+`fitness.py` uses it to exclude nodes from the job, and `core.py` records the events that it
+returns. This module is pure.
 """
 
 from __future__ import annotations
@@ -33,19 +36,21 @@ from peerdisco.spec.library_notes import (
 from peerdisco.spec.wire_versions import Feature, supports
 
 NOTES_MAX = 100
-"""The most events about single nodes that are recorded; more would displace all others."""
+"""The maximum number of events about individual nodes. More would crowd out all other events."""
 REASONS_SHOWN_MAX = 3
 GONE_WAIT_S = 600.0
-"""How long a job that has begun waits for a ready node, while none is known to be down. After a
-restart, nodes do not know of those that have yet to return."""
+"""How long a started job waits for a ready node when no node is known to be down.
+
+After a restart, nodes do not know about the nodes that have yet to return.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class Candidates:
-    """The nodes that could run a stage if they were ready: living ones, and those that are down.
+    """The live and absent nodes that could run a stage if they were ready.
 
     Attributes:
-        is_narrowed: Whether other living nodes lack the stage's resources.
+        is_narrowed: Whether some live nodes were left out because they lack the stage's resources.
     """
 
     living: Sequence[str]
@@ -54,10 +59,11 @@ class Candidates:
 
 
 class NodeReadiness:
-    """Which nodes are ready for one job; `peers` is what else the coordinator knows of them.
+    """Tracks the readiness that nodes report for one job. `peers` is shared with the core.
 
     Attributes:
-        is_changed: Whether the nodes' fitness must be judged anew; whoever does so resets it.
+        is_changed: Whether the nodes' fitness must be evaluated again. The caller that evaluates it
+            resets this flag.
     """
 
     def __init__(
@@ -73,14 +79,14 @@ class NodeReadiness:
         self._name_of = name_of
         self._reported: dict[str, Readiness] = {}
         self._unready: dict[str, Readiness] = {}
-        """The nodes that have said that they are not ready, or lack something."""
+        """The nodes that have reported that they are not ready, or that modules are missing."""
         self._asked_since: dict[str, float] = {}
         """When each node that has not responded was first asked."""
         self._notes: list[tuple[str, str]] = []
         self._notes_left = NOTES_MAX
         self._building: dict[str, bool] = {}
         self._differences: dict[Difference, list[str]] = {}
-        """The differing versions that no event has named yet, with the names of their nodes."""
+        """The version mismatches not yet reported in an event, with the affected nodes' names."""
         self._differs_since = 0.0
         self._gone_since: float | None = None
         warnings = draft.history.warnings
@@ -96,19 +102,22 @@ class NodeReadiness:
         return bool(spec.libraries) or spec.environment is not None
 
     def requirements_for(self, node: str) -> Requirements | None:
-        """The requirements to send to a node; None if it has them, since a lock may be large."""
+        """Return the requirements to send to a node, or None if it does not need them.
+
+        They are sent only until the node reports its readiness, because a lock file may be large.
+        """
         spec = self._draft.spec
         if spec is None or not self.applies or node in self._reported or self._draft.ended:
             return None
         return Requirements(spec.libraries, spec.environment)
 
     def allows(self, heartbeat: Heartbeat) -> bool:
-        """Whether a heartbeat may get tasks in response."""
+        """Return True if the sender of this heartbeat is ready to receive tasks."""
         reported = heartbeat.readiness
         return not self.applies or (reported is not None and reported.state is ReadyState.READY)
 
     def heard(self, node: str, reported: Readiness | None, now: float) -> None:
-        """Note a node's readiness; None if it lacks the requirements, as after a restart."""
+        """Record a node's readiness. None means it lacks the requirements, as after a restart."""
         before = self._reported.get(node)
         if reported == before or not self.applies:
             return
@@ -122,7 +131,8 @@ class NodeReadiness:
         if reported.state is not ReadyState.READY or reported.missing:
             self._unready[node], self.is_changed = reported, True
         is_preparing = reported.state is ReadyState.PREPARING
-        ends_build = not is_preparing and self._building.pop(node, False)  # the timeline needs it
+        # The end of a build is recorded even beyond NOTES_MAX, because the job's timeline needs it.
+        ends_build = not is_preparing and self._building.pop(node, False)
         if (text := self._note(reported, before)) and (self._notes_left > 0 or ends_build):
             self._building[node] = is_preparing
             self._notes.append((node, text))
@@ -136,13 +146,15 @@ class NodeReadiness:
         return self._state(node) is ReadyState.UNABLE
 
     def is_preparing(self, node: str) -> bool:
-        """Whether a node has said that it will soon be ready or unable."""
+        """Return True if the node has reported that it is still preparing for the job."""
         return self._state(node) is ReadyState.PREPARING
 
     def held_back(self, able: Sequence[str]) -> list[str]:
-        """The nodes that still prepare, or that lack what items need while others may have it.
+        """Return the nodes that should receive no tasks for now.
 
-        If each lacks something, all get tasks, and each item finds out for itself.
+        These are the nodes that are still preparing, and those that lack more of the modules that
+        items need than the best node does. If no node is best, because they lack different modules,
+        they all receive tasks and each item succeeds or fails by itself.
         """
         if not self._unready:
             return []
@@ -161,7 +173,7 @@ class NodeReadiness:
         return self._reported[node].state if node in self._reported else None
 
     def _is_silent(self, node: str) -> bool:
-        """Whether a living node has not responded for so long that nothing waits for it."""
+        """Return True if the node has ignored requests for so long that it is no longer awaited."""
         since = self._asked_since.get(node)
         return (
             since is not None and self._peers[node].offered_at - since >= self._config.all_failing_s
@@ -170,11 +182,12 @@ class NodeReadiness:
     # The turn.
 
     def to_ask(self, stages: Sequence[Candidates], now: float) -> tuple[str, ...]:
-        """The nodes to ask for a heartbeat, beyond those that are offered work.
+        """Return the nodes to ask for their readiness, in addition to those offered work.
 
-        These are all that have not said anything once one lacks something; before that, one for
-        each later stage, so that a job does not fail only then. Nodes that are not ready are asked
-        at intervals: they may have restarted, or have got what they lacked.
+        Once any node lacks something, all nodes that have not reported are asked. Until then, one
+        node is asked for each later stage, so that the job can fail before it reaches that stage.
+        Nodes that are not ready are asked again periodically, because they may have restarted or
+        obtained what they lacked.
         """
         if not self._unready and all(one is stages[0] for one in stages):
             return ()
@@ -201,7 +214,7 @@ class NodeReadiness:
         return now >= peer.offered_at + self._config.offer_interval_s
 
     def _ahead(self, stages: Sequence[Candidates]) -> list[Candidates]:
-        """The candidates of the stages that are not opened yet, or not done."""
+        """Return the candidates of the stages that have not finished, including unopened stages."""
         opened = self._draft.stages
         if self._draft.ended or self._draft.complete:
             return []
@@ -210,9 +223,10 @@ class NodeReadiness:
     def verdict(
         self, stages: Sequence[Candidates], now: float
     ) -> tuple[TaskError | None, tuple[str, ...]]:
-        """Return the job's error if all nodes of a stage are unable, or else why the job waits.
+        """Return an error if no node can run some stage, or a warning if the job should wait.
 
-        A job that has begun waits instead, if the nodes that were ready may be those that are away.
+        The result is an (error, warnings) pair. A job that has already started waits instead of
+        failing if the nodes that were able to run it may be temporarily away.
         """
         since, self._gone_since = self._gone_since, None
         for stage in self._ahead(stages) if self._unready else ():
@@ -234,21 +248,24 @@ class NodeReadiness:
         return None, ()
 
     def events(self, heartbeats: Iterable[Heartbeat], now: float, wall: float) -> list[NodeChecked]:
-        """Return the events that are due for users, before these heartbeats are recorded."""
+        """Return the readiness events to show the user. Call this before recording the reports."""
         events = [NodeChecked(node, text, False, wall) for node, text in self._notes]
         self._notes.clear()
         if self._differences and self._is_table_due(heartbeats, now):
             spec = self._draft.spec
             is_own = spec is not None and spec.environment is not None
             text = versions_warning(self._differences, has_environment=is_own)
-            # Only the first is a warning.
+            # Only the first report of version mismatches is flagged as a warning.
             events.append(NodeChecked("", text, not self._named, wall))
             self._named.update(dict.fromkeys(self._differences))
             self._differences = {}
         return [] if self._draft.ended else events
 
     def _is_table_due(self, heartbeats: Iterable[Heartbeat], now: float) -> bool:
-        """Whether to warn of versions now: once the nodes have responded, or if the job may end."""
+        """Return True if the collected version mismatches should be reported now.
+
+        They are held briefly, so that one event covers several nodes, but not if the job may end.
+        """
         if now >= self._differs_since + self._config.offer_interval_s:
             return True
         outcomes = [report.outcome for one in heartbeats for report in one.reports]
@@ -262,6 +279,7 @@ class NodeReadiness:
         )
 
     def _compare(self, node: str, versions: dict[str, str], now: float) -> None:
+        """Collect the version mismatches that a node reports, except those already announced."""
         if not self._differences:
             self._differs_since = now
         rows = ((one.name, one.version, versions[one.module]) for one in self._libraries(versions))
@@ -269,10 +287,10 @@ class NodeReadiness:
             if row not in self._named:
                 self._differences.setdefault(row, []).append(self._name_of(node))
 
-    # Texts.
+    # Messages for the user.
 
     def _note(self, reported: Readiness, before: Readiness | None) -> str:
-        """The text of the event for a node's new readiness; empty if it is worth none."""
+        """Return the event text for a change in a node's readiness, or "" if it needs no event."""
         if reported.state is ReadyState.PREPARING:
             return f"{PREPARING}{reported.text}" if reported.text else ""
         if reported.state is ReadyState.UNABLE:
@@ -286,7 +304,7 @@ class NodeReadiness:
         return "This node is ready for the job's tasks" if had_note else ""
 
     def _reasons(self, unable: Sequence[str]) -> str:
-        """Why these nodes are unable, with the nodes of each reason, and what to do."""
+        """Explain why these nodes cannot run the job, grouped by reason, and suggest a remedy."""
         groups: dict[Readiness, list[str]] = {}
         for node in unable:
             one = self._reported[node]

@@ -1,8 +1,10 @@
-"""`Reusable`: the stored outputs that a coordinator knows for its job's tasks. Pure.
+"""`Reusable`: tracks the stored outputs that a job's tasks can reuse.
 
-They are only hints for the nodes, which restore them or run the task (`runner/restoring.py`). So
-none of this is in the log, and a new coordinator reads them again
-(`leader/stored_outputs.py`). Part of `core.py`.
+The entries are only hints. A node restores the outputs if it can, and otherwise runs the task
+(`runner/restoring.py`). The entries are therefore not replicated in the log, and a new coordinator
+reads them again (`leader/stored_outputs.py`).
+
+This module is pure, and is used by `core.py`.
 """
 
 from __future__ import annotations
@@ -18,17 +20,18 @@ from peerdisco.spec.bad_records import bad_records_in
 from peerdisco_common.urls import FILE
 
 ByStage = Sequence[Mapping[bytes, StoredTask]]
-"""The stored tasks by their keys, for each stage from the first on."""
+"""One mapping per stage, in stage order, from a task's key to its stored outputs."""
 
 
 class Reusable:
-    """What one job may take from the cache, and from the job that it resumes.
+    """Looks up a job's tasks in the cache, and in the outputs of the job that it resumes.
 
     Attributes:
-        used: For each tag of the cache, the keys that tasks were given.
-        partitioned_into: For each stage, the number that resumed tasks gave `partitioned_output`.
-        has_turn: Whether the earlier jobs with the same `remember` names have ended.
-        queue_reason: Until then, what the job is waiting for.
+        used: For each cache tag, the keys of the entries that were handed to attempts.
+        partitioned_into: For each stage, the number of partitions that resumed tasks passed to
+            `partitioned_output`.
+        has_turn: Whether all earlier jobs with the same `remember` names have ended.
+        queue_reason: The explanation of what the job is waiting for until then.
     """
 
     def __init__(self, draft: JobState, locate: Callable[[Input], Sequence[str]]) -> None:
@@ -43,7 +46,7 @@ class Reusable:
 
     @property
     def is_queued(self) -> bool:
-        """Whether no task may begin yet, since another job may be paying for the same results."""
+        """Whether tasks must wait, because another job may be paying for the same results."""
         spec = self._draft.spec
         if self.has_turn or spec is None:
             return False
@@ -52,14 +55,15 @@ class Reusable:
 
     @property
     def is_awaited(self) -> bool:
-        """Whether no task may begin yet, since the entries are still being read."""
+        """Whether tasks must wait, because the stored entries are still being read."""
         return self._cached is None and self._draft.reuse is not None and self._draft.items is None
 
     def found(self, cached: ByStage, resumed: ByStage) -> None:
+        """Store the entries that were read from the cache and from the resumed job."""
         self._cached, self._resumed = cached, resumed
 
     def for_attempt(self, task: TaskKey) -> tuple[StoredTask | None, CachePlace | None]:
-        """Return the fields `stored` and `cache` of a task's Assignment."""
+        """Return the values for the `stored` and `cache` fields of a task's `Assignment`."""
         if (key := self._key(task)) is None:
             return None, None
         stage, spec = task[0], self._draft.spec
@@ -70,11 +74,15 @@ class Reusable:
         tag = cache_tag(spec, stage)
         if _entry(self._cached or (), stage, key) is not None:
             self.used.setdefault(tag, {})[key] = None
-        # A node caches only what it computes, so never the outputs of a resumed job's code.
+        # A node caches only outputs that it computes. Outputs restored from a resumed job, which
+        # that job's code produced, never enter the cache.
         return stored, CachePlace(tag, key, spec.libraries)
 
     def nodes(self, task: TaskKey) -> Sequence[str] | None:
-        """Where a task's stored outputs are best restored; None if it has none."""
+        """Return the best nodes for restoring a task's stored outputs, or None if it has none.
+
+        An empty sequence means that any node will do.
+        """
         if (key := self._key(task)) is None or (stored := self._stored(task[0], key)) is None:
             return None
         inputs = self._draft.inputs_of(task) if self._draft.reads_job_inputs(task) else ()
@@ -90,7 +98,7 @@ class Reusable:
         return key_of(self._draft, task) if is_known else None
 
     def _stored(self, stage: int, key: bytes) -> StoredTask | None:
-        """A task's entry; one with bad records only for a job that allows any."""
+        """Return a task's stored entry, unless it has bad records and this job allows none."""
         stored = _entry(self._cached or (), stage, key) or _entry(self._resumed, stage, key)
         assert self._draft.spec is not None
         if stored is None or self._draft.spec.options.max_bad_records:

@@ -1,34 +1,37 @@
-"""Chooses the next task for a node with a free slot. Pure.
+"""`Scheduler`: chooses the next task for a node that has a free slot.
 
-Nothing is planned ahead: a node with a free slot gets the best task of that moment, in this order:
+Nothing is planned in advance. The node receives the best task available, in this order:
 
-1. a task whose inputs, or stored outputs, lie on the node, or on no node;
-2. a task that has waited for a local node for `locality_delay_s`, or has none alive;
-3. when no task is ready, a backup of an attempt that is much slower than its stage, given the size
-   of its inputs; another one after twice that time, since both workers may hang. A node gets a
-   second copy only when all nodes run one and these take extremely long;
-4. a task of a concurrent stage that will wait for tasks before it.
+1. A task whose inputs or stored outputs are on that node, or on no particular node.
+2. A task that has waited `locality_delay_s` for a node that holds its inputs (delay scheduling), or
+   that has no such node alive.
+3. If no task is ready, a *backup*: a speculative copy of an attempt that is much slower than usual
+   for its stage and input size. Another copy follows after twice that time, because both workers
+   may hang. A node runs two copies only if every node already runs one and they are extremely slow.
+4. A task of a concurrent stage, which will have to wait for the previous stage's outputs.
 
-Of a job that asks for resources a node gets only tasks of the stages that it fits, and only the
-nodes that fit a stage count as other nodes for its tasks (`placement.py`).
+If the job requests resources, a node receives tasks only from the stages that it fits. Only nodes
+that fit a stage are considered as alternatives for its tasks (`placement.py`).
 
-A task that failed on a node goes to another one, if one is free before a deadline. Failures are
-retried with growing pauses: short ones after those of a node, long ones after those of the user's
-code, which may wait for a server. So are tasks whose inputs are unreachable, from the second time
-on: else they would use up their retries within seconds. An attempt that was lost with its node is
-repeated at once.
+A failed task is retried on a different node, if one becomes free before a deadline. Retries use
+exponential backoff. The delays are short after a node's failure, and long after a failure in user
+code, which may be waiting for a server to recover. A task whose inputs are unreachable also backs
+off, starting with the second time, or it would use up its retries within seconds. An attempt that
+was lost with its node is retried immediately.
 
-Tasks that never ran go before retries, except one: while no task succeeds, the first that failed is
-retried as soon as it may be. So a large job whose tasks all fail ends as soon as a small one.
+Tasks that have never run take precedence over retries, with an exception called the *probe*: until
+another task succeeds, the first task that failed is retried as soon as its backoff allows. A large
+job whose tasks all fail therefore ends as quickly as a small one. Retries of item batches also go
+first, because their results are read in order.
 
-A choice must not walk through all tasks or attempts: there may be 100,000 of them, and hundreds of
-nodes with free slots. Tasks that never ran are indexed by the nodes that hold their inputs
-(`_Untried`), those that pause after a failure by the end of the pause, and attempts are checked
-from the oldest on, until the first that is too young for a backup. Where many run, all choices
-share one such search for a while.
+A choice must not scan all tasks or attempts, because there may be 100,000 of them and hundreds of
+nodes with free slots. Tasks that have never run are indexed by the nodes that hold their inputs
+(`_Untried`). Tasks in backoff are kept in a heap. Attempts are checked oldest first, stopping at
+the first that is too young for a backup. If many are running, one search serves all choices for a
+while.
 
-All times are those of the leader's own clock, so a new leader starts without any. That costs a
-little locality, never correctness.
+All times come from the leader's own clock and are not replicated, so a new leader starts without
+them. That costs a little locality, but never correctness. This module is pure.
 """
 
 from __future__ import annotations
@@ -49,11 +52,11 @@ from peerdisco.node.coordination.state.tasks import Attempt, Idle, JobTask, Task
 
 ELSEWHERE_FACTOR = 8
 MACHINES = (ErrorKind.NODE, ErrorKind.WORKER_LOST)
-"""Failures that may not happen on another node."""
+"""The kinds of failure that may be specific to one node."""
 SEARCH_LASTS_S = 0.001
 """How long a search for overdue attempts is reused, per running attempt, to bound its cost."""
 DURATIONS_MAX = 1000
-"""Samples kept for a median of a stage; when there are more, every second one is dropped."""
+"""The number of samples kept for a stage's median. Beyond it, every second sample is dropped."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -110,11 +113,12 @@ class SchedulerConfig:
 
 @dataclass(frozen=True, slots=True)
 class Choice:
-    """The task that a node gets.
+    """The result of choosing a task for a node.
 
     Attributes:
-        backup: Whether the attempt is a second copy of a running one.
-        again_at: Without a task, the time at which there may be one.
+        task: The chosen task, or None if the node can have no task now.
+        backup: Whether the new attempt is a speculative copy of a running attempt.
+        again_at: If no task was chosen, the time at which one may become available.
     """
 
     task: TaskKey | None = None
@@ -124,9 +128,9 @@ class Choice:
 
 @dataclass(frozen=True, slots=True)
 class _Wait:
-    """The wait of a task for its next attempt, after `tries` attempts have ended.
+    """Describes a task's wait for its next attempt, after `tries` attempts have ended.
 
-    No node may have the task before `until`; `local` has the nodes with its inputs.
+    No node may run the task before `until`. `local` contains the nodes that hold its inputs.
     """
 
     since: float
@@ -137,16 +141,16 @@ class _Wait:
 
 @dataclass(slots=True)
 class _Untried:
-    """Tasks of a stage that never ran, by where their inputs are.
+    """An index of a stage's tasks that have never run, by the location of their inputs.
 
-    It is filled step by step, so that no choice has to locate all inputs of a stage. Tasks that
-    have been assigned meanwhile are removed when they are found.
+    The index is filled incrementally, so that no single choice has to locate all of a stage's
+    inputs. Tasks that have since been assigned are removed lazily.
 
     Attributes:
-        seen: How many tasks of the stage are in the index.
-        near: For each node the tasks whose inputs it holds.
-        anywhere: Tasks whose inputs are on no living node in particular.
-        waiting: The tasks that wait for a local node, and since when.
+        seen: How many of the stage's tasks have been examined.
+        near: For each node, the tasks whose inputs it holds.
+        anywhere: The tasks whose inputs are not on any particular live node.
+        waiting: The tasks that are waiting for a local node, each with the start of its wait.
     """
 
     seen: int = 0
@@ -168,12 +172,12 @@ class _Median:
 
     @property
     def value(self) -> float:
-        """The median; 0 without any samples."""
+        """The median, or 0 if there are no samples."""
         return self._samples[len(self._samples) // 2] if self._samples else 0.0
 
 
 class Scheduler:
-    """Chooses tasks of one job. `locate` names the nodes that hold an input, without any I/O."""
+    """Chooses tasks for one job. `locate` returns the nodes that hold an input, without I/O."""
 
     def __init__(
         self,
@@ -189,10 +193,11 @@ class Scheduler:
         self._untried: dict[int, _Untried] = {}
         self._waits: dict[TaskKey, _Wait] = {}
         self._pausing: dict[int, list[tuple[float, int]]] = {}
-        """For each stage the tasks that pause after a failure, as a heap by the end of the pause;
-        some have been assigned meanwhile."""
+        """For each stage, a heap of the tasks in backoff, ordered by when the backoff ends. It may
+        contain tasks that have since been assigned.
+        """
         self._started: dict[int, float] = {}
-        """When each attempt had all its inputs, oldest first; some of them have ended."""
+        """When each attempt had all its inputs, oldest first. Ended attempts may linger here."""
         self._overdue: deque[int] = deque()
         """The attempts that were due for a backup at the latest search, the most overdue first."""
         self._search_at = -math.inf
@@ -205,12 +210,12 @@ class Scheduler:
         self._progress: dict[str, Mapping[int, int]] = {}
         """For each node, how many records its running attempts have read so far."""
         self._held: dict[int, dict[int, dict[str, int]]] = {}
-        """For a stage and a label: how many bytes of its outputs each node holds."""
+        """For each stage and label, how many bytes of output each node holds."""
         self._probe: TaskKey | None = None
         """The failed task whose retries go before all other tasks."""
 
     def started(self, attempt: int, now: float) -> None:
-        """Start the clock of an attempt that has all its inputs, or that a new leader found."""
+        """Start timing an attempt that has all its inputs, or that a new leader has inherited."""
         self._started[attempt] = now
 
     def progressed(self, node: str, records: Mapping[int, int]) -> None:
@@ -220,10 +225,11 @@ class Scheduler:
     def ended(
         self, attempt: int, stage: int | None, now: float, size: int | None = 0, records: int = 0
     ) -> None:
-        """Note an attempt's end; `stage` is given for a success, which counts for the medians.
+        """Record the end of an attempt, and update the stage's medians if it succeeded.
 
-        `size` is the bytes that it read; None if it only restored outputs, which does not count.
-        `records` is how many it read of the job's inputs.
+        Pass `stage` only for a success. `size` is the number of bytes read, or None if the attempt
+        only restored stored outputs and must not affect the medians. `records` is the number of
+        records that it read from the job's inputs.
         """
         began = self._started.pop(attempt, None)
         if began is not None and stage is not None and size is not None:
@@ -236,20 +242,20 @@ class Scheduler:
             self._probe = None
 
     def failed(self, state: JobState, key: TaskKey, now: float) -> None:
-        """Note a failure that may hit all tasks; the first such task is retried before others."""
+        """Record a failure that may affect every task. The first such task becomes the probe."""
         if self._probe is None or state.task(self._probe).done:
             self._probe = key
         if key == self._probe and state.ready(key):
             self._wait(state, key, now)  # start the pause now, not at the next request of a node
 
     def inputs_complete(self, state: JobState, stage: int, now: float) -> None:
-        """Start the clocks of a stage's attempts, now that all their inputs are there."""
+        """Start timing a stage's running attempts, now that all their inputs are available."""
         for number, attempt in state.attempts.items():
             if attempt.stage == stage:
                 self._started.setdefault(number, now)
 
     def knows_pace(self, stage: int) -> bool:
-        """Whether tasks of a stage have succeeded since this leader was elected."""
+        """Return True if this scheduler has measured a successful attempt of the stage."""
         return stage in self._durations
 
     def choose(
@@ -261,9 +267,10 @@ class Scheduler:
         now: float,
         need: Resources | None = None,
     ) -> Choice:
-        """Choose the next task for a node that has a free slot, or resources for `need`.
+        """Choose the next task for a node that has a free slot, or free resources for `need`.
 
-        Changes only the times of waiting tasks.
+        This does not assign the task. It only updates indexes and waiting times, so it can also be
+        called to find out whether a node would receive work.
         """
         reusable = self._reusable
         if state.is_at_limit or (reusable and (reusable.is_awaited or reusable.is_queued)):
@@ -281,6 +288,7 @@ class Scheduler:
             if state.gains_inputs(stage):
                 if not state.may_begin_early(stage):
                     continue
+                # A task of this stage would only wait for inputs, so prefer a backup.
                 backup = self.backup(state, node, alive, now, need)
                 if backup.task is not None:
                     return backup
@@ -322,7 +330,7 @@ class Scheduler:
     def _due_first(
         self, state: JobState, node: str, alive: Collection[str], now: float
     ) -> TaskKey | None:
-        """Find a retry that goes first: the probe, or a batch, as results are read in order."""
+        """Return a retry that takes precedence over new tasks: the probe, or a batch of items."""
         if self._probe is not None and self._is_due(state, self._probe, node, alive, now):
             return self._probe
         if state.items is None or not state.idle:
@@ -334,7 +342,7 @@ class Scheduler:
     def _is_due(
         self, state: JobState, key: TaskKey, node: str, alive: Collection[str], now: float
     ) -> bool:
-        """Whether a task waits for a retry that this node may have now."""
+        """Return True if the task is waiting for a retry that may start on this node now."""
         task = state.task(key)
         if task.done or task.running or not state.ready(key):
             return False
@@ -343,7 +351,7 @@ class Scheduler:
     def _choose_untried(
         self, state: JobState, stage: int, node: str, alive: Collection[str], now: float
     ) -> Choice:
-        """Choose a task of a stage that never ran, if this node may have one."""
+        """Choose a task of the stage that has never run, preferring tasks local to `node`."""
         untried = state.idle[stage].untried
         index = self._untried.setdefault(stage, _Untried())
         for tasks in (index.near.get(node), index.anywhere):
@@ -364,7 +372,7 @@ class Scheduler:
     def _look_further(
         self, state: JobState, stage: int, node: str, alive: Collection[str], now: float
     ) -> int | None:
-        """Index more tasks, up to a limit, until one suits this node."""
+        """Index up to `scan_max` more tasks, and return the first that suits this node, or None."""
         untried, index = state.idle[stage].untried, self._untried[stage]
         tasks, alive = len(state.stages[stage].tasks), self.placement.nodes(stage, alive)
         for number in range(index.seen, min(index.seen + self._config.scan_max, tasks)):
@@ -383,6 +391,7 @@ class Scheduler:
         return None
 
     def _wait(self, state: JobState, key: TaskKey, now: float) -> _Wait:
+        """Return the task's current wait, starting a new one if another attempt has ended."""
         task = state.task(key)
         tries = sum(task.failures.values()) + task.losses + task.starved
         wait = self._waits.get(key)
@@ -393,7 +402,7 @@ class Scheduler:
         return wait
 
     def _local(self, state: JobState, key: TaskKey) -> frozenset[str]:
-        """Nodes that hold at least half as many bytes of a task's inputs as the best one."""
+        """Return the nodes that hold at least half as much of a task's input as the best node."""
         stage, task = key[0], state.task(key)
         if self._reusable is not None and (nodes := self._reusable.nodes(key)) is not None:
             return frozenset(nodes)
@@ -412,10 +421,11 @@ class Scheduler:
         return frozenset(node for node, weight in weights.items() if 2 * weight >= best)
 
     def _holders(self, state: JobState, stage: int) -> dict[int, dict[str, int]]:
-        """How many bytes of each label each node holds, computed once for all tasks that read them.
+        """Return how many bytes of a stage's outputs each node holds, for each label.
 
-        There may be a million outputs, and the leader's Raft heartbeats wait meanwhile. A task that
-        reads all labels has label 0, which is distributed much like the others.
+        The result is cached, because there may be a million outputs and scanning them delays the
+        leader's Raft heartbeats. A task that reads all labels uses label 0, whose distribution is
+        much like that of the others.
         """
         held = self._held.get(stage)
         if held is None:
@@ -429,18 +439,21 @@ class Scheduler:
     def _due(
         self, state: JobState, key: TaskKey, wait: _Wait, node: str, alive: Collection[str]
     ) -> float:
-        """The time from which this node may have the task."""
+        """Return the earliest time at which this node may run the task."""
         task, due, alive = state.task(key), wait.until, self.placement.nodes(key[0], alive)
         if node not in wait.local and any(other in wait.local for other in alive):
             due = max(due, wait.since + self._config.locality_delay_s)
         if node in task.failed_on and any(other not in task.failed_on for other in alive):
+            # Wait longer for another node after each failure of a machine. Otherwise a broken node,
+            # which is always free, could use up the task's retries while the healthy nodes are
+            # busy.
             machines = sum(task.failures.get(kind, 0) for kind in MACHINES)
             longest = self._config.retry_elsewhere_s * ELSEWHERE_FACTOR ** max(0, machines - 1)
             due = max(due, wait.since + min(longest, self._config.retry_elsewhere_max_s))
         return due
 
     def _pause_after(self, task: JobTask, *, is_reader: bool) -> float:
-        """How long a task has to wait after its last attempt, whatever the node."""
+        """Return the task's backoff after its last attempt, which applies on every node."""
         config, of_user = self._config, task.failures.get(ErrorKind.USER, 0)
         others = sum(task.failures.values()) - of_user
         starved_max_s = config.made_again_pause_max_s if is_reader else config.starved_pause_max_s
@@ -451,7 +464,10 @@ class Scheduler:
         )
 
     def _pause(self, stage: int, idle: Idle, number: int, until: float) -> bool:
-        """Set a task aside until its pause ends; return whether unscanned tasks move up."""
+        """Set a task aside until its backoff ends, so that later scans skip it.
+
+        Returns True if this brings a task that was beyond `scan_max` into the scanned range.
+        """
         if number not in idle.again:
             return False
         del idle.again[number]
@@ -460,7 +476,7 @@ class Scheduler:
         return len(idle.again) >= self._config.scan_max
 
     def _end_pauses(self, stage: int, idle: Idle, now: float) -> None:
-        """Let nodes have the tasks whose pause is over."""
+        """Make the tasks whose backoff has ended available again."""
         pausing = self._pausing.get(stage)
         while pausing and pausing[0][0] <= now:
             _, number = heappop(pausing)
@@ -476,9 +492,10 @@ class Scheduler:
         now: float,
         need: Resources | None = None,
     ) -> Choice:
-        """Choose a second copy of the task whose newest attempt is most overdue, if one is.
+        """Choose a speculative copy of the task whose newest attempt is most overdue, if any.
 
-        Where the task failed, it runs again only when it runs or failed on all other nodes too.
+        A node on which the task has failed is chosen only if every other node has also failed the
+        task or is already running it.
         """
         if not state.attempts or (min_age := self._backup_age_min(state)) == math.inf:
             return Choice()
@@ -512,10 +529,10 @@ class Scheduler:
     def _backup_among_many(
         self, state: JobState, node: str, alive: Collection[str], now: float, need: Resources | None
     ) -> Choice:
-        """Choose a backup from the latest search for overdue attempts, without searching again."""
+        """Choose a backup from a cached list of overdue attempts, refreshing it when it expires."""
 
         def due(number: int, node: str = "") -> float:
-            """When a backup is due on a node; without one, on a node that is new to the task."""
+            """Return when a backup is due on `node`, or by default on a node new to the task."""
             if (attempt := state.attempts.get(number)) is None or number not in self._started:
                 return math.inf
             fitting = self.placement.nodes(attempt.stage, alive) if node else ()
@@ -538,7 +555,7 @@ class Scheduler:
         return Choice(again_at=self._search_at)
 
     def backups_at(self, state: JobState) -> float | None:
-        """The earliest time at which an attempt may get a backup; None while none may."""
+        """Return the earliest time at which any attempt may need a backup, or None."""
         first = next((one for one in self._started.items() if one[0] in state.attempts), None)
         due = math.inf if first is None else first[1] + self._backup_age_min(state)
         return due if due < math.inf else None
@@ -546,8 +563,9 @@ class Scheduler:
     def _backup_due(
         self, state: JobState, number: int, attempt: Attempt, node: str, alive: Collection[str]
     ) -> float:
-        """The time from which a node may run a backup of an attempt; infinity for never."""
+        """Return when this node may start a backup of an attempt, or infinity if it may not."""
         task = state.task((attempt.stage, attempt.task))
+        # Only a task's newest attempt counts, so that each copy has time before the next starts.
         if number != task.running[-1] or len(task.running) >= self._config.copies_max:
             return math.inf
         if not state.has_backups(attempt.stage):
@@ -560,12 +578,14 @@ class Scheduler:
         ):
             return math.inf
         if not state.ready((attempt.stage, attempt.task)):
-            return math.inf  # outputs were lost meanwhile, and a copy would read only the rest
+            # Some inputs have been lost since the attempt began. A copy would read only the
+            # remainder.
+            return math.inf
         key, lag_s = (attempt.stage, attempt.task), 0.0
         if not state.reads_job_inputs(key):
             scale = self._relative_size(state, key)
         elif usual := self._records.get(attempt.stage):
-            # The size of a job's input is unknown, but it is at least what has been read of it.
+            # The size of a job's input is unknown, so use the records read so far as a lower bound.
             read = self._progress.get(attempt.node, {}).get(number, 0)
             scale, lag_s = max(1.0, read / usual.value), self._config.backup_lag_s
         else:
@@ -574,7 +594,7 @@ class Scheduler:
         return self._started[number] + age * 2.0 ** (len(task.running) - 1)
 
     def _relative_size(self, state: JobState, key: TaskKey) -> float:
-        """How many times as much as the median of its stage a task reads, and at least 1."""
+        """Return a task's input size as a multiple of its stage's median, but at least 1."""
         stage, task = key[0], state.task(key)
         median = self._sizes[stage].value if stage in self._sizes else 0.0
         if not median:
@@ -589,18 +609,19 @@ class Scheduler:
         return max(1.0, size / median)
 
     def _backup_age_min(self, state: JobState) -> float:
-        """The least age at which an attempt of any stage gets a backup."""
+        """Return the lowest age at which an attempt of any stage can receive a backup."""
         stages = filter(state.has_backups, range(len(state.stages)))
         return min((self._backup_age(one, everywhere=False) for one in stages), default=math.inf)
 
     def _backup_age(
         self, stage: int, *, everywhere: bool, scale: float = 1.0, lag_s: float = 0.0
     ) -> float:
-        """The age at which an attempt of a stage gets a backup.
+        """Return how long an attempt of the stage must have run before it receives a backup.
 
-        `everywhere` says that all nodes run one already. A second copy on the same node would slow
-        down a task that is simply long, so that needs a stage of which others have succeeded.
-        `scale` is the size of the attempt's inputs in medians of the stage, as it was `lag_s` ago.
+        `everywhere` means that every node already runs a copy. A second copy on the same node would
+        slow down a task that is merely long, so it is allowed only once other tasks of the stage
+        have succeeded. `scale` is the attempt's input size as a multiple of the stage's median,
+        measured up to `lag_s` ago.
         """
         if stage not in self._durations:
             return math.inf if everywhere else self._config.backup_blind_s
@@ -611,5 +632,5 @@ class Scheduler:
 
 
 def _growing(first: float, factor: float, count: int, longest: float) -> float:
-    """The pause after `count` failures."""
+    """Return the exponential backoff after `count` failures, capped at `longest`."""
     return min(first * factor ** min(count - 1, 16), longest) if count > 0 else 0.0

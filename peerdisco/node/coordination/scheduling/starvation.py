@@ -1,10 +1,12 @@
-"""`Starvation`: warns of a job that gets no slot, with what its nodes say holds them. Pure.
+"""`Starvation`: warns when a job cannot obtain a slot, and reports what occupies the slots.
 
-It also detects when runs and their jobs wait for each other. A job that fits beside the runs on no
-node tells the nodes that its own run is *blocked*. If every node then reports that blocked runs
-alone leave too little for the job, the job fails.
+It also detects deadlocks between runs (whole programs) and the jobs that they wait for. If the runs
+leave too little room for a job on every node, the job tells the nodes that its own run is
+*blocked*. If every node then reports that the blocked runs alone leave too little room, the job
+fails.
 
-The wait is not in the log, so a new coordinator counts anew. Part of `core.py`.
+The waiting time is not replicated, so a new coordinator starts counting from zero. This module is
+pure, and is used by `core.py`.
 """
 
 from __future__ import annotations
@@ -24,7 +26,7 @@ NODES_SHOWN_MAX = 3
 
 
 class Starvation:
-    """Measures how long one job has had tasks to run and no attempt."""
+    """Measures how long a job has had runnable tasks but no running attempt."""
 
     def __init__(
         self, draft: JobState, name_of: Callable[[str], str], placement: Placement
@@ -37,16 +39,17 @@ class Starvation:
         self._holders: dict[str, str] = {}
         self._since: float | None = None
         self._warnings: tuple[str, ...] = ()
-        """The text stays the same while the job waits, since each change is an event."""
+        """The warning is not updated during a wait, because each change would be a log event."""
 
     def heard(self, node: str, heartbeat: Heartbeat) -> None:
+        """Record what a node's heartbeat reports about the occupants of its slots."""
         self._holders[node] = heartbeat.holders
         self._waits_for_runs[node] = heartbeat.waits_for_runs
         self._is_deadlocked[node] = heartbeat.is_deadlocked
 
     @property
     def blocked_run(self) -> str:
-        """The job's run, if the job is starved because it fits beside the runs on no node."""
+        """The job's parent run if runs keep the job from starting on every node, otherwise ""."""
         spec = self._draft.spec
         is_blocked = self._warnings and self._is_true_of_all_nodes(self._waits_for_runs)
         return spec.parent_run if spec and is_blocked and not self._draft.ended else ""
@@ -64,6 +67,7 @@ class Starvation:
         )
 
     def _fitting_nodes(self) -> list[str]:
+        """Return the nodes that fit any stage that has tasks waiting."""
         stages = zip(self._placement.stages, self._draft.idle, strict=False)
         return list(dict.fromkeys(node for fit, idle in stages if idle for node in fit.nodes))
 
@@ -72,7 +76,7 @@ class Starvation:
         return bool(nodes) and all(map(reports.get, nodes))
 
     def warnings(self, able: Collection[str], now: float) -> tuple[str, ...]:
-        """Return the warning while it is due. Call this in every turn."""
+        """Return the warning if the job has waited too long. Call this in every turn."""
         draft = self._draft
         starved_s = RUN_STARVED_S if draft.spec and draft.spec.run else STARVED_S
         if draft.attempts or not any(len(idle) > len(idle.pausing) for idle in draft.idle):

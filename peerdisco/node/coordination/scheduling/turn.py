@@ -1,4 +1,4 @@
-"""`Turn`: what `CoordinatorCore` has decided at one time, for its driver. Pure."""
+"""`Turn`: the decisions that `CoordinatorCore.turn` returns to its driver. This module is pure."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from peerdisco.node.coordination.state.messages import HeartbeatResponse
 
 @dataclass(frozen=True, slots=True)
 class DueResponse:
-    """The response to one heartbeat, to be sent when the turn's events are committed."""
+    """A response to a heartbeat, which must not be sent before the turn's events are committed."""
 
     node: str
     session: str
@@ -20,15 +20,18 @@ class DueResponse:
 
 @dataclass(frozen=True, slots=True)
 class Turn:
-    """What the driver has to do, in this order.
+    """Lists what the driver must do: commit the events, then send the responses and offers.
 
     Attributes:
-        events: To commit in this order; empty when there is nothing to commit.
-        responses: To send after that; they promise nothing that waits for a later commit.
-        offers: Nodes to send an offer to.
-        again_at: When the next turn is due even if nothing arrives; None for never.
-        faulty: Nodes that failed a task which then succeeded on another one, each once.
-        is_ahead: The job itself is not committed yet, so nothing may be acknowledged.
+        events: The events to commit, in order. Empty if there is nothing to commit yet.
+        responses: The responses to send after the commit. They promise nothing that depends on a
+            later commit.
+        offers: The nodes to send an offer of work to.
+        again_at: When to run the next turn even if no request arrives, or None for never.
+        faulty: The nodes that failed a task which then succeeded elsewhere. Each node is reported
+            only once.
+        is_ahead: Whether the job's submission is still uncommitted, so that nothing may be
+            acknowledged.
     """
 
     events: tuple[LogEvent, ...]
