@@ -1,1 +1,1 @@
-"""The part of every node that offers its slots to jobs and starts their attempts."""
+"""The part of every node that requests tasks for its slots and starts them. See `agent.py`."""

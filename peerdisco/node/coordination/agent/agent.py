@@ -1,16 +1,19 @@
-"""`Agent`: gives this node's free slots to the jobs that it has been offered.
+"""`Agent`: fills this node's free slots with tasks from the jobs that have offered it work.
 
-It sends *heartbeats* to each job's coordinator: how attempts ended, which still run, how many more
-it can take. One per job is in transit at a time, so an attempt that a coordinator assigned and the
-next heartbeat does not mention is lost. Attempts outlive their coordinator: they continue, and the
+The agent sends *heartbeats* to each job's coordinator. A heartbeat reports the attempts that have
+ended and those still running, and requests more. Only one heartbeat per job is in flight at a time,
+so if the next heartbeat does not mention an assigned attempt, the coordinator knows that the
+attempt is lost. Attempts survive the failure of their coordinator: they keep running while the
 heartbeats find the new leader.
 
-Slots are bound late: a slot belongs to no job until an assignment for it arrives, and the policy
-decides which job may ask for it (`slots.py`). While a job's attempts are short, a slot takes
-several at a time and runs them one after the other, so that they share a heartbeat and a commit.
-Those that wait too long go back. A heartbeat asks for tasks of one need
-(`scheduling/placement.py`). A job that requires libraries or an environment gets no slot until that
-is there (`preparation.py`). The agent does not know what an attempt does (`execution`).
+Slots are bound late. No slot is allocated to a job in advance; the node's policy decides which job
+may request a task for each free slot (`slots.py`). While a job's attempts are short, the agent
+requests several per slot and runs them in sequence, so that they share a heartbeat and a commit.
+The number per slot is called the *width*. Attempts that stay queued for too long are handed back.
+
+Each heartbeat requests tasks of a single *need*, which is a set of resource requirements
+(`scheduling/placement.py`). A job that requires libraries or an environment receives no slot until
+they are available (`preparation.py`). What an attempt does is up to `Ports.execution`.
 """
 
 from __future__ import annotations
@@ -72,19 +75,20 @@ from peerdisco_dht.calls import NOTHING, Nothing
 logger = logging.getLogger(__name__)
 
 JOBS_MAX = 1000
-"""Jobs known at a time; when there are more, one that has nothing to do here is dropped."""
+"""The maximum number of jobs to track. At the limit, a new job replaces an idle one."""
 OVER_REMEMBERED_MAX = 1000
 WIDTH_MAX = 64
-"""Attempts that one slot takes at a time."""
+"""The maximum number of attempts that are requested for one slot at a time."""
 VANISHING_S = 2.0
-"""How long an ephemeral node holds back a failure that is not the user's.
+"""How long an ephemeral node delays reporting a failure that the user's code did not cause.
 
-Workers may die before their machine; that must count as a lost node, which costs no retry.
+When a machine is shut down, its workers may die first. The delay lets this count as the loss of a
+node, which does not use up one of the task's retries.
 """
 
 
 class _Ended(NamedTuple):
-    """An attempt that has ended, and its times on the loop's clock."""
+    """The outcome of an attempt, with its start and end times on the event loop's clock."""
 
     outcome: Outcome
     began_at: float
@@ -93,31 +97,31 @@ class _Ended(NamedTuple):
 
 @dataclass(slots=True, kw_only=True)
 class _Job:
-    """A job as this node knows it.
+    """The agent's state for one job.
 
     Attributes:
-        heard_at: Time of the last response.
-        claims: One claim for each set of resources that the job's tasks have asked for.
-        claim: The claim that has asked for slots last.
+        heard_at: When the coordinator last responded.
+        claims: One claim for each distinct resource need of the job's tasks.
+        claim: The claim that most recently requested slots.
         running: The asyncio tasks of the job's attempts on this node, by attempt number.
-        lost: Whether the last heartbeat found no coordinator.
-        is_paused: Whether the job asks for no slots for now, as after a failure.
-        has_ended: Whether the job has ended and only keeps outputs.
-        is_declined: Whether the job's tasks are for nodes of another release.
-        reports: Outcomes that no coordinator has acknowledged.
+        lost: Whether the last heartbeat failed to reach a coordinator.
+        is_paused: Whether the job temporarily requests no slots, for example after a failure.
+        has_ended: Whether the job has ended and only keeps its outputs.
+        is_declined: Whether the job's tasks are meant for nodes of another release.
+        reports: The outcomes that no coordinator has acknowledged yet.
         uncommitted: The reports that the coordinator has received and will acknowledge later.
-        wire: The job's wire version, from its offers.
-        printed: For each attempt the lines that no coordinator has acknowledged.
+        wire: The job's wire version, taken from its offers.
+        printed: For each attempt, the printed lines that no coordinator has acknowledged yet.
         listened_at: When the printed lines of the job's attempts were last collected.
         is_due: Whether a heartbeat is due even without reports or free slots.
-        stage: The latest stage of which a task was assigned to this node.
-        faults: Consecutive attempts that failed without being the user's fault.
+        stage: The highest stage from which this node has been assigned a task.
+        faults: How many attempts have failed because of this node since the last that did not fail.
         wake: Set to make the heartbeat loop check whether a heartbeat is due.
-        call: The heartbeat in transit.
-        heartbeats: The asyncio task that sends the heartbeats.
+        call: The heartbeat in flight.
+        heartbeats: The asyncio task that runs the heartbeat loop.
         preparation: None unless the job requires libraries or an environment.
-        kept_until: Until when a slot is kept for the job's next stage, or None without such a slot.
-        needs, blocked_run: As in the latest `HeartbeatResponse`.
+        kept_until: Until when a slot is reserved for the job's next stage, or None if none is.
+        needs, blocked_run: Copied from the latest `HeartbeatResponse`.
     """
 
     name: str
@@ -154,7 +158,7 @@ class _Job:
 
     @property
     def has_due_reports(self) -> bool:
-        """Whether to send reports now; those of short attempts are collected while more run."""
+        """Whether reports should be sent now. Reports of short attempts are sent in batches."""
         unreported = len(self.reports) - len(self.uncommitted)
         return unreported > 0 and (not self.running or 2 * unreported > self.claim.width)
 
@@ -164,7 +168,7 @@ class _Job:
         return any(claim.has_work for claim in self.claims.values())
 
     def expect(self, needs: tuple[Resources, ...]) -> None:
-        """Note that the coordinator has tasks with exactly these needs for this node."""
+        """Record that the coordinator has tasks for this node with exactly these needs."""
         self.needs = needs
         for need in needs:
             if need not in self.claims:
@@ -174,7 +178,7 @@ class _Job:
 
 
 class Agent:
-    """Requests attempts for this node's slots, and runs them."""
+    """Requests attempts from coordinators for this node's slots, and runs them."""
 
     def __init__(self, ports: Ports, config: CoordinationConfig, outputs: OutputReader) -> None:
         self._ports = ports
@@ -199,7 +203,7 @@ class Agent:
         ports.pauses.subscribe(self.adapt)
 
     async def run(self) -> None:
-        """Take offers and run attempts until cancelled."""
+        """Accept offers and run attempts until cancelled."""
         async with background() as spawn:
             self._spawn = spawn
             calls.serve(self._ports.rpc, calls.OFFER, self._serve_offer)
@@ -209,10 +213,11 @@ class Agent:
             await self._leftovers.sweep()
 
     def running(self) -> int:
+        """Return the number of attempts on this node, including those waiting for a slot."""
         return sum(len(job.running) for job in self._jobs.values())
 
     def needed_by(self) -> list[str]:
-        """The jobs that work here, or that keep outputs here and have not ended."""
+        """Return the unfinished jobs that have work in progress or keep outputs on this node."""
         return [
             job.name
             for job in self._jobs.values()
@@ -226,9 +231,10 @@ class Agent:
         ]
 
     async def more_inputs(self, assignment: Assignment) -> MoreInputs:
-        """Wait for the inputs that an attempt lacked at its start, or tell it to yield its slot.
+        """Wait for inputs that an attempt lacked when it started, or tell it to yield its slot.
 
-        The attempt waits only while nothing else wants its slot, and outlives its coordinator.
+        The attempt keeps waiting only while nothing else wants its slot. The wait continues across
+        a change of coordinator.
         """
         name, missing = assignment.job, assignment.missing
         key = assignment.stage, assignment.task
@@ -242,7 +248,8 @@ class Agent:
                 if found.missing != missing or found.must_yield:
                     return found
             except (JobOver, NoSuchJob, JobUnreachable, JobRefused, BadMessage):
-                await asyncio.sleep(self._config.pause_max_s)  # heartbeats find out about the job
+                # The heartbeat loop deals with a job that has ended or is unreachable.
+                await asyncio.sleep(self._config.pause_max_s)
             if self._shares.has_others(name):
                 # Without a pause, the job's next task would take the slot again.
                 self._pause_job(job, self._config.inputs_wait_s)
@@ -252,7 +259,10 @@ class Agent:
         return MoreInputs((), missing, must_yield=True)
 
     async def ask_for_calls(self, assignment: Assignment, request: CallRequest) -> CallResponse:
-        """Pass an attempt's request to its coordinator; the attempt repeats one that has failed."""
+        """Forward an attempt's request to make calls to the job's coordinator.
+
+        Returns an empty response on failure, after which the attempt repeats its request.
+        """
         asked = CallsAsked(assignment.job, assignment.attempt, request)
         timeout_s = self._config.commit_timeout_s
         if (job := self._jobs.get(assignment.job)) is not None:
@@ -268,7 +278,7 @@ class Agent:
     def _follow_limits(
         self, job: _Job, task: Assignment, request: CallRequest, grant: CallGrant
     ) -> None:
-        """Let other jobs use an attempt's slots while it only waits for its call limits."""
+        """Let other jobs use an attempt's slots while it is only waiting for its call limits."""
         now = asyncio.get_running_loop().time()
         is_lending = self._slot_queue.loans.is_lending(task.job, task.attempt)
         if is_held_back(request, grant) and not is_lending:
@@ -282,6 +292,7 @@ class Agent:
             self._count_throttled(job, task, -1)
 
     def _count_throttled(self, job: _Job, task: Assignment, change: int) -> None:
+        """Release a throttled attempt's slots if `change` is 1, or take them back if it is -1."""
         for claim in job.claims.values():
             if task.attempt in claim.running:
                 claim.throttled += change
@@ -291,19 +302,22 @@ class Agent:
         self._wake_next(job)
 
     def lend(self, assignment: Assignment, awaited: tuple[str, ...]) -> None:
-        """Offer an attempt's slots to the jobs that it now waits for (`loans.py`)."""
+        """Lend an attempt's slots to the jobs that it is now waiting for (see `loans.py`)."""
         if (job := self._jobs.get(assignment.job)) is not None:
             self._end_throttling(job, assignment)
         self._slot_queue.lend(assignment.job, assignment.attempt, awaited)
         self._wake_borrowers()
 
     def over(self, name: str, may_keep: bool = False) -> None:
-        """Stop an ended job's attempts and delete their files. See `Over` for `may_keep`."""
+        """Stop an ended job's attempts, delete its files, and ignore any late offers from it.
+
+        With `may_keep`, outputs that another job may still use are kept. See `Over`.
+        """
         self._over[name] = None
         self._forget(name, may_keep=may_keep)
 
     def _forget(self, name: str, *, may_keep: bool = False) -> None:
-        """Stop a job's attempts and delete their files; the job may be offered again."""
+        """Stop a job's attempts and delete its files. The job may be offered again later."""
         job = self._jobs.pop(name, None)
         if job is not None:
             for task in list(job.running.values()):
@@ -314,7 +328,7 @@ class Agent:
             self._spawn(self._leftovers.delete(name, may_keep=may_keep))
 
     def _withdraw(self, job: _Job) -> None:
-        """End the heartbeats, the preparation and the claims of a job that is no longer known."""
+        """Cancel the heartbeats and preparation of a dropped job, and remove its claims."""
         for task in filter(None, (job.heartbeats, job.preparing)):
             task.cancel()
         for claim in job.claims.values():
@@ -331,6 +345,7 @@ class Agent:
         return NOTHING
 
     def _offered(self, offer: Offer) -> None:
+        """Start tracking the offered job if it is new, and make a heartbeat due."""
         assert self._spawn is not None
         if offer.job in self._over:
             return
@@ -352,12 +367,14 @@ class Agent:
             )
             job.heartbeats = self._spawn(self._send_heartbeats(job))
         elif job.route.leader != offer.leader:
-            # The old leader will not respond to the heartbeat in transit, or too late.
+            # The old leader will answer the heartbeat in flight too late or never, so cancel it.
             job.route.leader, job.route.voters = offer.leader, offer.voters
             if job.call is not None:
                 job.call.cancel()
-        job.wire = max(job.wire, offer.wire)  # an offer from before a restart may arrive late
-        # The coordinator of an older release would give tasks to any node that asks.
+        # An offer from before the job restarted on a newer release may arrive late.
+        job.wire = max(job.wire, offer.wire)
+        # This node must decline by itself, because the coordinator of an older release would assign
+        # tasks to any node that asks.
         job.is_declined = job.wire != self._config.wire
         job.claim.has_work, job.is_due, job.lost = True, True, False
         self._prepare(job, offer.requirements)
@@ -365,7 +382,7 @@ class Agent:
         self._wake_next(job)
 
     def _prepare(self, job: _Job, requirements: Requirements | None) -> None:
-        """Begin to meet a job's requirements, or look again for what was missing."""
+        """Start preparing for a job's requirements, or check again for what was missing."""
 
         def on_change() -> None:
             job.claim.has_work = job.is_due = True
@@ -380,7 +397,10 @@ class Agent:
             job.preparing = self._spawn(job.preparation.run())
 
     def _evict_idle_job(self) -> bool:
-        """Drop one idle job, if there is any. A dropped job is offered again when it has work."""
+        """Drop one idle job, and return False if there is none.
+
+        This is safe because the job's coordinator sends a new offer when it has work.
+        """
         for job in self._jobs.values():
             if not (job.running or job.reports or job.claim.asking or job.has_work):
                 del self._jobs[job.name]
@@ -391,7 +411,7 @@ class Agent:
     # Slots.
 
     def _wake_next(self, changed: _Job) -> None:
-        """Account for a job's changed claims, and wake the jobs that may now ask for slots."""
+        """Update a job's claims after a change, and wake the jobs that may now request slots."""
         self._update(changed)
         for claim in self._shares.next():
             self._jobs[claim.name].wake.set()
@@ -403,6 +423,7 @@ class Agent:
                 job.wake.set()
 
     def _update(self, job: _Job) -> None:
+        """Work out whether the job may request slots, and update its claims in `Shares`."""
         if self._jobs.get(job.name) is job:
             may_ask = job.state is ReadyState.READY and not (
                 job.lost or job.is_paused or job.is_declined or self._lacks_memory(job)
@@ -413,11 +434,12 @@ class Agent:
                 self._shares.update(claim)
 
     def _lacks_memory(self, job: _Job) -> bool:
-        """Whether a job gets no further task while this node is short of memory."""
+        """Return True if the job must not start another task because the node is low on memory."""
         intake = self._ports.execution.memory.intake
         return intake is Intake.NONE or (intake is Intake.ONE_OF_EACH_JOB and bool(job.running))
 
     async def _follow_memory(self) -> None:
+        """Re-evaluate every job whenever the node's memory pressure changes."""
         changed = self._ports.execution.memory.changed
         while True:
             await changed.wait()
@@ -427,7 +449,7 @@ class Agent:
                 job.wake.set()
 
     def adapt(self) -> None:
-        """Adapt to a pause or resumption of this node, or to a new number of slots."""
+        """Re-evaluate all claims after this node pauses, resumes or changes its slot count."""
         capacity = self._ports.execution.capacity
         self._slot_queue.resize(capacity)
         claims = (claim for job in self._jobs.values() for claim in job.claims.values())
@@ -436,11 +458,12 @@ class Agent:
             job.wake.set()
 
     def _share(self, job: _Job) -> int:
-        """Return how many attempts a job may ask for now, and set `job.claim` to their claim."""
+        """Return how many attempts the job may request now, and set `job.claim` accordingly."""
         kept_until = job.kept_until
         if kept_until is None:
             return self._free_share(job)
-        # The job competes for its kept slot as usual, so a higher priority still goes first.
+        # Release the reserved slot and let the job compete for it as usual, so that a job with a
+        # higher priority still goes first.
         job.kept_until = None
         self._update(job)
         share = self._free_share(job)
@@ -452,6 +475,7 @@ class Agent:
         return share
 
     def _free_share(self, job: _Job) -> int:
+        """Implement `_share`, using the job's share of the free slots or else borrowed slots."""
         if self._ports.pauses.own:
             return 0
         for claim in [one for one in job.claims.values() if one.has_work] or [job.claim]:
@@ -471,7 +495,8 @@ class Agent:
     async def _send_heartbeats(self, job: _Job) -> None:
         """Send heartbeats to the job's coordinator until the job is over."""
         loop = asyncio.get_running_loop()
-        if job.preparation is not None:  # most jobs are ready at once, so waiting saves a heartbeat
+        # Most jobs are ready almost immediately, so a short wait saves one heartbeat.
+        if job.preparation is not None:
             with suppress(TimeoutError):
                 async with asyncio.timeout(self._config.gather_s):
                     await job.preparation.has_news.wait()
@@ -493,7 +518,7 @@ class Agent:
                 return
 
     async def _next_heartbeat(self, job: _Job) -> int:
-        """Wait until a heartbeat is due, and return how many attempts to ask for."""
+        """Wait until a heartbeat is due, and return how many attempts it should request."""
         loop = asyncio.get_running_loop()
         while True:
             job.wake.clear()
@@ -519,23 +544,23 @@ class Agent:
                     return self._share(job)
 
     def _interval(self, job: _Job) -> float:
-        """How long after the last response a heartbeat is due without any other reason."""
+        """Return how long after the last response a heartbeat is due if nothing else happens."""
         if len(job.reports) > len(job.uncommitted):
             return self._config.gather_s
-        # Persistent processes end with their stage, which only a response can report.
+        # Persistent processes stop when their stage ends, and only a response reports that.
         busy = job.running or job.reports or self._ports.execution.has_persistent(job.name)
         busy = busy or (job.state is ReadyState.PREPARING and not job.has_ended)
         # Resources must not stay held for a task that another node has taken meanwhile.
         busy = busy or any(map(self._shares.is_holding, job.claims.values()))
-        # A waiting run reports what it waits for.
+        # A waiting run must keep reporting what it is waiting for.
         busy = busy or any(claim.need.is_run and claim.has_work for claim in job.claims.values())
         return self._config.keepalive_s if busy else self._config.idle_check_s
 
     def _collect_printed(self, job: _Job) -> bool:
-        """Collect at intervals what the job's attempts print; return whether there are lines.
+        """Collect the attempts' printed lines if it is time to, and return True if any are due.
 
-        Until a coordinator acknowledges them, the latest lines are kept; the number of the first
-        one says how many were omitted.
+        Each attempt's last PRINTED_MAX lines are kept until a coordinator acknowledges them. The
+        number of the first kept line shows how many were dropped.
         """
         now = asyncio.get_running_loop().time()
         is_early = now < job.listened_at + self._config.listen_s
@@ -550,6 +575,7 @@ class Agent:
         return any(one.lines for one in job.printed.values())
 
     async def _heartbeat(self, job: _Job, slots: int) -> None:
+        """Send one heartbeat that requests `slots` attempts, and process its response."""
         sent: dict[int, _Ended] = {}
 
         def request() -> Heartbeat:
@@ -598,7 +624,7 @@ class Agent:
         self._process_response(job, slots, sent, response)
 
     def _live(self, job: _Job) -> tuple[tuple[LiveAttempt, ...], int]:
-        """The progress of a job's attempts, and how many of other jobs use a slot."""
+        """Return the progress of the job's attempts, and how many other attempts use a slot."""
         live, others = [], 0
         for one in self._ports.execution.running():
             if one.assignment.job != job.name:
@@ -609,23 +635,29 @@ class Agent:
         return tuple(live), others
 
     def _holders(self, job: _Job, slots: int) -> str:
-        """Say what keeps a job off this node. A job with several needs may ask in vain."""
+        """Describe what occupies this node if the job has no room here, or else return ""."""
+        # With several needs, a request for slots does not show that there is room, because it may
+        # be for a need that has no tasks.
         has_room = job.running or (slots and len(job.claims) == 1)
         if has_room:
             return ""
         return self._slot_queue.loans.holders(job.name, only_runs=self._waits_for_runs(job))
 
     def _waits_for_runs(self, job: _Job, only: Container[str] | None = None) -> bool:
-        """Whether none of the job's next tasks fits beside the runs, or `only` the named runs."""
+        """Return True if runs leave no room for any of the job's next tasks.
+
+        If `only` is given, only the runs that it names are counted.
+        """
         return bool(job.needs) and all(
             self._slot_queue.waits_for_runs(need, only) for need in job.needs
         )
 
     def _is_deadlocked(self, job: _Job) -> bool:
-        """Whether the job waits for runs that are blocked themselves (`starvation.py`)."""
+        """Return True if the job waits for runs that are themselves blocked (`starvation.py`)."""
         if not job.blocked_run:
             return False
-        # Ignoring newer jobs makes only the newest job of a deadlock fail, which frees the others.
+        # Newer jobs are ignored so that only the newest job in a deadlock fails. Its failure
+        # unblocks the others.
         submitted = job.claim.submitted
         older = (one for one in self._jobs.values() if one.claim.submitted <= submitted)
         return self._waits_for_runs(job, {one.blocked_run for one in older})
@@ -633,7 +665,10 @@ class Agent:
     def _process_response(
         self, job: _Job, slots: int, sent: dict[int, _Ended], response: HeartbeatResponse
     ) -> None:
+        """Apply the response to a heartbeat that requested `slots` and reported `sent`."""
         job.heard_at, job.lost = asyncio.get_running_loop().time(), False
+        # Reports are dropped only once they are committed. Until then every heartbeat repeats them,
+        # so that they survive the failure of the coordinator.
         job.uncommitted = dict.fromkeys(sent) if response.keep else {}
         if not response.keep:
             for number in sent:
@@ -668,7 +703,8 @@ class Agent:
         claim.asking = 0
         assert self._spawn is not None
         for assignment in response.assignments:
-            if assignment.stage > job.stage:  # the new stage's tasks may be long
+            # The new stage's tasks may be long, so go back to one attempt per slot.
+            if assignment.stage > job.stage:
                 job.stage, claim.width = assignment.stage, 1
             if assignment.attempt not in job.running:
                 job.kept_until = None
@@ -677,7 +713,7 @@ class Agent:
         self._wake_next(job)
 
     async def _run(self, job: _Job, claim: SlotClaim, assignment: Assignment) -> None:
-        """Run one attempt, and replace it by its report within one step of the event loop."""
+        """Wait for a slot, run one attempt, and queue its report."""
         number = assignment.attempt
         outcome: Outcome | None = None
         loop = asyncio.get_running_loop()
@@ -691,7 +727,8 @@ class Agent:
                     self._narrow()
                 else:
                     claim.running[number] = devices
-                    if self._slot_queue.loans.borrowed:  # a slot that was set aside may be free
+                    # If the attempt borrowed its slot, the slot that was counted for it is free.
+                    if self._slot_queue.loans.borrowed:
                         self._wake_next(job)
                     with self._using_slot(job, assignment):
                         outcome = await self._outputs.run(assignment, devices)
@@ -704,6 +741,8 @@ class Agent:
             logger.exception("event=attempt_crashed job=%s attempt=%d", job.name, number)
             outcome = Failed(TaskError(ErrorKind.NODE, f"{type(error).__name__}: {error}"))
         finally:
+            # Nothing is awaited between removing the attempt and adding its report. A heartbeat
+            # that mentioned neither would make the coordinator declare it lost.
             job.running.pop(number, None)
             claim.running.pop(number, None)
             if outcome is not None:
@@ -716,7 +755,7 @@ class Agent:
 
     @contextmanager
     def _using_slot(self, job: _Job, task: Assignment) -> Iterator[None]:
-        """Count the time within the block towards the job's turn."""
+        """Count the time spent in the block towards the job's turn (see `turns.py`)."""
         if task.resources.is_run:
             yield
             return
@@ -734,13 +773,15 @@ class Agent:
                 self._slow_jobs[job.name] = job
 
     def _should_keep_slot(self, job: _Job, finished: Assignment) -> bool:
-        """Whether the job's next stage would otherwise wait for a long task of another job."""
+        """Return True if the job's next stage could get stuck behind another job's long task."""
         if job.running or job.claim.turn.is_over or finished.batch is not None:
             return False
         return any(other.has_work for other in self._slow_jobs.values() if other is not job)
 
     def _wait_s(self, claim: SlotClaim, assignment: Assignment) -> float:
-        """How long an attempt may wait for a slot. After a restore, durations are unknown."""
+        """Return how long an attempt may be queued before it is handed back, or 0 for no limit."""
+        # A restore says nothing about how long tasks take to compute, so the width may be far too
+        # high. Use shorter limits after one.
         if not (claim.is_restoring and assignment.queued_s_max):
             return assignment.queued_s_max
         config = self._config
@@ -749,10 +790,11 @@ class Agent:
     def _set_width(
         self, claim: SlotClaim, last: Assignment, outcome: Outcome, took_s: float
     ) -> None:
-        """Set how many attempts of the job a slot takes, by the duration of the last one.
+        """Set how many attempts to request per slot, based on the duration of the last one.
 
-        A slow attempt delays those queued behind it, until they go back or get backups. Batches are
-        cut to the right length already, and devices are counted for each attempt.
+        The width at most doubles each time, because a slow attempt delays those queued behind it
+        until they are handed back or get backups. It stays 1 for batches, which are already cut to
+        the right length, and for tasks with GPUs, which are counted per attempt.
         """
         fitting = self._config.slot_work_s / max(took_s, self._config.slot_work_s / WIDTH_MAX)
         may_queue = isinstance(outcome, Finished) and last.batch is None and not claim.need.gpus
@@ -760,7 +802,7 @@ class Agent:
         claim.is_restoring = isinstance(outcome, Finished) and bool(outcome.made_by)
 
     def _narrow(self) -> None:
-        """Count every queued attempt as a whole slot, after one has waited too long to begin."""
+        """Reset the width of every busy claim to 1, after an attempt has been queued too long."""
         for job in self._jobs.values():
             for claim in job.claims.values():
                 if claim.width > 1 and claim.running:
@@ -768,10 +810,10 @@ class Agent:
                     self._shares.update(claim)
 
     def _back_off(self, job: _Job, outcome: Outcome) -> None:
-        """After a failure of this node, request no work of the job for a while, with backoff.
+        """Pause the job with exponential backoff if this node caused the attempt to fail.
 
-        A node with a full disk fails tasks faster than others finish them, and would soon have
-        failed them all. Other jobs continue: they may not need what is missing here.
+        A node with a full disk fails tasks faster than other nodes finish them, and would soon have
+        failed them all. Other jobs are not paused, because they may not need what is broken.
         """
         if isinstance(outcome, Finished):
             self._ports.pauses.note_success()
@@ -785,7 +827,7 @@ class Agent:
             self._pause_job(job, min(pause_s, self._config.rest_max_s))
 
     def _pause_job(self, job: _Job, pause_s: float) -> None:
-        """Request no work of a job for a while, so that others get the free slots."""
+        """Stop requesting the job's tasks for `pause_s`, so that other jobs get the free slots."""
         if not job.is_paused:
             assert self._spawn is not None
             job.is_paused = True

@@ -1,7 +1,7 @@
-"""`Headroom`: the free slots, memory and GPUs of a node. Pure; used by `slots.py`.
+"""`Headroom`: counts the free slots, memory and GPUs of a node, for `slots.py`.
 
-Shares of GPUs are counted for each device: two that are half free cannot serve a task that needs a
-whole one.
+Fractions of GPUs are counted per device, because two half-free GPUs cannot serve a task that needs
+a whole one. This module is pure.
 """
 
 from __future__ import annotations
@@ -13,15 +13,16 @@ from msgspec.structs import replace
 from peerdisco.messages import GPU, Capacity, Resources
 
 Devices = tuple[int, ...]
-"""The numbers of the GPUs of one task."""
+"""The device numbers of the GPUs that one task uses."""
 
 
 @dataclass(slots=True)
 class Headroom:
-    """Free resources. `slots` is negative while a node that has shrunk runs too many tasks.
+    """A node's free resources.
 
     Attributes:
-        gpus: The free thousandths of each device.
+        slots: The free slots. This is negative while a node that has shrunk runs too many tasks.
+        gpus: The free part of each device, in thousandths.
         runs: How many more runs may start. A run takes one of these places instead of a slot.
     """
 
@@ -32,6 +33,7 @@ class Headroom:
 
     @classmethod
     def of(cls, capacity: Capacity, runs: int = 0) -> Headroom:
+        """Return the headroom of an idle node."""
         return cls(capacity.slots, capacity.memory_bytes, [GPU] * capacity.gpus, runs)
 
     def copy(self) -> Headroom:
@@ -47,7 +49,7 @@ class Headroom:
         return max(0, count)
 
     def take(self, need: Resources, recent: Devices = ()) -> Devices:
-        """Reserve resources for a task that fits, and return its GPUs (`recent` ones first)."""
+        """Reserve resources for a task that fits, and return its GPUs, preferring `recent` ones."""
         self.slots -= need.slots
         self.runs -= need.is_run
         self.memory_bytes -= need.memory_bytes
@@ -59,9 +61,9 @@ class Headroom:
         self.take_gpus(need.gpus, devices)
 
     def pick(self, gpus: int, recent: Devices = ()) -> Devices:
-        """Choose the fullest GPUs that suffice for a task, so that other GPUs stay wholly free.
+        """Choose the fullest GPUs that have enough room, so that other GPUs stay entirely free.
 
-        The job's `recent` GPUs go first, since its model may still be loaded there.
+        The job's `recent` GPUs are preferred, because its model may still be loaded there.
         """
         share = min(gpus, GPU)
         fullest = sorted(range(len(self.gpus)), key=self.gpus.__getitem__)
@@ -69,13 +71,13 @@ class Headroom:
         return tuple(sorted(fitting[: gpus // share]))
 
     def take_gpus(self, gpus: int, devices: Devices) -> Devices:
-        """Reserve a task's share of these devices, and return them."""
+        """Reserve a task's fraction of each of these devices, and return the devices."""
         for number in devices:
             self.gpus[number] -= min(gpus, GPU)
         return devices
 
     def release(self, need: Resources, devices: Devices) -> None:
-        """Undo `take`."""
+        """Free the resources that `take` reserved."""
         self.slots += need.slots
         self.runs += need.is_run
         self.memory_bytes += need.memory_bytes
@@ -83,10 +85,11 @@ class Headroom:
             self.gpus[number] += min(need.gpus, GPU)
 
     def hold(self, need: Resources) -> None:
-        """Set aside what a task that does not fit yet is waiting for, so later ones cannot take it.
+        """Set aside the resource that a task is waiting for, so that later tasks cannot take it.
 
-        GPUs are set aside first, then memory, then slots. So while the task waits for a GPU or
-        memory, tasks that need neither get the slots.
+        The first resource that is short is set aside, in the order GPUs, memory, slots. While the
+        task waits for a GPU or for memory, tasks that need neither can therefore still use the
+        slots.
         """
         if need.gpus and not self._count_on_gpus(need.gpus):
             self.gpus = [0] * len(self.gpus)

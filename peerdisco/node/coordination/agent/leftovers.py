@@ -1,8 +1,11 @@
-"""`Leftovers`: deletes the files of jobs that are over from this node.
+"""`Leftovers`: deletes the files of ended jobs from this node.
 
-A job's spool goes at once, and so do its segments unless a job may resume it (`finished_work.py`).
-Kept segments are the first thing to go when the disk is short. The node remembers nothing of this:
-it finds the directories, and reads the job records.
+A job's spool is deleted immediately. So are its segments (intermediate outputs), unless another job
+may resume from them (`finished_work.py`). Kept segments are the first thing to be deleted when disk
+space is low.
+
+The node keeps no record of what it has kept. It scans the job directories and reads each job's
+record to decide.
 """
 
 from __future__ import annotations
@@ -21,11 +24,11 @@ from peerdisco.node.coordination.state.messages import RecordState
 logger = logging.getLogger(__name__)
 
 SPACE_CHECK_S = 10.0
-"""While the disk is short, the segments of one more job are given up at this interval."""
+"""While disk space is low, the kept segments of one more job are deleted at this interval."""
 
 
 class Leftovers:
-    """Cleans up after ended jobs on one node. `is_known` says which jobs it still works for."""
+    """Cleans up after ended jobs. `is_known` returns True for jobs that the agent still tracks."""
 
     def __init__(
         self, ports: Ports, config: CoordinationConfig, is_known: Callable[[str], bool]
@@ -38,13 +41,13 @@ class Leftovers:
         self._is_full = asyncio.Event()
 
     async def sweep(self) -> None:
-        """Delete the files of jobs that ended without a notice, or expired, until cancelled."""
+        """Periodically delete expired files and those of jobs whose end this node missed."""
         while True:
             await asyncio.sleep(self._config.garbage_interval_s)
             await self._review()
 
     async def watch_space(self) -> None:
-        """Give up kept segments while the disk is short, until cancelled."""
+        """Delete kept segments whenever disk space is low, until cancelled."""
         while True:
             with suppress(TimeoutError):
                 async with asyncio.timeout(SPACE_CHECK_S):
@@ -55,31 +58,34 @@ class Leftovers:
                 await self._give_up(None if is_full else 1)
 
     async def _give_up(self, jobs: int | None) -> None:
-        """Delete the kept segments of some jobs, or of all; those that expire soonest go first."""
+        """Delete the kept segments of the `jobs` jobs that expire soonest, or of all if None."""
         kept = await self._review()
         for name in sorted(kept, key=kept.__getitem__)[:jobs]:
             logger.warning("event=finished_tasks_given_up job=%s reason=disk_short", name)
             await self.delete(name)
 
     def disk_was_full(self) -> None:
-        """An attempt has failed for lack of space: give up all kept segments."""
+        """Schedule the deletion of all kept segments, because an attempt ran out of disk space."""
         self._is_full.set()
 
     async def delete(self, name: str, *, may_keep: bool = False) -> None:
-        """Delete a job's files; with `may_keep`, spare the segments that a resuming job needs."""
+        """Delete a job's files. With `may_keep`, keep any segments that other jobs may need."""
         await self._forget(name, keeps_segments=may_keep)
         if may_keep:
             await self._review(only=name)
 
     async def _forget(self, name: str, *, keeps_segments: bool) -> None:
-        """Delete a job's files. After a failure, the sweep tries again."""
+        """Delete a job's files. A failure is only logged, because `sweep` will try again."""
         try:
             await self._ports.execution.forget(name, keeps_segments=keeps_segments)
         except OSError as error:
             logger.warning("event=cleanup_failed job=%s error=%s", name, error)
 
     async def _review(self, only: str = "") -> dict[str, float]:
-        """Delete unneeded files; return the expiry time of each job whose segments stay."""
+        """Delete the files that are no longer needed, of all jobs or `only` of the named job.
+
+        Returns the expiry time of each job whose segments are kept.
+        """
         try:
             names = await self._ports.execution.jobs()
         except OSError as error:
@@ -95,6 +101,7 @@ class Leftovers:
                     continue
                 until = 0.0 if record is None else await self._finished.needed_until(record)
             except STORAGE_ERRORS as error:
+                # The job may still be active, so keep its files until its record can be read.
                 logger.debug("event=job_record_unreadable job=%s error=%s", name, error)
                 continue
             await self._forget(name, keeps_segments=bool(until))

@@ -1,9 +1,13 @@
-"""`Loans`: which attempts are in a node's slots, and to which jobs they lend them. Pure.
+"""`Loans`: tracks which attempts occupy a node's slots, and which jobs may borrow the slots.
 
-A task that waits for jobs which it has submitted lends its slots to these. So each slot has a stack
-of attempts, of which only the top one can lend it on, and is free when all of them have ended. A
-loan is never called in: a task whose wait is over shares its slot until the borrower ends. Memory
-and GPUs are not lent, since the waiting process still has them. Part of `slots.py`.
+A task that waits for jobs that it submitted lends them its slots. Otherwise a node full of waiting
+tasks could never run those jobs. Each slot therefore has a stack of attempts. Only the top attempt
+can lend the slot again, and the slot is free once all of them have ended.
+
+A loan is never recalled. If the lender's wait ends first, it shares the slot until the borrower
+ends. Memory and GPUs are not lent, because the waiting process still uses them.
+
+This module is pure, and is used by `slots.py`.
 """
 
 from __future__ import annotations
@@ -20,11 +24,11 @@ HOLDERS_SHOWN_MAX = 3
 
 @dataclass(slots=True, eq=False)
 class Seat:
-    """The resources that are reserved for an attempt.
+    """The resources that are reserved for one attempt.
 
     Attributes:
-        attempt: None until the attempt has noticed that it may begin.
-        slots: The stack of attempts in each of the seat's slots.
+        attempt: The attempt's number, or None until the waiting attempt has woken up.
+        slots: For each of the seat's slots, the stack of seats that share the slot.
     """
 
     job: str
@@ -35,10 +39,10 @@ class Seat:
 
 
 class Loans:
-    """The seats of one node.
+    """Tracks the seats on one node, and the slots that they lend to each other.
 
     Attributes:
-        borrowed: The sum of the seats' slots, minus the node's slots that are taken.
+        borrowed: How many slots are shared: the seats' total slots minus the node's occupied slots.
     """
 
     def __init__(self) -> None:
@@ -58,11 +62,11 @@ class Loans:
         return any((seat.job, seat.attempt) == (job, attempt) for seat in self._awaited)
 
     def awaited(self) -> list[str]:
-        """The jobs for which attempts wait."""
+        """Return the jobs that attempts on this node are waiting for."""
         return [job for jobs in self._awaited.values() for job in jobs]
 
     def offered(self, job: str) -> int:
-        """How many slots a job could borrow now."""
+        """Return how many slots the job could borrow now."""
         return len(self._offered(job))
 
     def _offered(self, job: str) -> list[list[Seat]]:
@@ -70,7 +74,7 @@ class Loans:
         return [stack for seat in lenders for stack in seat.slots if stack[-1] is seat]
 
     def enter(self, seat: Seat) -> int:
-        """Give a seat its slots, lent ones first; return how many it has borrowed."""
+        """Assign slots to a seat, borrowing where possible, and return how many it borrowed."""
         lent = self._offered(seat.job)[: seat.need.slots]
         seat.slots = lent + [[] for _ in range(seat.need.slots - len(lent))]
         for stack in seat.slots:
@@ -80,7 +84,7 @@ class Loans:
         return len(lent)
 
     def leave(self, seat: Seat) -> int:
-        """Undo `enter`; return how many of the seat's slots stay with a lender or a borrower."""
+        """Remove a seat, and return how many of its slots a lender or borrower still occupies."""
         del self._seats[seat]
         self._awaited.pop(seat, None)
         for stack in seat.slots:
@@ -100,7 +104,7 @@ class Loans:
         return free
 
     def holders(self, job: str, *, only_runs: bool = False) -> str:
-        """Name the jobs that hold the most slots, for the user of a job that gets none."""
+        """Describe the jobs that occupy the most slots, to explain why `job` receives none."""
         by_job: dict[str, list[Seat]] = {}
         for seat in self._seats:
             holds_resources = seat.need.slots or seat.need.memory_bytes or seat.need.gpus

@@ -1,7 +1,8 @@
 """`Preparation`: makes this node ready for a job's tasks, or finds out why it cannot be.
 
-It compares the job's libraries with the node's, or has the job's environment built and holds it.
-The agent sends `readiness` with each heartbeat, and `scheduling/readiness.py` judges it.
+If the job has its own environment, that environment is built and then kept in use. Otherwise the
+job's libraries are compared with those installed on the node. The agent sends `readiness` with each
+heartbeat, and the coordinator evaluates it in `scheduling/readiness.py`.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ from peerdisco.node.runner import Runner
 logger = logging.getLogger(__name__)
 
 REBUILD_PAUSE_S = 60.0
-"""The pause before a failed environment is built again, while other nodes run the job."""
+"""The minimum delay before a failed environment is built again."""
 TEXT_CHARACTERS_MAX = 3000
 
 
@@ -42,10 +43,10 @@ class Preparation:
         self.has_news = asyncio.Event()
 
     async def run(self) -> None:
-        """Prepare, and keep what was prepared until cancelled.
+        """Prepare for the job, and keep its environment, if it has one, in use until cancelled.
 
-        A node that tries again stays unable meanwhile. Else nodes that take turns in failing might
-        keep a job waiting forever.
+        A node that is retrying continues to report that it is unable. Otherwise nodes that took
+        turns failing could keep a job waiting forever.
         """
         while True:
             if (environment := self._requirements.environment) is None:
@@ -59,14 +60,17 @@ class Preparation:
             await self._is_asked.wait()
 
     def ask_again(self) -> None:
-        """Prepare again: missing libraries may have been installed since the last try."""
+        """Request another try, because missing libraries may have been installed since the last."""
         self._is_asked.set()
 
     async def _compare(self) -> None:
+        """Set `readiness` according to which of the job's libraries are installed."""
         libraries = self._requirements.libraries
         try:
             found = await self._runner.installation.find(libraries)
-        except Exception as error:  # a missing library will then show in the job's tasks
+        except Exception as error:
+            # Report ready if the check itself fails. A missing library will then show up as an
+            # error in the job's tasks.
             logger.warning("event=libraries_unknown job=%s error=%r", self._job, error)
             self._become(Readiness(ReadyState.READY))
             return
@@ -79,12 +83,13 @@ class Preparation:
             self._become(Readiness(ReadyState.READY, "", modules, self._other_versions(found)))
 
     async def _build(self, environment: Environment) -> None:
-        """Build the job's environment and hold it; return only if that has failed."""
+        """Build the job's environment and keep it in use. This returns only if that fails."""
         try:
             await self._hold(environment)
         except NoEnvironment as error:
             self._become(Readiness(ReadyState.UNABLE, _shortened(str(error))))
-        except Exception as error:  # a bug must fail the job, not the node
+        except Exception as error:
+            # A bug must fail the job, not the node.
             logger.exception("event=preparation_crashed job=%s", self._job)
             self._become(Readiness(ReadyState.UNABLE, _shortened(repr(error))))
 
@@ -101,6 +106,7 @@ class Preparation:
             self._become(Readiness(ReadyState.PREPARING, _shortened(line)))
 
     def _other_versions(self, found: Mapping[str, str]) -> tuple[tuple[str, str], ...]:
+        """Return (module, local version) for each library whose version differs from the job's."""
         known = (one for one in self._requirements.libraries if one.version)
         pairs = ((one, found.get(one.module, "")) for one in known)
         return tuple((one.module, ours) for one, ours in pairs if ours not in ("", one.version))
@@ -113,6 +119,6 @@ class Preparation:
 
 
 def _shortened(text: str) -> str:
-    """Cut the middle out of a long text; the end of an installer's output matters most."""
+    """Cut the middle out of a long text, because the end of an installer's output matters most."""
     half = TEXT_CHARACTERS_MAX // 2
     return text if len(text) <= TEXT_CHARACTERS_MAX else f"{text[:half]} ... {text[-half:]}"

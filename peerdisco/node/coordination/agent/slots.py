@@ -1,22 +1,29 @@
-"""A node's slots: which job may ask for them (`Shares`), and which attempt is next (`SlotQueue`).
+"""Divides a node's slots, memory and GPUs among jobs.
 
-`SlotQueue` guarantees that the attempts which run never take more slots, memory or GPUs than the
-node has, and picks their devices. `Shares` asks for no more than will fit, so that few wait there.
-In both, a task that is next and does not fit yet holds what it waits for (`Headroom.hold`). It gets
-all that it needs at once, so tasks cannot block each other with parts. While a nested job waits,
-other jobs hold nothing: they may be waiting for the end of the task that submitted it. A job also
-gets the slots of the tasks that wait for it, out of turn (`loans.py`).
+There are two steps. `Shares` decides which job may request tasks, and tries to request no more than
+will fit. `SlotQueue` then admits the attempts that arrive: it guarantees that running attempts
+never reserve more than the node has, and chooses their GPUs.
 
-A run takes no slot, but reserves its memory and GPUs. A task that cannot fit until a run ends holds
-nothing, because the run may be waiting for a job that needs the same resources.
+In both steps, a task that is next in line but does not fit yet *holds* the resource that it is
+waiting for, so that smaller tasks cannot starve it (`Headroom.hold`). A task acquires all its
+resources at once, so tasks cannot deadlock on partial allocations.
 
-Hundreds of jobs may want slots of one node, and something changes with every task that ends. So the
-free slots and the order of the jobs are updated job by job, and no change walks through all jobs:
-those that need the same wait in one line, and only the first of each line is looked at.
+Some tasks wait for other jobs, which requires three more rules:
 
-A slot takes several short attempts at a time. When these turn out to be long, they wait here for
-a while, and other jobs must not wait for all of them: then each slot counts twice, and the jobs
-take turns.
+- While a nested job (one submitted by a task) is waiting, `Shares` holds nothing for other jobs.
+  They may be waiting for the end of the task that submitted it.
+- A job may borrow the slots of the tasks that wait for it, ahead of its turn (`loans.py`).
+- A run (a whole program) takes no slot, but reserves its memory and GPUs. A task that cannot fit
+  until a run ends holds nothing, because the run may be waiting for a job that needs the same
+  resources.
+
+Hundreds of jobs may compete for one node, and something changes whenever a task ends. The free
+slots and the order of the jobs are therefore updated incrementally, without scanning all jobs. Jobs
+with the same resource need wait in one *line*, and only the head of each line is examined.
+
+Several short attempts may be queued for one slot. If they turn out to be long, other jobs must not
+have to wait for them all. `Shares` then counts each slot twice, so that other jobs can queue
+attempts too, and `SlotQueue` alternates between the jobs.
 """
 
 from __future__ import annotations
@@ -38,34 +45,34 @@ from peerdisco.node.coordination.scheduling.placement import ONE_SLOT, suffices
 from peerdisco.spec.resources import reserved
 
 Rank = tuple[float, int, int, float, str]
-"""The job's `Policy.place`, its slots, its position in `Turns`, its submission time and name."""
+"""A claim's sort key: `Policy.place`, slots in use, position in `Turns`, submission time, name."""
 STALE_RANKS_MAX = 64
-"""How many outdated ranks the queue may hold, beyond one for each waiting job."""
+"""How many outdated ranks a line's heap may contain, in addition to one per waiting claim."""
 
 
 @dataclass(slots=True, kw_only=True, eq=False)
 class SlotClaim:
-    """A job's use of a node and its demand, for its tasks that need the same resources.
+    """A job's usage of this node, and its demand for more, for tasks with one resource need.
 
     Attributes:
-        submitted: The wall time of the job's submission.
-        need: What each of these tasks asks for.
-        is_nested: Whether a task has submitted the job, and may wait for it.
+        submitted: The timestamp of the job's submission.
+        need: The resources that each of these tasks requires.
+        is_nested: Whether the job was submitted by a task, which may be waiting for it.
         turn: The job's turn, which all its claims share.
         keeps_slot: Whether one task's resources stay reserved for the job's next stage.
         throttled: How many of the claim's attempts have given up their slots (`throttled.py`).
         running: The claim's attempts on this node, with the GPUs of those that have begun.
         begun: How many of the attempts in `running` have begun.
-        recent: The GPUs that the claim's attempts have used, the most recently released first.
-        asking: Attempts that the heartbeat in transit has asked for.
-        width: How many attempts one slot takes, to run them one after the other.
-        is_restoring: Whether the last attempt only restored outputs, so its duration says nothing.
+        recent: The GPUs that the claim's attempts have used, most recently released first.
+        asking: How many attempts the heartbeat in flight has requested.
+        width: How many attempts are queued for one slot, to run in sequence.
+        is_restoring: Whether the last attempt only restored outputs, so its duration is misleading.
         has_work: Whether the job's coordinator may have tasks for another slot.
-        may_ask: Whether the claim may ask for slots now.
+        may_ask: Whether the claim may request slots now.
         counted: How many of the claim's tasks `Shares` counts as running at the same time.
         seated: How many of the counted tasks fit the node, or have begun although they do not.
-        rank: The claim's place among those that wait for slots; None if it is not waiting.
-        ticket: Higher for a claim that began to wait later.
+        rank: The claim's sort key among the waiting claims, or None if it is not waiting.
+        ticket: A sequence number that is assigned whenever the claim starts to wait.
     """
 
     name: str
@@ -91,7 +98,11 @@ class SlotClaim:
 
     @property
     def tasks(self) -> int:
-        """The tasks that run or are requested at a time; a half empty slot counts as free."""
+        """How many tasks' worth of resources the running and requested attempts take up.
+
+        Every `width` attempts count as one task. A remainder of at most half the width is ignored,
+        so that a slot's queue is refilled before it runs empty.
+        """
         return (len(self.running) + self.asking + (self.width - 1) // 2) // self.width
 
     def for_need(self, need: Resources) -> SlotClaim:
@@ -107,7 +118,7 @@ class SlotClaim:
 
 
 class _Line:
-    """The claims that wait for the same resources.
+    """A priority queue of the claims that are waiting with the same resource need.
 
     Attributes:
         equals: The number of waiting claims for each value of `Policy.place`.
@@ -117,10 +128,10 @@ class _Line:
         self.claims: dict[str, SlotClaim] = {}
         self.equals: Counter[float] = Counter()
         self._queue: list[Rank] = []
-        """A heap of the claims' ranks; some are out of date."""
+        """A heap of the claims' ranks. Outdated ranks are removed lazily."""
 
     def place(self, claim: SlotClaim, rank: Rank | None) -> None:
-        """Add a claim, move it, or with None remove it."""
+        """Add a claim or change its rank. If `rank` is None, remove the claim."""
         if claim.rank is not None:
             self.equals[claim.rank[0]] -= 1
             if not self.equals[claim.rank[0]]:
@@ -137,7 +148,7 @@ class _Line:
             heapify(self._queue)
 
     def first(self) -> tuple[Rank, SlotClaim]:
-        """Return the claim with the smallest rank. The line must not be empty."""
+        """Return the smallest rank and its claim. The line must not be empty."""
         while True:
             rank = self._queue[0]
             claim = self.claims.get(rank[-1])
@@ -146,13 +157,13 @@ class _Line:
             heappop(self._queue)
 
     def turn(self) -> tuple[float, int, int, float, int]:
-        """The line's sort key. Equal lines take turns, so no size of task starves."""
+        """Return the line's sort key. Tied lines take turns, so that no size of task starves."""
         rank, claim = self.first()
         return *rank[:-1], claim.ticket
 
 
 class Shares:
-    """Divides a node among the jobs that want some of it. Call `update` when a claim changes."""
+    """Decides how many tasks each job may request. Call `update` whenever a claim changes."""
 
     def __init__(
         self,
@@ -172,11 +183,11 @@ class Shares:
         self._slots_taken = self._memory_taken = 0
         self._on_gpus: dict[SlotClaim, None] = {}
         self._crowding = 0
-        """How many claims have more attempts here than fit into all slots."""
+        """How many claims have more tasks than could run at once on the whole node."""
         self._lines: dict[Resources, _Line] = {}
         self._tickets = 0
         self._nested = 0
-        """How many claims of nested jobs wait."""
+        """How many claims of nested jobs are waiting."""
         self._holding: list[SlotClaim] = []
 
     def update(self, claim: SlotClaim) -> None:
@@ -189,7 +200,7 @@ class Shares:
         self._place(claim, is_waiting=False)
 
     def resize(self, capacity: Capacity, claims: Iterable[SlotClaim]) -> None:
-        """Change the number of slots; `claims` must be all claims on this node."""
+        """Change the node's capacity and recount. `claims` must be all the claims on this node."""
         self._capacity = capacity
         self._slots_taken = self._memory_taken = self._runs_taken = self._crowding = 0
         self._on_gpus.clear()
@@ -198,41 +209,48 @@ class Shares:
             self.update(claim)
 
     def free_for(self, claim: SlotClaim) -> int:
-        """Return how many more tasks a claim may run now, leaving other claims their share."""
+        """Return how many more tasks a claim may request now, leaving other claims their share."""
         self.update(claim)
         lacks_slots = self._free_slots <= 0 and not claim.need.is_run
         if lacks_slots or self._has_all(claim) or not self._may_have(claim):
             return 0
         was_waiting = claim.rank is not None
-        self._place(claim, is_waiting=True)  # a claim may ask for slots without knowing of any work
+        # A claim may request slots without knowing of any work, so put it in its line temporarily.
+        self._place(claim, is_waiting=True)
         line, mine = self._lines[claim.need], self._rank(claim)
         free, (rank, first) = self._divide().get(line, 0), line.first()
         waiting = line.equals[mine[0]]
         self._place(claim, was_waiting)
         if rank[0] < mine[0]:
             return 0
+        # The first claim rounds up, so that a slot is still used if there are more claims than free
+        # slots.
         share = -(-free // waiting) if first is claim else free // waiting
-        if self.throttled_slots and claim.need.slots:  # No job gets more slots than the node has.
+        # Throttled attempts add to the free slots, but no job may take more slots than the node
+        # has.
+        if self.throttled_slots and claim.need.slots:
             share = min(share, self._capacity.slots // claim.need.slots - claim.counted)
         return min(share, 1) if claim.need.is_run else share
 
     def _has_all(self, claim: SlotClaim) -> bool:
-        """Whether a claim has as many tasks as it could run if it had the node to itself."""
+        """Return True if the claim has as many tasks as it could run with the node to itself."""
         if claim.need.is_run:
             return claim.counted > 0
         return (claim.counted + 1) * claim.need.slots > self._capacity.slots
 
     def has_others(self, job: str) -> bool:
+        """Return True if any other job is waiting for resources."""
         return any(len(line.claims) > (job in line.claims) for line in self._lines.values())
 
     def is_holding(self, claim: SlotClaim) -> bool:
-        """Whether free resources are kept for a claim, as of the last `next` or `free_for`."""
+        """Return True if resources were held for the claim at the last `next` or `free_for`."""
         return claim in self._holding
 
     def next(self) -> list[SlotClaim]:
-        """The claims that hold resources, and those that may ask for some now.
+        """Return the claims that may request tasks now, and those for which resources are held.
 
-        If a line has more claims than free places, only its first is returned for now.
+        If a line has more claims of equal priority than it has room for, only its first claim is
+        returned.
         """
         found: list[SlotClaim] = []
         for line, free in self._divide().items():
@@ -244,7 +262,7 @@ class Shares:
         return found + self._holding
 
     def _divide(self) -> dict[_Line, int]:
-        """Divide the free slots, and return how many more tasks each line of claims may run."""
+        """Divide the free resources, and return how many more tasks each line may start."""
         self._holding = []
         if not self._lines or (self._free_slots <= 0 and not self._runs_waiting):
             return {}
@@ -297,12 +315,16 @@ class Shares:
         return free
 
     def _may_have(self, claim: SlotClaim) -> bool:
-        """Whether a claim may ask and fits; its coordinator may not know that the node shrank."""
+        """Return True if the claim may request tasks, and its tasks can run on this node.
+
+        The capacity is checked here because the coordinator may not know that the node has shrunk.
+        """
         if (claim.need.is_run or claim.throttled) and self._has_all(claim):
             return False
         return claim.may_ask and (claim.need is ONE_SLOT or suffices(self._capacity, claim.need))
 
     def _count(self, claim: SlotClaim, tasks: int) -> None:
+        """Update the totals of reserved resources, now that the claim counts as `tasks` tasks."""
         if tasks == claim.counted == claim.seated:
             return
         need, slots = reserved(claim.need, self._capacity), self._capacity.slots
@@ -319,6 +341,7 @@ class Shares:
             del self._on_gpus[claim]
 
     def _place(self, claim: SlotClaim, is_waiting: bool) -> None:
+        """Put the claim in its line at its current rank, or take it out."""
         rank = self._rank(claim) if is_waiting else None
         if rank == claim.rank:
             return
@@ -334,7 +357,7 @@ class Shares:
             del self._lines[claim.need]
 
     def _rank(self, claim: SlotClaim) -> Rank:
-        """Jobs in the order of the policy: the smallest is next."""
+        """Return the claim's sort key under the node's policy. The smallest key goes first."""
         place = self._policy.place(claim.priority, claim.submitted)
         slots = len(claim.running) * claim.need.slots
         return (place, slots, claim.turn.position, claim.submitted, claim.name)
@@ -345,7 +368,7 @@ _Key = tuple[float, SlotClaim]
 
 
 class SlotQueue:
-    """Lets attempts wait for a node's resources, by job: equal jobs get theirs in turn."""
+    """Queues attempts until their resources are free. Jobs of equal priority take turns."""
 
     def __init__(self, capacity: Capacity, policy: Policy, runs_max: int = RUNS_MAX) -> None:
         self._capacity = capacity
@@ -360,12 +383,15 @@ class SlotQueue:
         return not self._waiting
 
     def waits_for_runs(self, need: Resources, only: Container[str] | None = None) -> bool:
-        """Whether such a task cannot fit beside this node's runs, or beside `only` these runs."""
+        """Return True if a task would fit this node, but not alongside its runs.
+
+        If `only` is given, only the runs that it names are counted.
+        """
         left = self.loans.left_by_runs(self._capacity, self._runs_max, only)
         return suffices(self._capacity, need) and not left.count(reserved(need, self._capacity))
 
     def resize(self, capacity: Capacity) -> None:
-        """Change the number of slots. Attempts keep theirs, so the free count may be negative."""
+        """Change the slot count. Running attempts continue, so the free count may go negative."""
         self._free.slots += capacity.slots - self._capacity.slots
         self._capacity = capacity
         self._admit()
@@ -376,12 +402,12 @@ class SlotQueue:
         self._admit()
 
     def lend(self, job: str, attempt: int, awaited: tuple[str, ...]) -> None:
-        """Offer an attempt's slots to the jobs that it now waits for, and to no others."""
+        """Lend an attempt's slots to exactly the jobs that it is now waiting for."""
         self.loans.waits(job, attempt, awaited)
         self._admit()
 
     def on_loan(self, claim: SlotClaim) -> int:
-        """How many further attempts of a claim could begin now, each with a borrowed slot."""
+        """Return how many more of the claim's attempts could begin now on borrowed slots."""
         lent = self.loans.offered(claim.name)
         if not lent or claim.need.is_run or not suffices(self._capacity, claim.need):
             return 0
@@ -393,9 +419,10 @@ class SlotQueue:
     async def slot(
         self, claim: SlotClaim, attempt: int, wait_s: float = 0.0
     ) -> AsyncIterator[Devices | None]:
-        """Wait until an attempt fits, and reserve what it needs within the block.
+        """Wait until an attempt fits, and reserve its resources for the duration of the block.
 
-        Yields the attempt's GPUs; or None, reserving nothing, once a non-zero `wait_s` is over.
+        Yields the attempt's GPUs. If `wait_s` is not zero and expires first, this yields None and
+        reserves nothing.
         """
         seat: Seat | None
         if claim.need is ONE_SLOT and self._free.slots > 0 and not self._waiting:
@@ -416,6 +443,7 @@ class SlotQueue:
             self._release(seat)
 
     async def _wait(self, claim: SlotClaim, wait_s: float) -> Seat | None:
+        """Join the queue, and return the reserved resources, or None if `wait_s` expires."""
         loop = asyncio.get_running_loop()
         mine: asyncio.Future[Seat | None] = loop.create_future()
         key = self._policy.place(claim.priority, claim.submitted), claim
@@ -425,7 +453,9 @@ class SlotQueue:
         try:
             return await mine
         except asyncio.CancelledError:
-            if not mine.cancelled():  # the resources were granted just before the cancellation
+            # The resources may have been granted just before the cancellation, and would leak
+            # unless they are released here.
+            if not mine.cancelled():
                 self._release(mine.result())
             raise
         finally:
@@ -455,7 +485,7 @@ class SlotQueue:
             self._admit()
 
     def _admit(self) -> None:
-        """Let attempts begin; each moves its job to the end of the queue."""
+        """Start waiting attempts while they fit. Each moves its job to the back of the queue."""
         while self._waiting and (key := self._borrower() or self._next()) is not None:
             attempts = self._waiting.pop(key)
             following = attempts.popleft()
@@ -465,15 +495,17 @@ class SlotQueue:
                 following.set_result(self._take(key[1]))
 
     def _borrower(self) -> _Key | None:
+        """Return the first waiting claim that could begin an attempt on a borrowed slot."""
         keys = self._waiting if self.loans.awaited() else ()
         return next((key for key in keys if self.on_loan(key[1])), None)
 
     def _next(self) -> _Key | None:
-        """The first job whose attempt fits beside what is held for those before it."""
+        """Return the first claim whose attempt fits beside what is held for earlier claims."""
         if self._free.slots <= 0 and not any(claim.need.is_run for _, claim in self._waiting):
             return None
         free = self._free.copy()
-        for key in sorted(self._waiting, key=itemgetter(0)):  # among equals, longest wait first
+        # The sort is stable, so the longest wait goes first among equal priorities.
+        for key in sorted(self._waiting, key=itemgetter(0)):
             need = reserved(key[1].need, self._capacity)
             if need is ONE_SLOT or suffices(self._capacity, need):
                 if free.count(need):

@@ -23,7 +23,7 @@ def is_held_back(request: CallRequest, grant: CallGrant) -> bool:
 
 
 class ThrottledTasks:
-    """The throttled attempts of one node.
+    """Tracks the attempts on one node that have given up their slots while they are throttled.
 
     Attributes:
         slots: The total number of slots that these attempts have given up.

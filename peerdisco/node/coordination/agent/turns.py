@@ -42,7 +42,7 @@ class JobTurn:
 
 
 class Turns:
-    """The queue of one node's jobs."""
+    """Keeps the round-robin order of the jobs on one node."""
 
     def __init__(self, config: CoordinationConfig) -> None:
         self._config = config
@@ -79,12 +79,14 @@ class Turns:
             turn.position = self._last_position
 
     def _length_s(self, turn: JobTurn, need: Resources, last_task_s: float) -> float:
+        """Return how long the turn lasts, allowing for the time that the job took to load."""
         config = self._config
         if not (need.gpus or need.memory_bytes):
             return config.job_turn_s
         longest_s = max(config.job_turn_s, config.job_turn_max_s)
         if turn.first_task_s is None:
             return longest_s
+        # Estimate the loading time as the amount by which the first task was slower.
         loading_s = turn.first_task_s - last_task_s
         working_s = max(config.job_turn_s, LOADING_FACTOR * loading_s)
         return min(turn.first_task_s + working_s, longest_s)
