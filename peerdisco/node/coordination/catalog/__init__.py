@@ -1,1 +1,1 @@
-"""Where jobs are found by name: their records, their archive, and lists of them."""
+"""Finds jobs by name: the job records, the archive of ended jobs, and job listings."""

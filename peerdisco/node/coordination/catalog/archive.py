@@ -1,15 +1,17 @@
-"""The archive of ended jobs: an `ArchivedJob` in DDFS, under a tag that any node can read.
+"""`Archive`: stores each ended job as an `ArchivedJob` in DDFS, where any node can read it.
 
-The tag `disco:job:<name>` lists the blob of the `ArchivedJob` first, then a large pack and the
-results, so that garbage collection keeps them for as long as the tag exists; before that it keeps
-them because the job owns them and its job record says that it is active. A purge releases the job's
-ownership, and the blobs are deleted at once unless another owner or tag refers to them. If a job
-asked for it, its results are also listed by Disco's `disco:results:<name>`, so that a purge does
-not delete them.
+The tag `disco:job:<name>` lists the blob of the `ArchivedJob` first, followed by the job's pack (if
+it is large) and its results. Garbage collection keeps these blobs for as long as the tag exists.
+Before the tag is written, they are protected because the job owns them and its job record is
+active.
 
-Disco's programs keep values beside a job under `disco:job:oob:<name>` and
-`disco:job:results:<name>`, which could also be the archives of jobs whose names have these
-prefixes. The tag's owner distinguishes them: an archive is owned by its job.
+A purge releases the job's ownership, and the blobs are deleted immediately unless another owner or
+tag refers to them. If the job asked to save its results, Disco's tag `disco:results:<name>` also
+lists them, so that they survive a purge.
+
+Disco programs store additional values for a job under `disco:job:oob:<name>` and
+`disco:job:results:<name>`. Such a tag could also be the archive of a job whose name starts with
+`oob:` or `results:`. The tag's owner tells the two apart, because an archive is owned by its job.
 """
 
 from __future__ import annotations
@@ -40,24 +42,27 @@ from peerdisco_common.urls import (
 from peerdisco_dht import Blobs, Tags, Unavailable
 
 OOB = OOB_TAG.removeprefix(JOB_TAG)
-"""The prefix of a job's name in the tag where Disco's `save_oob` puts values."""
+"""The part after `JOB_TAG` that marks the tag in which Disco's `save_oob` stores values."""
 AMBIGUOUS = (OOB, DISCO_RESULTS_TAG.removeprefix(JOB_TAG))
-"""A tag with one of these after `JOB_TAG` is a job's archive, or holds values beside a job."""
+"""A tag with one of these prefixes after `JOB_TAG` may be an archive or a job's extra values."""
 RECORD_BYTES_MAX = 64 * 1024 * 1024
 TASKS_BYTES_MAX = 64 * 1024
-"""Task details up to this size are part of the `ArchivedJob`; larger ones have their own blob."""
+"""Task details up to this size are stored in the `ArchivedJob`, and larger ones in a blob."""
 NAMES_PER_PAGE = 12_500
-"""How many names of jobs are listed per page; each page costs a call to every node."""
+"""How many job names are listed per page. Each page costs a call to every node."""
 NAMES_MAX, NAME_PAGES_MAX = 100_000, 100
-"""The most names and pages that are read; jobs beyond them are missing from lists."""
+"""The limits on names and pages read. Beyond them, a listing is reported as incomplete."""
 KINDS_MAX = NAMES_MAX
-"""Maximum number of ambiguous names whose kind is cached: enough for a whole list."""
+"""How many ambiguous names have their classification cached. This suffices for a full listing."""
 ORDERED_MAX = 16_384
 """How many sort keys of job names stay cached."""
 
 
 class Archive:
-    """Writes and reads archived jobs, and caches a few. Failures are those of blobs and tags."""
+    """Writes, reads and deletes archived jobs, and caches recently read ones.
+
+    Errors from the blob and tag stores propagate to the caller.
+    """
 
     def __init__(self, blobs: Blobs, tags: Tags, records_cached_max: int) -> None:
         self._blobs = blobs
@@ -66,20 +71,22 @@ class Archive:
         self._is_job: BoundedDict[str, bool] = BoundedDict(KINDS_MAX)
 
     async def save_results(self, job: ArchivedJob) -> None:
-        """List a ready job's results in a tag of their own. Idempotent."""
+        """List a successful job's results in their own tag, which survives a purge. Idempotent."""
         if job.status.results:
             await self._tags.replace(RESULTS_TAG + job.status.name, job.status.results)
 
     async def drop_results(self, name: str) -> None:
         """Delete the tag that `save_results` writes, if it exists."""
-        with suppress(LookupError, PermissionError):  # a tag with a token is not the job's
+        # A tag that is protected by a token was not written by the job, so leave it.
+        with suppress(LookupError, PermissionError):
             await self._tags.delete(RESULTS_TAG + name, now=True)
 
     async def write(self, job: ArchivedJob) -> None:
-        """Archive a job, durably. Idempotent."""
+        """Store a job durably in the archive. This is idempotent."""
         name, results = job.status.name, job.status.results
         results = results or tuple((one.url,) for one in job.done if one.url)
-        if len(job.tasks) > TASKS_BYTES_MAX:  # so that reading a status stays fast
+        # Store large task details separately, so that reading a job's status stays fast.
+        if len(job.tasks) > TASKS_BYTES_MAX:
             tasks = await self._blobs.put_bytes(job.tasks, owner=name, vital=True)
             job = msgspec.structs.replace(job, tasks=b"", tasks_blob=tasks.id)
         stored = await self._blobs.put_bytes(encode(job), owner=name, vital=True)
@@ -87,14 +94,15 @@ class Archive:
         urls = [(blob_url(stored.id),), *results, *side_results]
         if job.pack and not job.logged_pack:
             urls.insert(1, (blob_url(job.pack),))
-        if job.status.resumable_until and job.status.ranges:  # a resuming job needs the same ranges
+        # A job that resumes this one needs the same key ranges.
+        if job.status.resumable_until and job.status.ranges:
             urls.append((job.status.ranges,))
         if job.tasks_blob:
             urls.append((blob_url(job.tasks_blob),))
         await self._tags.record(JOB_TAG + name, urls, owner=name)
 
     async def read(self, name: str) -> ArchivedJob:
-        """An archived job. Raises LookupError when there is none of that name."""
+        """Return an archived job, or raise LookupError if there is none with that name."""
         if (cached := self._cache.use(name)) is not None:
             return cached
         tag = await self._tags.get(JOB_TAG + name)
@@ -110,7 +118,7 @@ class Archive:
         newest_first.cache_clear()
 
     async def names(self, prefix: str) -> tuple[list[str], bool]:
-        """The archived jobs whose names begin with the prefix, and whether those are all."""
+        """Return the archived job names that start with `prefix`, and whether the list is whole."""
         found: list[str] = []
         whole = True
         after = ""
@@ -127,11 +135,12 @@ class Archive:
         return found, False
 
     async def _jobs_in(self, names: Sequence[str]) -> tuple[list[str], bool]:
-        """The names after `JOB_TAG` that belong to jobs, and whether all could be classified."""
+        """Return the names that are jobs' archives, and whether every name could be classified."""
         kinds = {name: self._is_job.get(name) for name in names if name.startswith(AMBIGUOUS)}
 
         async def look_up(name: str) -> None:
-            with suppress(Exception):  # the list is then reported as incomplete
+            # After a failure the name stays unclassified, which marks the listing as incomplete.
+            with suppress(Exception):
                 owner = await self._owner(name)
                 kinds[name] = owner == name
                 if owner is not None:
@@ -141,16 +150,17 @@ class Archive:
         return [name for name in names if kinds.get(name, True)], None not in kinds.values()
 
     async def _owner(self, name: str) -> str | None:
-        """The owner of the tag with this name after `JOB_TAG`; None if there is no such tag."""
+        """Return the owner of the tag `JOB_TAG + name`, or None if there is no such tag."""
         try:
             return (await self._tags.get(JOB_TAG + name)).owner
         except LookupError:
             return None
-        except PermissionError:  # archives have no tokens
+        except PermissionError:
+            # An archive is never protected by a token, so this tag is not one.
             return ""
 
     async def has_nothing_beside(self) -> bool:
-        """Whether it is certain that no job has a tag that Disco's programs put beside it."""
+        """Return True only if it is certain that no job has an `OOB_TAG` or `CLEANED_TAG` tag."""
         for prefix, deleted in product((OOB_TAG, CLEANED_TAG), (False, True)):
             try:
                 page = await self._tags.list(prefix, deleted=deleted)
@@ -161,16 +171,21 @@ class Archive:
         return True
 
     async def delete(self, name: str, *, disowns: bool = False, is_alone: bool = False) -> None:
-        """Delete a job from the archive, with its results and what clients have put beside it.
+        """Delete a job from the archive, with its results and the tags that clients added for it.
 
-        Blobs that another owner or tag refers to stay, such as saved results. After a failure, call
-        it again to delete the rest. A caller that `disowns` the job frees its blobs itself;
-        `is_alone` is the result of `has_nothing_beside`.
+        Blobs that another owner or tag refers to are kept, such as saved results. After a failure,
+        call this again to delete the rest.
+
+        Pass `disowns` if the caller releases the job's blobs itself. Pass the result of
+        `has_nothing_beside` as `is_alone`, to skip looking for tags that cannot exist.
         """
         if name.startswith(AMBIGUOUS) and await self._owner(name) not in (None, name):
-            return  # the tag holds values beside another job
-        pushed = INPUT_TAG + name  # also of a job that was abandoned before its pack was stored
-        is_indexed = False  # whether all nodes can find the job's blobs without a list
+            # The tag is not an archive. It holds another job's extra values.
+            return
+        # A job that was abandoned before its pack was stored may have this tag too.
+        pushed = INPUT_TAG + name
+        # True if every node can find the job's blobs by their owner, without a list.
+        is_indexed = False
         with suppress(LookupError):
             job = await self.read(name)
             pushed = pushed if job.spec is None else job.spec.temporary_tag
@@ -186,11 +201,15 @@ class Archive:
             await forget(pushed)
         for beside in () if is_alone else (OOB_TAG + name, CLEANED_TAG + name):
             await self._delete_beside(beside)
+        # Delete the archive's tag last, because a retry reads it to find the rest.
         await forget(JOB_TAG + name, last=1)
         self._cache.pop(name, None)
 
     async def _delete_beside(self, tag: str) -> None:
-        """Delete a tag that few jobs have. Deleting a missing one would leave a tombstone."""
+        """Delete a tag that few jobs have, after checking that it exists.
+
+        Deleting a tag that does not exist would leave a tombstone.
+        """
         with suppress(LookupError, PermissionError):  # the tag may be protected by a token
             with suppress(PermissionError):
                 if JOB_TAG + (await self._tags.history(tag)).owner == tag:
@@ -200,8 +219,9 @@ class Archive:
     async def _forget_tag(self, name: str, owner: str, *, last: int = 0) -> None:
         """Delete a tag, and release the owner's claims to the blobs that it lists.
 
-        The first `last` entries are released after the tag is deleted, since a retry needs them
-        while the tag exists. If that fails, garbage collection deletes what a purged job owned.
+        The first `last` entries are released only after the tag is deleted, because a retry needs
+        to read them while the tag exists. If releasing them fails, garbage collection eventually
+        deletes the blobs that a purged job owned.
         """
         try:
             urls = (await self._tags.get(name)).urls
@@ -210,7 +230,7 @@ class Archive:
             await self._release(urls[:last], owner)
         except LookupError:
             with suppress(LookupError):
-                # Also drop a deleted tag that can be restored.
+                # The tag may be deleted but still restorable. Remove it for good.
                 await self._tags.delete(name, now=True)
 
     async def _release(self, entries: Sequence[Sequence[str]], owner: str) -> None:
@@ -222,7 +242,7 @@ class Archive:
 
 
 def named_at(job: str) -> float:
-    """The wall time in a job's name, by the clock of its client; 0 if it has none."""
+    """Return the timestamp that the client put in a job's name, or 0 if there is none."""
     _, parts, _ = newest_first(job)
     return (
         float(-parts[0] * 10**6 - parts[1])
@@ -233,7 +253,10 @@ def named_at(job: str) -> float:
 
 @functools.lru_cache(ORDERED_MAX)  # the same names are sorted for every list
 def newest_first(job: str) -> tuple[bool, tuple[int, ...], str]:
-    """Sort key for names of jobs: newest first by their `@<hex>:<hex>:<hex>`, other names last."""
+    """Sort key that orders job names newest first, by their `@<hex>:<hex>:<hex>` suffix.
+
+    Names without such a suffix come last.
+    """
     try:
         return False, tuple(-int(part, 16) for part in job.rpartition("@")[2].split(":")), job
     except ValueError:

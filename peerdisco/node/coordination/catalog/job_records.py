@@ -1,13 +1,14 @@
-"""The job records: one register per submission, which says where to find the job.
+"""`JobRecords`: one replicated register per job, which names the voters of its Raft group.
 
-A record is created once, if absent, so that two nodes that receive the same submission agree on one
-group. It lists new voters before the group changes to them, and ends as DONE, so that a voter that
-was away reads here that its group is dissolved. A day or two after a purge the record is
-forgotten, so a job without one is over, too.
+A record is created only if it is absent, so two nodes that receive the same submission agree on one
+group. New voters are added to the record before they join the group, so the record always leads to
+the job. When the job is over, the record becomes DONE, which tells a voter that was away that its
+group is dissolved. The record is deleted a day or two after a purge, so a job without a record is
+also over.
 
-The record also fixes the job's wire version. A node that does not support it must neither reopen
-the group's log after a restart nor form the group: while the job is active, such a node cannot
-decode the record.
+The record also fixes the job's wire version. A node that does not support this version must neither
+form the group nor reopen its log after a restart. To enforce that, such a node fails to decode the
+record while the job is active.
 """
 
 from __future__ import annotations
@@ -26,26 +27,30 @@ from peerdisco_common.codec import BadMessage, Message, decode, encode
 from peerdisco_dht import Registers
 
 PREFIX = "job/"
-"""The prefix of the keys of job records, and of the names of their groups."""
+"""The prefix of the job records' keys, and of the names of the jobs' Raft groups."""
 CREATED = 1
 """The version of a register that was created and never changed."""
 CHANGES_MAX = 10
-"""Maximum compare-and-set attempts; there is one writer at a time, so a retry is rare."""
+"""The maximum number of compare-and-set tries. Retries are rare, as writers seldom overlap."""
 KEEPERS_MAX = 64
-"""The most keepers in a record; those that expire first are dropped."""
+"""The maximum number of keepers in a record. Those that expire first are dropped."""
 CREATED_REMEMBERED_MAX = 1000
 """How many new records are cached, so that their first change need not read them."""
 
 
 class _Guarded(Message, frozen=True, array_like=True):
-    """An active job record above wire version 1, which the first release cannot decode."""
+    """Wraps an active record above wire version 1, so that the first release cannot decode it."""
 
     wire: int
     record: JobRecord
 
 
 class JobRecords:
-    """Reads and changes job records. Failures are those of the registers, and OSError."""
+    """Reads and updates job records.
+
+    Errors from the registers propagate. OSError is raised for a record that cannot be decoded, or
+    whose job is active and needs a newer wire version.
+    """
 
     def __init__(self, registers: Registers, wire: int = WIRE) -> None:
         self._registers = registers
@@ -53,7 +58,7 @@ class JobRecords:
         self._created: BoundedDict[str, JobRecord] = BoundedDict(CREATED_REMEMBERED_MAX)
 
     async def create(self, job: str, record: JobRecord) -> JobRecord:
-        """Create a record if the job has none; returns the record that the job has now."""
+        """Create the job's record unless it exists, and return the record that is now stored."""
         current = self._decoded(
             await self._registers.create(PREFIX + job, _encoded(record), is_sole=True)
         )
@@ -66,12 +71,12 @@ class JobRecords:
         return None if register is None else self._decoded(register.value)
 
     async def versioned(self, job: str) -> tuple[int, JobRecord] | None:
-        """A job's record, after the version of its register."""
+        """Return the register's version and the job's record, or None if there is no record."""
         register = await self._registers.read(PREFIX + job)
         return None if register is None else (register.version, self._decoded(register.value))
 
     async def may_be_over(self, job: str) -> bool:
-        """Whether the record says that a job is over, is gone, or cannot be read."""
+        """Return True unless the job's record can be read and shows that the job is active."""
         try:
             record = await self.read(job)
         except STORAGE_ERRORS:
@@ -79,9 +84,9 @@ class JobRecords:
         return record is None or record.state is not RecordState.ACTIVE
 
     async def founders(self, job: str) -> tuple[str, ...]:
-        """The group's first voters, or () once a change of voters has begun.
+        """Return the group's initial voters, or () if the record has changed since its creation.
 
-        A voter that joins late needs them, since the log holds only changes.
+        A voter that joins late needs them, because the Raft log contains only changes of voters.
         """
         register = await self._registers.read(PREFIX + job)
         if register is None or register.version != CREATED:
@@ -89,7 +94,7 @@ class JobRecords:
         return self._decoded(register.value).voters
 
     async def admit(self, job: str, voters: tuple[str, ...]) -> tuple[str, ...]:
-        """Add nodes that are about to vote; returns all voters, or () when the job is over."""
+        """Add nodes that will become voters. Return all voters, or () if the job is over."""
         named: tuple[str, ...] = ()
 
         def admitted(record: JobRecord) -> JobRecord | None:
@@ -102,9 +107,9 @@ class JobRecords:
         return named if await self._change(job, admitted) else ()
 
     async def release(self, job: str, nodes: Sequence[str]) -> bool:
-        """Remove nodes that do not vote any more; False when the job is over.
+        """Remove nodes that are no longer voters. Return False if the job is over.
 
-        All others stay: another leader may have added some since.
+        Only the given nodes are removed, because another leader may have added voters meanwhile.
         """
 
         def released(record: JobRecord) -> JobRecord | None:
@@ -118,7 +123,7 @@ class JobRecords:
         return await self._change(job, released)
 
     async def add_keepers(self, job: str, keepers: Sequence[Keeper]) -> None:
-        """Keep a job's segments for as long as these tags need them, even after a purge."""
+        """Record that these tags need the job's segments, which then survive even a purge."""
 
         def kept(record: JobRecord) -> JobRecord:
             every = sorted(dict.fromkeys((*record.keepers, *keepers)), key=lambda one: -one.until)
@@ -131,7 +136,7 @@ class JobRecords:
         await self._change(job, lambda record: msgspec.structs.replace(record, is_purge_due=True))
 
     async def finish(self, job: str, state: RecordState) -> bool:
-        """Record that the group is over; False when the job has no record or is purged."""
+        """Record that the job's group is over. Return False if the job is unknown or purged."""
 
         def finished(record: JobRecord) -> JobRecord | None:
             if record.state is RecordState.PURGED:
@@ -141,7 +146,7 @@ class JobRecords:
         return await self._change(job, finished)
 
     async def finish_purge(self, job: str, read: tuple[int, JobRecord] | None) -> None:
-        """Record a purge; with the result of `versioned` that usually takes no read."""
+        """Mark the job as purged. Passing the result of `versioned` as `read` can save a read."""
         if read is not None and read[1].state is RecordState.DONE:
             purged = msgspec.structs.replace(read[1], state=RecordState.PURGED)
             if await self._set(job, read[0], purged):
@@ -154,9 +159,14 @@ class JobRecords:
         self._created.clear()
 
     async def _change(self, job: str, change: Callable[[JobRecord], JobRecord | None]) -> bool:
+        """Apply `change` to the job's record with compare-and-set, retrying after conflicts.
+
+        Returns False if there is no record, or if `change` returns None.
+        """
         first = self._created.pop(job, None)
         new = None if first is None else change(first)
-        # Fails unless the register is unchanged since its creation.
+        # Try the cached record first, to save a read. This is safe because the compare-and-set
+        # fails if the register has changed since its creation.
         if new is not None and await self._set(job, CREATED, new):
             return True
         for _ in range(CHANGES_MAX):
@@ -185,9 +195,10 @@ class JobRecords:
 
 
 def owner_of(key: str, value: bytes) -> str | None:
-    """Return the job whose active record this register is; such a job still owns its blobs.
+    """Return the job's name if this register is an active job's record, otherwise None.
 
-    A record that cannot be decoded counts as active: garbage collection must not guess.
+    An active job still owns its blobs. A record that cannot be decoded counts as active, so that
+    garbage collection never deletes blobs on a guess.
     """
     if not key.startswith(PREFIX):
         return None
@@ -199,7 +210,7 @@ def owner_of(key: str, value: bytes) -> str | None:
 
 
 def is_over(key: str, value: bytes, now: float) -> bool:
-    """Whether a register is the record of a purged job, whose segments no other job needs."""
+    """Return True if the register is the record of a purged job whose segments nobody needs."""
     if not key.startswith(PREFIX):
         return False
     try:
@@ -210,7 +221,7 @@ def is_over(key: str, value: bytes, now: float) -> bool:
 
 
 def active_record(value: bytes) -> JobRecord | None:
-    """The record in a register, if it is that of an active job."""
+    """Return the record in a register's value if it belongs to an active job, otherwise None."""
     try:
         record = decode_record(value)
     except OSError:
@@ -225,7 +236,7 @@ def _encoded(record: JobRecord) -> bytes:
 
 
 def decode_record(value: bytes) -> JobRecord:
-    """Decode the value of a register. Raises OSError when it is not a job record."""
+    """Decode a register's value, or raise OSError if it is not a job record."""
     with suppress(BadMessage):
         return decode(value, _Guarded).record
     try:

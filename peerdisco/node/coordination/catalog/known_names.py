@@ -1,8 +1,8 @@
-"""The names of archived jobs for lists that are refreshed periodically.
+"""Caches the names of archived jobs, for listings that are refreshed periodically.
 
-Listing 10,000 names takes a tenth of a second. But every list asks all nodes for their running
-jobs anyway, so each also says which jobs it has just archived or purged. `KnownNames` follows
-these changes for as long as it cannot have missed one.
+Listing 10,000 names takes a tenth of a second. Every listing asks the nodes for their running jobs
+anyway, so each node also reports the jobs that it has recently archived or purged. `KnownNames`
+applies these changes to its cache, and requires a full listing whenever it may have missed one.
 """
 
 from __future__ import annotations
@@ -15,17 +15,16 @@ from peerdisco.node.coordination.catalog.archive import newest_first
 from peerdisco.node.coordination.state.messages import JobChange, JobSummaries
 
 RECENT_S = 10.0
-"""How long a node reports a change."""
+"""How long a node keeps reporting a change."""
 RECENT_MAX = 500
 UNFOLLOWED_S = 5.0
-"""After a longer pause between two lists, or with nodes that do not report changes, the names
-are listed anew."""
+"""How long the cache stays valid without updates, or when some nodes report no changes."""
 FOLLOWED_S = 120.0
-"""Names are listed anew at least this often: a node may die before it reports a change."""
+"""The maximum time between full listings, because a node may die before it reports a change."""
 
 
 class RecentChanges:
-    """The jobs that this node has just archived or purged. Times are monotonic."""
+    """The jobs that this node has recently archived or purged. Times are monotonic."""
 
     def __init__(self) -> None:
         self._changes: deque[tuple[float, JobChange]] = deque(maxlen=RECENT_MAX)
@@ -34,7 +33,7 @@ class RecentChanges:
         self._changes.append((now, JobChange(job, is_purged)))
 
     def report(self, now: float) -> tuple[JobChange, ...] | None:
-        """Return the recent changes; None if there are too many to report."""
+        """Return the recent changes, or None if there were so many that some may be missing."""
         while self._changes and self._changes[0][0] < now - RECENT_S:
             self._changes.popleft()
         if len(self._changes) == RECENT_MAX:
@@ -43,12 +42,12 @@ class RecentChanges:
 
 
 class KnownNames:
-    """All names in the archive, as far as this node can tell without listing them.
+    """A cache of all job names in the archive.
 
     Attributes:
         ordered: The names, newest first.
-        members: The names as a set.
-        is_whole: Whether all nodes responded when the names were listed.
+        members: The same names, for membership tests.
+        is_whole: Whether the last full listing was complete.
     """
 
     def __init__(self) -> None:
@@ -60,19 +59,21 @@ class KnownNames:
         self._seen_at = self._until = float("-inf")
 
     def reset(self, ordered: list[str], live: Sequence[str], now: float, *, is_whole: bool) -> None:
-        """Start over from a full listing that began at `now`."""
+        """Replace the cache with a full listing that began at `now`."""
         self.ordered, self.members, self._live = ordered, dict.fromkeys(ordered), list(live)
         self.is_whole = is_whole
         self._seen_at, self._until = now, now + (FOLLOWED_S if is_whole else UNFOLLOWED_S)
 
     def follow(self, responses: Sequence[JobSummaries], now: float) -> bool:
-        """Apply the changes that the nodes report; return whether the names are still usable."""
+        """Apply the changes that the nodes report. Return False if a full listing is needed."""
         if now > min(self._until, self._seen_at + UNFOLLOWED_S):
             return False
         self._seen_at = now
         if any(response.changes is None for response in responses):
             self._until = min(self._until, now + UNFOLLOWED_S)
         changes = [change for response in responses for change in response.changes or ()]
+        # Remember purges for a while. Another node may still report that it archived the job, which
+        # must not bring the name back.
         self._purged = {job: at for job, at in self._purged.items() if at > now - 2 * RECENT_S}
         self._purged |= {change.job: now for change in changes if change.is_purged}
         for job in (change.job for change in changes):
@@ -85,10 +86,11 @@ class KnownNames:
         if any(
             not (job in live or job in self.members or job in self._purged) for job in self._live
         ):
-            self._until = float("-inf")  # a job has vanished without a report
+            # A running job has vanished without a report, so a change was missed.
+            self._until = float("-inf")
         self._live = list(live)
         return now <= self._until
 
     def place_after(self, job: str) -> int:
-        """The place in `ordered` of the first name that follows this one."""
+        """Return the index in `ordered` of the first name that sorts after `job`."""
         return bisect.bisect_right(self.ordered, newest_first(job), key=newest_first)

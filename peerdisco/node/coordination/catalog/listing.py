@@ -1,9 +1,11 @@
-"""`Listing`: lists and searches all jobs, those in Raft groups and those in the archive.
+"""`Listing`: lists and searches all jobs, both live (in Raft groups) and archived.
 
-The names are listed anew for each request, so a purged job is never shown; periodic ones may use
-those of `known_names.py`. An archived job never changes, so its summary and its size are cached. A
-search that meets jobs which this node has not read yet ends its page there, and they are read in
-the background while somebody asks.
+An ordinary request lists the names afresh, so that it does not show purged jobs. Periodic requests
+may use the cache in `known_names.py` instead. An archived job never changes, so its summary and
+size are cached.
+
+A search may reach jobs that this node has not read yet. If they cannot be read in time, the page
+ends there, and they are read in the background for as long as requests keep arriving.
 """
 
 from __future__ import annotations
@@ -36,30 +38,31 @@ logger = logging.getLogger(__name__)
 
 LIST_MAX = 1000
 UNWATCHED_S = 10.0
-"""Reading in the background ends when nobody has asked for this long."""
+"""Background reading stops when no request has arrived for this long."""
 WANTED_MAX = 20_000
-"""Jobs that wait to be read in the background; those of the latest request come first."""
+"""The maximum number of jobs queued for background reading. The latest request's go first."""
 READ_AHEAD = 1000
-"""How many jobs a search reads ahead of the one that it waits for."""
+"""How many jobs a search reads ahead of the job that it is waiting for."""
 RECORDS_TIMEOUT_S = 0.5
 SHARED_S = 0.3
-"""How long periodic requests share what the nodes have reported."""
+"""How long periodic requests reuse the same reports from the nodes."""
 SEARCHES_MAX = 8
 """How many periodic searches remember which archived jobs they have rejected."""
 RETRY_S = 10.0
-"""How long searches skip a job that could not be read, and say that they are incomplete."""
+"""How long searches skip a job that could not be read, and report that they are incomplete."""
 
 
 @dataclass(frozen=True, slots=True)
 class JobList:
-    """A list of jobs, or one page of it.
+    """A list of jobs, or one page of a list.
 
     Attributes:
-        jobs: Newest first.
-        whole: Whether all nodes responded and the archive could be read; else jobs may be missing.
-        next: The name of the job after which the next page begins; empty on the last one.
+        jobs: The jobs, newest first.
+        whole: Whether all nodes responded and the archive was read. If not, jobs may be missing.
+        next: The value of `after` that requests the next page. Empty on the last page.
         unsearched: How many jobs were not searched because the page ended early.
-        has_all_names: Like `whole`, but a job may lack its details, as while it is being submitted.
+        has_all_names: Like `whole`, but also true if a job lacks its details, as it does while it
+            is being submitted.
     """
 
     jobs: Sequence[ListedJob]
@@ -71,7 +74,7 @@ class JobList:
 
 @dataclass(frozen=True, slots=True)
 class _Names:
-    """Names of jobs, newest first, and the summaries of those that are not archived."""
+    """Job names, newest first, and the summaries of the jobs that are not archived."""
 
     ordered: list[str]
     live: Mapping[str, ListedJob]
@@ -80,7 +83,7 @@ class _Names:
 
 
 class Listing:
-    """Lists jobs. No method raises a failure of a node or of the storage: see `JobList.whole`."""
+    """Lists jobs. Node and storage failures are not raised, but reflected in `JobList.whole`."""
 
     def __init__(self, ports: Ports, archive: Archive, config: CoordinationConfig) -> None:
         self._ports = ports
@@ -101,7 +104,7 @@ class Listing:
             ports.on_forgetting(cache.clear)
 
     async def run(self) -> None:
-        """Read what requests have asked for, until cancelled."""
+        """Run the background readers and the watch on quiet nodes, until cancelled."""
         async with asyncio.TaskGroup() as group:
             group.create_task(self._reader.run())
             group.create_task(self._measurer.run())
@@ -116,10 +119,11 @@ class Listing:
         limit: int = LIST_MAX,
         is_periodic: bool = False,
     ) -> JobList:
-        """Jobs whose names begin with the prefix and contain the text, newest first.
+        """Return a page of the jobs whose names start with `prefix` and contain `text`.
 
-        The times in the names decide which jobs are on a page, so that only these are read from the
-        archive. Within a page, jobs are ordered by the time of their acceptance.
+        The timestamps in the names determine which jobs are on a page, so that only those jobs have
+        to be read from the archive. Within the page, jobs are ordered by the time at which they
+        were accepted, newest first.
         """
         names = await self._names(prefix, text, after, is_periodic=is_periodic)
         page = names.ordered[:limit]
@@ -141,10 +145,13 @@ class Listing:
         wait_s: float,
         periodic_as: Hashable = None,
     ) -> JobList:
-        """Return a page of matching jobs. After `wait_s` it ends at the first job not read yet.
+        """Return a page of the jobs for which `matches` returns True.
 
-        So a page may be short, or empty, although others follow. A periodic search passes a key for
-        its `matches` as `periodic_as`.
+        After `wait_s`, the page ends at the first job that has not been read yet. A page may
+        therefore be short or empty although more pages follow.
+
+        A periodic search passes a key that identifies its `matches` as `periodic_as`, so that
+        archived jobs that it has rejected are not examined again.
         """
         loop, is_periodic = asyncio.get_running_loop(), periodic_as is not None
         names = await self._names(prefix, text, after, is_periodic=is_periodic)
@@ -165,7 +172,8 @@ class Listing:
                 if place >= asked_until or not self._reader.is_wanted(name):
                     asked_until = place + min(READ_AHEAD, self._summaries.maximum)
                     self._reader.want(await self._unread(names, place, asked_until))
-                if not place:  # the first job is always read, so that the next page can follow it
+                # Always read the first job, because the next page needs a name to start after.
+                if not place:
                     await self._read_first(name)
                 elif not await self._reader.progress(deadline - loop.time()):
                     unsearched = len(names.ordered) - place
@@ -175,11 +183,12 @@ class Listing:
             elif matches(job):
                 jobs.append(job)
             elif name not in names.live and len(rejected) < WANTED_MAX:
+                # Only an archived job stays rejected. A live job may change and match later.
                 rejected[name] = None
         return page()
 
     async def sizes(self, names: Sequence[str], *, wait_s: float) -> dict[str, int]:
-        """The bytes that ended jobs hold in DDFS, as far as they are known after `wait_s`."""
+        """Return the bytes that ended jobs occupy in DDFS, omitting any unknown after `wait_s`."""
         loop = asyncio.get_running_loop()
         deadline = loop.time() + wait_s
         missing = [name for name in names if self._sizes.use(name) is None]
@@ -190,25 +199,26 @@ class Listing:
         return {name: self._sizes[name] for name in names if name in self._sizes}
 
     def forget(self, name: str) -> None:
-        """Drop what is cached of a purged job."""
+        """Drop the cached summary and size of a purged job."""
         self._summaries.pop(name, None)
         self._sizes.pop(name, None)
 
     async def live(self) -> tuple[Sequence[ListedJob], bool]:
-        """The jobs that are not archived, and whether the list is complete.
+        """Return the jobs that are not archived, and whether the list is complete.
 
-        Voters report jobs that have no coordinator; after a restart they may lack the start time.
-        Jobs whose voters are down are reported by the nodes that have their records.
+        A job without a coordinator is reported by its voters, which may lack its start time after a
+        restart. A job whose voters are down is reported by the nodes that store its record.
         """
         jobs, has_all = _merged(await self._reports())
         return jobs, has_all and _are_detailed(jobs)
 
     async def live_names(self) -> tuple[Sequence[str], bool]:
-        """The names of the jobs that are not archived, and whether all nodes have reported."""
+        """Return the names of the jobs that are not archived, and whether all nodes reported."""
         jobs, has_all = _merged(await self._reports())
         return [job.name for job in jobs], has_all
 
     async def _reports(self, *, is_periodic: bool = False) -> Sequence[JobSummaries]:
+        """Collect each permanent node's report. A failed call yields an incomplete report."""
         rpc, timeout_s = self._ports.rpc, self._config.call_timeout_s
         summaries = self._quiet.reports() if is_periodic else {}
 
@@ -226,6 +236,7 @@ class Listing:
         return [summaries.get(node, JobSummaries(whole=False)) for node in nodes]
 
     async def _names(self, prefix: str, text: str, after: str, *, is_periodic: bool) -> _Names:
+        """Merge the live and archived job names, and apply the filters of a request."""
         text, known = text.lower(), self._known_names
         if is_periodic:
             jobs, whole = await self._followed()
@@ -249,7 +260,7 @@ class Listing:
         return _Names(ordered, live, whole and _are_detailed(jobs), whole)
 
     async def _followed(self) -> tuple[Sequence[ListedJob], bool]:
-        """The jobs that are not archived, as `_merged` gives them; also updates the known names."""
+        """Return the live jobs and whether the listing is complete, and update the name cache."""
         now, known = asyncio.get_running_loop().time, self._known_names
         async with self._periodic:
             if now() >= self._reported[0]:
@@ -263,7 +274,7 @@ class Listing:
         return jobs, whole and known.is_whole
 
     async def _archived_names(self, prefix: str) -> tuple[list[str], bool]:
-        """The names of archived jobs, newest first, and whether the list is complete."""
+        """Return the names of archived jobs, newest first, and whether the list is complete."""
         try:
             names, is_whole = await self._archive.names(prefix)
         except STORAGE_ERRORS as error:
@@ -274,7 +285,7 @@ class Listing:
         return [key[-1] for key in sorted(keys)], is_whole
 
     async def _drop_purged(self, live: dict[str, ListedJob]) -> None:
-        """Remove purged jobs, which a node reports until it has deleted their groups."""
+        """Remove purged jobs from `live`. Nodes report them until their groups are deleted."""
 
         async def check(name: str) -> None:
             with contextlib.suppress(*STORAGE_ERRORS):
@@ -311,7 +322,7 @@ class Listing:
     async def _summaries_of(
         self, names: Sequence[str], live: Mapping[str, ListedJob]
     ) -> dict[str, ListedJob]:
-        """The summaries of the archived jobs that can be read within `list_timeout_s`."""
+        """Return the summaries of the archived jobs that can be read within `list_timeout_s`."""
         # A local copy is needed: new summaries may evict others of this list from the cache.
         known = {name: self._summaries[name] for name in names if name in self._summaries}
 
@@ -338,7 +349,7 @@ class Listing:
         return summary
 
     async def _measure(self, names: Sequence[str]) -> None:
-        """Measure and cache the sizes of jobs; one that is partly unknown is not cached."""
+        """Measure and cache the sizes of jobs, except those with a blob of unknown size."""
         blobs: dict[str, Sequence[str]] = {}
 
         async def read(name: str) -> None:
@@ -356,9 +367,9 @@ class Listing:
 
 
 async def blobs_of(ports: Ports, job: str) -> Sequence[str]:
-    """The blob ids of an archived job's record, pack, results and uploads; empty if not archived.
+    """Return the blob ids of an archived job's record, pack, results and uploads.
 
-    Raises storage failures.
+    The result is empty if the job is not archived. Storage errors propagate.
     """
     if (archived := await ports.tags.contents(JOB_TAG + job)) is None:
         return ()
@@ -367,7 +378,7 @@ async def blobs_of(ports: Ports, job: str) -> Sequence[str]:
 
 
 class _Reader:
-    """Reads the jobs that requests want, a few at a time, as long as requests keep coming."""
+    """Reads jobs in the background, a few at a time, for as long as requests keep arriving."""
 
     def __init__(self, read: Callable[[Sequence[str]], Awaitable[None]]) -> None:
         self._read = read
@@ -377,7 +388,7 @@ class _Reader:
         self._progressed = asyncio.Event()
 
     def want(self, names: Sequence[str]) -> None:
-        """Read these jobs before all others."""
+        """Put these jobs at the front of the queue."""
         if names:
             self._wanted = dict.fromkeys([*names, *self._wanted][:WANTED_MAX])
             self._asked_at = asyncio.get_running_loop().time()
@@ -387,7 +398,7 @@ class _Reader:
         return name in self._wanted
 
     async def progress(self, timeout_s: float) -> bool:
-        """Wait for more jobs to be read; return whether that happened before the timeout."""
+        """Wait for more jobs to be read, and return False if the timeout expires first."""
         progressed = self._progressed
         if timeout_s > 0:
             self._asked_at = asyncio.get_running_loop().time()
@@ -410,7 +421,7 @@ class _Reader:
 
 
 def _merged(responses: Sequence[JobSummaries]) -> tuple[Sequence[ListedJob], bool]:
-    """Pick the best report of each job; also return whether all nodes have reported all."""
+    """Return the most complete report of each job, and whether every response was complete."""
     found = sorted((job for response in responses for job in response.jobs), key=_completeness)
     known = {job.name: job for job in found}.values()
     return list(known), all(response.whole for response in responses)
@@ -425,5 +436,5 @@ def _by_time(jobs: Sequence[ListedJob]) -> list[ListedJob]:
 
 
 def _completeness(job: ListedJob) -> tuple[bool, bool, bool]:
-    """Sort key for the reports of one job: the best last."""
+    """Sort key for several reports of one job, which puts the most complete report last."""
     return job.coordinator != "", job.tasks > 0, job.submitted > 0 or job.is_voterless

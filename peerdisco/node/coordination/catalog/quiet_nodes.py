@@ -1,7 +1,8 @@
-"""Spares periodic lists of jobs the calls to nodes that have nothing to report.
+"""`QuietNodes`: saves periodic job listings from polling nodes that have nothing to report.
 
-In a large cluster those are nearly all. Such a node gets one call that it responds to only when it
-has something, and is not asked while that call waits.
+In a large cluster, nearly all nodes are quiet. Each quiet node receives one long-polling call,
+which it answers when it has something to report or after `WAIT_S`. Listings do not ask the node
+while that call is pending.
 """
 
 from __future__ import annotations
@@ -21,16 +22,16 @@ from peerdisco_dht.calls import NOTHING
 QUIET = JobSummaries(changes=())
 """The report of a quiet node. Nodes of earlier releases never send it."""
 NODES_MIN = 16
-"""Fewer nodes are all asked each time."""
+"""In a cluster with fewer nodes than this, every node is asked each time."""
 WAIT_S = 30.0
 LOOK_S = 0.25
-"""How often a node looks at its jobs while a call waits."""
+"""How often a node checks its jobs while a long-polling call is pending."""
 UNWATCHED_S = 5.0
-"""Calls are not renewed when no list was made for this long."""
+"""Long-polling calls are not renewed once there has been no listing for this long."""
 
 
 class QuietNodes:
-    """The nodes without jobs to report, each watched by one waiting call."""
+    """Tracks the nodes that have no jobs to report, with one long-polling call to each."""
 
     def __init__(self, ports: Ports, timeout_s: float) -> None:
         self._ports = ports
@@ -40,7 +41,7 @@ class QuietNodes:
         self._spawn: Spawn | None = None
 
     async def run(self) -> None:
-        """Hold the calls until cancelled."""
+        """Run the long-polling calls until cancelled."""
         try:
             async with background() as self._spawn:
                 await asyncio.Event().wait()
@@ -48,11 +49,12 @@ class QuietNodes:
             self._spawn = None
 
     def reports(self) -> dict[str, JobSummaries]:
+        """Return an empty report for each quiet node, and keep the long-polling calls going."""
         self._asked_at = asyncio.get_running_loop().time()
         return dict.fromkeys(self._quiet, QUIET)
 
     def watch(self, nodes: Iterable[str]) -> None:
-        """Start a waiting call to each of these nodes, which have just reported nothing."""
+        """Start a long-polling call to each of these nodes, which have just reported nothing."""
         for node in nodes:
             if node not in self._quiet and self._spawn is not None:
                 self._quiet[node] = None
