@@ -153,6 +153,7 @@ class Gate:
         account.charge = charge
 
     def _fair_share(self, attempt: int) -> int:
+        """Return the task's max-min fair concurrency, limited to what other tasks leave free."""
         left = self.limits.concurrency
         if not left:
             return 1
@@ -166,9 +167,12 @@ class Gate:
         return max(0, min(fair[attempt], free))
 
     def _count_permits(self, request: CallRequest, ready: int, share: int, first_s: float) -> int:
+        """Return how many new permits to grant, if the first could start in `first_s` seconds."""
         wanted: float = min(ready - request.permits, self._calls_left) if share else 0
         interval_s = self._interval_s
-        if interval_s or self.limits.max_calls:  # a permit that is not used soon may be wasted
+        # A permit that is not used soon may be wasted, so grant only as many as the task can use
+        # within HORIZON_S.
+        if interval_s or self.limits.max_calls:
             rounds = HORIZON_S // request.call_s if request.call_s else 0
             wanted = min(wanted, share * (1 + rounds) - request.in_flight - request.permits)
         if interval_s:

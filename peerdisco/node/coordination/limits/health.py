@@ -36,7 +36,8 @@ class Health:
             began_at = now - request.success_age_s
             if self._success_began_at is None or began_at > self._success_began_at:
                 self._success_began_at = began_at
-            self._suspects.clear()  # tasks report again those that they still hold
+            # Tasks will report again the suspects that they still hold.
+            self._suspects.clear()
         hosts = dict.fromkeys((*self._working_hosts, *request.working_hosts))
         self._working_hosts = tuple(hosts)[:2]
         if len(self._suspects) < SUSPECTS_MAX:
@@ -46,6 +47,7 @@ class Health:
         self.server_message = request.server_message or self.server_message
 
     def success_age_s(self, now: float) -> float | None:
+        """Return how long ago the latest successful call began, or None if none has succeeded."""
         return None if self._success_began_at is None else now - self._success_began_at
 
     def count_suspects(self) -> int:

@@ -69,6 +69,7 @@ class ResultIndex:
         self._runs = {number: run for number, run in self._runs.items() if run in self.sizes}
 
     def find(self, key: bytes) -> Place | None:
+        """Return the location of a key's result, or None if no indexed file contains it."""
         bucket = self._buckets[(key[0] << 8 | key[1]) % BUCKETS]
         end = len(bucket)
         while (end := bucket.rfind(key, 0, end)) >= 0:

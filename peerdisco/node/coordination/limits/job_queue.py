@@ -143,10 +143,12 @@ class JobQueue:
         return list(active)
 
     async def _is_running(self, job: str) -> bool:
+        """Return True if the job is active, or if its status cannot be determined now."""
         try:
             status = await self._leaders.call(calls.STATUS, StatusRequest(job))
         except (JobOver, NoSuchJob, JobLost):
             return False
-        except (JobUnreachable, JobRefused, *STORAGE_ERRORS):  # as during a failover
+        except (JobUnreachable, JobRefused, *STORAGE_ERRORS):
+            # The job may only be changing its coordinator, so assume that it is still running.
             return True
         return status.status is JobPhase.ACTIVE

@@ -124,6 +124,7 @@ class RememberedResults:
             self._holders.pop(key, None)
 
     async def values(self, places: Sequence[Place]) -> tuple[bytes, ...]:
+        """Read the stored results at `places`, and return them in the same order."""
         by_place = {place: await self._read(*place) for place in sorted(places)}
         return tuple(map(by_place.__getitem__, places))
 
@@ -169,11 +170,13 @@ class RememberedResults:
         async with self._changing:
             missing = self._missing
             self._missing = {}
-            await self._reload_listing()  # a run that another job has merged is not lost
+            # Reload first: a file that is missing because another job merged it is not lost.
+            await self._reload_listing()
             if not self.is_loaded.is_set():
                 self._provenance.load(self._listing)
                 if self._listing.runs:
-                    with suppress(Denied):  # a job may read results that it cannot add to
+                    # A job may be allowed to read results that it cannot add to.
+                    with suppress(Denied):
                         await self._write_notes()
             if any(run in self._index.sizes for run in missing):
                 self._index.keep(tuple(run for run in self._index.sizes if run not in missing))
@@ -201,7 +204,8 @@ class RememberedResults:
         checked = self._listing
         for _ in range(CONFLICTS_MAX):
             if not all(map(self._index.sizes.__contains__, instead_of)):
-                return False  # another job has merged them, or the user has deleted them
+                # Another job has merged these files, or the user has deleted them.
+                return False
             if self._listing.code != self._limits.code:
                 await self._reload_listing()
                 await self._memo_store.mark(self._limits.code)
@@ -227,6 +231,7 @@ class RememberedResults:
             await self._reload_listing()
 
     async def _reload_listing(self) -> None:
+        """Index any new result files. Raise Unusable if they do not belong to this function."""
         listing = await self._memo_store.list(self._listing)
         if listing is self._listing:
             return
@@ -254,6 +259,7 @@ class RememberedResults:
             await asyncio.sleep(0)
 
     async def _read(self, run: str, offset: int, size: int) -> bytes:
+        """Read a byte range of a result file through the page cache."""
         parts = []
         for start in range(offset - offset % PAGE_BYTES, offset + size, PAGE_BYTES):
             page = self._pages.use((run, start))

@@ -130,7 +130,8 @@ class CallService:
             self._warn(
                 f"{SERVER_WARNING}{gate.limits.function}: {request.warning}", request.server_message
             )
-        if request.is_last:  # so that the job ends with its final numbers
+        # Record the task's final numbers, so that they are in the log when the job ends.
+        if request.is_last:
             self._count(gate)
         if grant is not None and not grant.is_lost:
             self._check_end(gate, attempt, grant)
@@ -139,6 +140,7 @@ class CallService:
     async def _respond(
         self, gate: Gate, attempt: int, request: CallRequest
     ) -> tuple[CallGrant | None, float]:
+        """Store the task's results, and return its grant and the time at which it was made."""
         superseded: tuple[tuple[bytes, bytes], ...] = ()
         results = self._results.get(gate.limits.remember)
         if results is not None:
@@ -150,6 +152,8 @@ class CallService:
             if request.results:
                 superseded = await results.store(request.results)
                 self._stored_at = self._clock()
+        # A deposed coordinator must not grant permits, or its calls would add to those of its
+        # successor and exceed the limits.
         while (now := self._clock()) >= self._confirmed_at + CONFIRMED_S:
             await self._leader.confirm()
             self._confirmed_at = max(self._confirmed_at, now)
@@ -249,6 +253,7 @@ class CallService:
         self._leader.fail(TaskError(ErrorKind.USER, message))
 
     def _storage_failed(self, name: str, error: Exception) -> None:
+        """Fail the job after a permanent storage error, or warn if a temporary one persists."""
         if isinstance(error, Unusable):
             self._fail(str(error))
         elif isinstance(error, Denied | OverQuota):
@@ -257,6 +262,7 @@ class CallService:
             self._warn(f"no call begins while the results in {name!r} are out of reach", error)
 
     def _warn(self, text: str, error: Exception | str | None = None) -> None:
+        """Record a warning in the job's log, unless this coordinator has already done so."""
         if text not in self._warned:
             self._warned[text] = None
             step = next(iter(self._gates))

@@ -25,7 +25,8 @@ class TagMemoStore:
         self._caller = Caller(name=owner)
 
     def try_lock(self, job: str, locks: ExitStack) -> str:
-        del job, locks  # no other cluster can use this tag
+        # No lock is needed, because no other cluster can use this tag.
+        del job, locks
         return ""
 
     async def list(self, known: Listing) -> Listing:

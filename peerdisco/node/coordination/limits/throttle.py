@@ -107,6 +107,7 @@ class Throttle:
             self.rate = math.inf if rate > self._allowed else rate
 
     def _factor(self, period: Tally) -> float:
+        """Return the factor by which to multiply the rate, given one period's outcomes."""
         self._calm_periods = 0 if period.refused else self._calm_periods + 1
         steps = 1 + max(0, self._calm_periods - STEADY_PERIODS)
         growth = min(GROWTH_MAX, 1 + (GROWTH - 1) * steps)
