@@ -1,1 +1,1 @@
-"""What a job reads: resolving its tags, listing the result in its log, and pinning the blobs."""
+"""Prepares a job's inputs: expands its tags, records the inputs in its log, and pins the blobs."""

@@ -1,6 +1,6 @@
-"""`InputLister`: resolves a job's inputs, and commits them to its log in pieces.
+"""`InputLister`: resolves a job's inputs, and commits them to the job's log in pieces.
 
-A job of a million inputs runs its first tasks while the others are still being listed.
+This lets a job with a million inputs start its first tasks while the rest are still being listed.
 """
 
 from __future__ import annotations
@@ -28,11 +28,11 @@ from peerdisco.spec.wire_versions import Feature, supports
 logger = logging.getLogger(__name__)
 
 PIECES_AT_A_TIME = 40
-"""How many pieces of a job's input list may wait for their commit while more are encoded."""
+"""How many pieces of a job's input list may be uncommitted while more are encoded."""
 
 
 class InputLister:
-    """Lists the inputs of one job. `locate` names the nodes that hold an input."""
+    """Lists the inputs of one job. `locate` returns the nodes that hold an input."""
 
     def __init__(
         self,
@@ -51,7 +51,10 @@ class InputLister:
     async def list_all(
         self, core: CoordinatorCore, spec: JobSpec, commit: Callable[[], Awaitable[None]]
     ) -> TaskError | None:
-        """List all inputs, as soon as the job's tags can be read; or return a fatal error."""
+        """Resolve and commit all inputs. Return None, or the error with which the job must fail.
+
+        If the job's tags cannot be read, this retries for up to `resolve_timeout_s`.
+        """
         loop = asyncio.get_running_loop()
         deadline = loop.time() + self._config.resolve_timeout_s
         backoff = self._config.backoff()
@@ -80,6 +83,7 @@ class InputLister:
     async def _list_pieces(
         self, core: CoordinatorCore, inputs: Iterator[Input], commit: Callable[[], Awaitable[None]]
     ) -> None:
+        """Pass the inputs to the core in pieces. An empty list still produces one piece."""
         some, pieces = list(islice(inputs, PIECE_INPUTS)), 0
         while some or not pieces:
             following = list(islice(inputs, PIECE_INPUTS))
@@ -91,7 +95,7 @@ class InputLister:
             some, pieces = following, pieces + 1
 
     def list_some(self, core: CoordinatorCore, inputs: Sequence[Input], *, is_last: bool) -> None:
-        """Hand some inputs to the core, whose next turn commits them."""
+        """Pass some inputs to the core, which commits them in a later turn."""
         wall = self._ports.wall_time()
         if not supports(self._wire, Feature.LONG_INPUT_LISTS):
             core.resolved(inputs, places(inputs, self._locate), wall)

@@ -1,12 +1,13 @@
-"""`InputPins`: what a long job reads stays in DDFS until the job has ended.
+"""`InputPins`: keeps the inputs of a long job in DDFS until the job has ended.
 
-A job that names a tag reads what the tag listed at that moment. If the tag is replaced or deleted
-later, garbage collection deletes its blobs after a day or so. So a job that runs for longer lists
-them in a tag of its own.
+A job that names a tag reads the blobs that the tag listed when it was resolved. If the tag is later
+replaced or deleted, garbage collection deletes those blobs after about a day. To prevent that, a
+long job lists its input blobs in a tag of its own.
 
-The claims of tags usually end only with garbage collection. But a job that names blobs itself, such
-as its uploads or another job's results, must not keep a purge from deleting them. So then this tag
-is an owner of its own, which ends with the job.
+A tag's claim on a blob normally ends only with garbage collection. That is too late for blobs that
+the job names directly, such as its uploads or another job's results, because the claim would keep a
+purge from deleting them. In that case the job's tag uses its own name as the owner, and this
+ownership is released when the job ends.
 """
 
 from __future__ import annotations
@@ -29,7 +30,8 @@ logger = logging.getLogger(__name__)
 class InputPins:
     """Pins the inputs of one job.
 
-    `is_new` says that no earlier coordinator can have pinned them.
+    Pass `is_new` if no earlier coordinator can have pinned them. `release` can then skip deleting a
+    tag that was never written.
     """
 
     def __init__(self, job: str, ports: Ports, *, is_new: bool) -> None:
@@ -42,7 +44,7 @@ class InputPins:
         self._turn = asyncio.Lock()
 
     async def keep(self, replica: JobReplica, after_s: float) -> None:
-        """Pin the inputs after a delay, which is also the pause between retries."""
+        """Pin the inputs after `after_s` seconds, and retry at that interval if necessary."""
         await asyncio.sleep(after_s)
         while True:
             state = replica.state
@@ -50,7 +52,8 @@ class InputPins:
                 if state.inputs is not None and not state.lacks_inputs:
                     await self._name_blobs(state.inputs, await self._owner(state.spec))
                     return
-            except LookupError as error:  # the attempt that reads the missing input reports it
+            except LookupError as error:
+                # The attempt that reads the missing input will report it to the user.
                 logger.warning("event=input_missing job=%s error=%s", self._job, error)
                 return
             except STORAGE_ERRORS as error:
@@ -58,22 +61,27 @@ class InputPins:
             await asyncio.sleep(after_s)
 
     async def _owner(self, spec: JobSpec | None) -> str:
+        """Return the pins' owner: the tag's own name if the job names any blob directly."""
         async for urls in in_steps(spec.inputs if spec else ()):
             if any(url.startswith(BLOB) for url in urls):
                 return self._name
         return TAG_OWNER
 
     async def _name_blobs(self, inputs: Sequence[Input], owner: str) -> None:
-        """List blobs in the job's tag. Raises LookupError if one is gone, and storage failures."""
+        """List the input blobs in the job's tag.
+
+        Raises LookupError if a blob no longer exists. Storage errors propagate.
+        """
         every = in_steps(one.urls for one in inputs)
         entries = [urls async for urls in every if any(url.startswith(BLOB) for url in urls)]
+        # The lock and the check keep a late write from recreating the tag after `release`.
         async with self._turn:
             if entries and not self._is_over:
                 self._may_exist = True
                 await self._tags.replace(self._name, entries, owner=owner)
 
     async def release(self) -> None:
-        """Delete the tag after the job's end. Raises storage failures, and can be repeated."""
+        """Delete the tag once the job has ended. After a storage error, call this again."""
         self._is_over = True
         async with self._turn:
             if self._may_exist:

@@ -1,7 +1,7 @@
-"""What a job reads: tags expanded to blobs, and the nodes that hold each input.
+"""Expands the tags among a job's inputs into blobs, and finds the nodes that hold each input.
 
-A tag may name other tags; each is read once for each named input, so a cycle ends. Everything else
-passes unchanged.
+A tag may list other tags. Each tag is expanded at only one depth for each input name, so a cycle of
+tags terminates. Inputs that are not tags pass through unchanged.
 """
 
 from __future__ import annotations
@@ -21,9 +21,10 @@ from peerdisco_dht import Tag
 from peerdisco_dht.errors import TagDeleted
 
 INPUTS_BYTES_MAX = 12 << 20
-"""Maximum size of all URLs and origins: a job's log has each twice, in entries of limited size."""
+"""The maximum total size of all URLs and origins. Each is logged twice, in entries of limited size.
+"""
 RESOLVED_MAX = 5_000_000
-"""Maximum inputs of a job, tags expanded. Each takes up to 1 KB of its coordinator's memory."""
+"""The maximum number of inputs after expanding tags. Each takes up to 1 KB on the coordinator."""
 TAGS_MAX = 10_000
 TAG_READS_MAX = 16
 LISTED_AT_A_TIME = 50_000
@@ -35,7 +36,7 @@ _Level = Mapping[tuple[str, str], Sequence[Sequence[str]]]
 
 
 class Unresolvable(Exception):
-    """An input does not exist, and retrying will not help."""
+    """Raised if a job's inputs are missing, forbidden or too many, so that retrying cannot help."""
 
     def __init__(self, error: TaskError) -> None:
         super().__init__(error.message)
@@ -43,21 +44,23 @@ class Unresolvable(Exception):
 
 
 def names_tag(urls: Sequence[str]) -> bool:
-    """Whether an input stands for the contents of a tag."""
+    """Return True if an input with these URLs refers to a tag."""
     return bool(urls) and urls[0].startswith(TAG)
 
 
 def named_inputs(spec: JobSpec) -> list[Input]:
-    """A job's inputs as submitted, with the names that users know as their origins."""
+    """Return a job's inputs as submitted. Their origins are the names that the user knows."""
     return _within_size_limit(list(spec.listed_inputs()))
 
 
 async def resolve(inputs: Sequence[Input], get_tag: GetTag) -> Iterator[Input]:
-    """Expand all tags among the inputs, keeping the order of the inputs and of each tag.
+    """Expand all tags among the inputs, preserving the order of inputs and of tag entries.
 
-    The tags are read before this returns, level by level. The origin of what a tag lists is the
-    file, or else the tag, so that users recognise it. Raises Unresolvable when a tag is missing or
-    there are too many, and a storage error when the tags cannot be read now.
+    All tags are read, breadth first, before this returns. The origin of each resulting input is its
+    file name, or else its tag, so that users can recognise it.
+
+    Raises Unresolvable if a tag is missing or forbidden, or if there are too many tags or inputs.
+    Raises a storage error if the tags cannot be read at the moment.
     """
     contents: list[_Level] = []
     seen: dict[tuple[str, str], None] = {}
@@ -76,7 +79,8 @@ async def resolve(inputs: Sequence[Input], get_tag: GetTag) -> Iterator[Input]:
             for start in range(0, len(listed), LISTED_AT_A_TIME):
                 some = listed[start : start + LISTED_AT_A_TIME]
                 tagged += [(name, urls[0]) for urls in some if names_tag(urls)]
-                await asyncio.sleep(0)  # a long tag must not block the event loop
+                # Yield, so that a long tag does not block the event loop.
+                await asyncio.sleep(0)
         if count > RESOLVED_MAX:
             reason = f"too many inputs: a job can have at most {RESOLVED_MAX}"
             raise _unresolvable(reason, "")
@@ -84,9 +88,9 @@ async def resolve(inputs: Sequence[Input], get_tag: GetTag) -> Iterator[Input]:
 
 
 def _expanded(inputs: Iterable[Input], contents: Sequence[_Level]) -> Iterator[Input]:
-    """Replace tags by their entries; `contents` has the tags of this level and the deeper ones.
+    """Replace tags by their entries. `contents` holds the tags of this depth and all deeper ones.
 
-    A tag that is named twice on one level is expanded twice; on a deeper level it is skipped.
+    A tag that occurs twice at one depth is expanded twice. If it recurs deeper, it is skipped.
     """
     for one in inputs:
         if names_tag(one.urls):
@@ -104,14 +108,20 @@ def _listed(urls: Sequence[str], tag: str, name: str) -> Input:
 
 
 def in_one_entry(inputs: Sequence[Input]) -> list[Input]:
-    """Check that inputs fit into one log entry, as wire version 1 needs. Raises Unresolvable."""
+    """Return the inputs for a single log entry, as wire version 1 requires.
+
+    Raises Unresolvable if they do not fit.
+    """
     limited = _within_size_limit(list(inputs))
     check_limits([one.urls for one in inputs], [one.name for one in inputs])
     return limited
 
 
 def _within_size_limit(inputs: list[Input]) -> list[Input]:
-    """Drop the inputs' origins if the list is too large with them; they are only for display."""
+    """Return the inputs, without their origins if the list would otherwise be too large.
+
+    Origins are only for display, so the job can run without them.
+    """
     return (
         inputs
         if _size(one.origin + one.name + "".join(one.urls) for one in inputs) <= INPUTS_BYTES_MAX
@@ -120,7 +130,7 @@ def _within_size_limit(inputs: list[Input]) -> list[Input]:
 
 
 def check_limits(inputs: Sequence[Sequence[str]], names: Sequence[str] = ()) -> None:
-    """Raise Unresolvable if inputs with these URLs and names are more than a job can have."""
+    """Raise Unresolvable if the number or total size of these inputs exceeds a job's limits."""
     if len(inputs) > INPUTS_MAX:
         raise _unresolvable(f"too many inputs: a job can have at most {INPUTS_MAX}", "")
     size = _size(chain(chain.from_iterable(inputs), names[: len(inputs)]))
@@ -137,12 +147,14 @@ def _size(texts: Iterable[str]) -> int:
 
 
 async def _read(urls: Sequence[str], get_tag: GetTag) -> _Contents:
+    """Read tags concurrently. If several fail, raise the error of the first one in `urls`."""
     semaphore = asyncio.Semaphore(TAG_READS_MAX)
     contents: dict[str, Sequence[Sequence[str]]] = {}
     failed: dict[str, Exception] = {}
 
     async def read(url: str) -> None:
-        shown, _ = split_token(url)  # a tag's entry may have a token, and errors are public
+        # The URL may contain a token, which must not appear in error messages.
+        shown, _ = split_token(url)
         name = tag_name(shown)
         async with semaphore:
             try:
@@ -178,9 +190,10 @@ def _unresolvable(message: str, url: str) -> Unresolvable:
 
 
 def locator(replica_set: Callable[[str], Sequence[str]]) -> Callable[[Input], Sequence[str]]:
-    """A function that returns the nodes that hold an input; `replica_set` returns those of a blob.
+    """Return a function that finds the nodes that hold an input.
 
-    An invalid URL is on no node. The attempt that reads it reports the error.
+    `replica_set` returns the nodes that hold a blob. An invalid URL is located on no node, and the
+    attempt that reads it reports the error.
     """
 
     def locate(item: Input) -> Sequence[str]:
@@ -197,10 +210,10 @@ def locator(replica_set: Callable[[str], Sequence[str]]) -> Callable[[Input], Se
 
 
 def places(inputs: Sequence[Input], locate: Callable[[Input], Sequence[str]]) -> list[str]:
-    """Choose for each input the node that it belongs to when a stage groups by node.
+    """Choose the node that each input belongs to, for a stage that groups its inputs by node.
 
-    Replicas take turns, so that such stages use all nodes. An input outside the cluster belongs to
-    the host in its URL, as in Disco.
+    The choice rotates through the replicas, so that such a stage uses all nodes. An input outside
+    the cluster belongs to the host in its URL, as in Disco.
     """
     chosen = []
     for number, item in enumerate(inputs):
