@@ -1,1 +1,1 @@
-"""Details of a job's tasks: pages of single tasks, and a survey of all."""
+"""Reports on a job's tasks: pages of individual tasks, and statistics over all (the *survey*)."""

@@ -1,4 +1,4 @@
-"""What a job was submitted with, a page of inputs at a time. Pure."""
+"""Describes what a job was submitted with, one page of inputs at a time. This module is pure."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ T = TypeVar("T")
 
 
 def described(spec: JobSpec | None, request: DescriptionRequest) -> Description:
-    """The specification with the requested inputs, and without its other long parts."""
+    """Return the specification with one page of its inputs, and without its other long fields."""
     if spec is None:
         return Description(None)
     numbers: Sequence[int] = range(len(spec.inputs))

@@ -1,7 +1,9 @@
-"""One sentence on what bounds a job and what would help, from its survey. Pure.
+"""Finds a job's bottleneck in its survey, and suggests a remedy in one sentence.
 
-Each rule estimates the wall time that its cause has cost. A wrong sentence is worse than none, so
-one is given only for a cause that has cost much, and clearly more than any other.
+Each rule estimates how much wall time one possible cause has cost. A wrong diagnosis is worse than
+none, so a cause is reported only if it cost a lot, and clearly more than any other.
+
+This module is pure.
 """
 
 from __future__ import annotations
@@ -22,25 +24,28 @@ from peerdisco_common.units import span as duration
 
 LOST_S_MIN = 3.0
 LOST_SHARE_MIN = 1 / 3
-"""What a cause must have cost, in seconds and as a share of the job's time."""
+"""The minimum cost of a reported cause, in seconds and as a fraction of the job's duration."""
 NODE_SHARE_MIN = 0.15
-"""The same share for a slow node, since even a useless one of four costs only a quarter."""
+"""The minimum fraction for a slow node. Even a useless node among four costs only a quarter."""
 LEAD = 1.5
-"""How many times the cost of the second cause that of the first must be."""
+"""The top cause must have cost at least this many times as much as the second."""
 LOADING_S_MIN = 0.5
-"""An attempt that loads for less has only the usual overhead."""
+"""An attempt that loads in less time than this has only the usual overhead."""
 UNREPORTED_S = 30.0
-"""Until then, a running attempt that has reported nothing may still be loading."""
+"""For this long, a running attempt that has reported nothing may still be loading."""
 KEY_SHARE_MIN = 0.05
 SLOWER = 2.5
-"""How many times as long as the others a task of a heavy key or of a slow node takes at least."""
+"""A task with a heavy key or on a slow node takes at least this many times as long as others."""
 SAMPLES_MIN = 3
 CPU_SHARE_MAX = 0.1
-"""A task that computes for less of its time waits. A crowded machine alone leaves it more."""
+"""A task that uses the CPU for less than this fraction of its time counts as waiting.
+
+A task on a machine that is merely busy still receives more than this.
+"""
 
 
 class Finding(NamedTuple):
-    """A cause, with an estimate of the wall time that it has cost."""
+    """A possible bottleneck, with the estimated wall time that it cost and a text for the user."""
 
     cause: Cause
     lost_s: float
@@ -48,8 +53,9 @@ class Finding(NamedTuple):
 
 
 def diagnose(survey: JobSurvey, name_of: Callable[[str], str] = str) -> Finding | None:
-    """What bounds the job, if that is clear."""
-    if survey.submitted_at is None:  # an earlier release has made the survey
+    """Return the job's bottleneck, or None if there is no clear one."""
+    # A survey from an earlier release lacks the submission time.
+    if survey.submitted_at is None:
         return None
     took_s = survey.at - survey.submitted_at
     numbers = dict.fromkeys(span.stage for span in survey.spans)
@@ -66,7 +72,10 @@ def diagnose(survey: JobSurvey, name_of: Callable[[str], str] = str) -> Finding 
 
 
 def waiting(survey: JobSurvey) -> str:
-    """A sentence on the stage that has lost most by waiting for something outside, if any."""
+    """Describe the stage that lost the most time waiting for something external.
+
+    Returns "" if no stage lost a significant part of the job's time that way.
+    """
     if survey.submitted_at is None:
         return ""
     numbers = dict.fromkeys(span.stage for span in survey.spans)
@@ -105,7 +114,7 @@ def _imports(stages: Sequence[_Stage], took_s: float) -> Iterator[Finding]:
 
 
 class _Stage:
-    """The rules about one stage that has attempts."""
+    """Applies the diagnosis rules to one stage that has attempts."""
 
     def __init__(self, survey: JobSurvey, number: int) -> None:
         self._survey, self._number, self._stage = survey, number, survey.stages[number]
@@ -115,18 +124,20 @@ class _Stage:
         self._wall_s = _covered_s((span.since, self._end(span)) for span in self._all)
 
     def loading_s(self) -> float:
+        """Estimate the wall time that unusually slow imports and loading have cost."""
         slow = (one for one in self._spans if _loading_s(one) >= LOADING_S_MIN * one.attempts)
         return self._as_wall_s(sum(map(_loading_s, slow)))
 
     def waiting(self) -> tuple[float, str]:
-        """The wall time that waiting has cost, with a sentence, if most finished tasks did wait.
+        """Return the wall time lost to waiting and a description, if most finished tasks waited.
 
-        Running ones do not count: the CPU time of their programs is not known yet.
+        Running tasks are ignored, because the CPU time of their programs is not known yet.
         """
         done = [(one.attempts, one.timing) for one in self._spans if one.until and one.timing]
         attempts = waited = cpu = 0
         for count, timing in done:
-            # Later stages fetch from the job's own tasks.
+            # Only the first stage fetches from outside. Later stages fetch from the job's own
+            # tasks.
             spent = timing.functions + (0 if self._number else timing.fetching)
             attempts += count if 0 < timing.cpu < CPU_SHARE_MAX * spent else -count
             waited, cpu = waited + spent, cpu + timing.cpu
@@ -140,6 +151,7 @@ class _Stage:
         return self._as_wall_s((waited - cpu) / MICROSECONDS), text
 
     def few_tasks(self) -> Iterator[Finding]:
+        """Yield a finding if the stage has at most half as many tasks as could run at once."""
         stage = self._stage
         is_fixed = stage.name in (COMMIT, *STAGE_NAMES) or stage.heavy_share > 1 / 2
         if is_fixed or stage.is_growing or not 0 < 2 * stage.tasks <= stage.room:
@@ -147,7 +159,8 @@ class _Stage:
         *others, longest = sorted(self._spans or self._all, key=self._each_s)
         paces = [self._pace(one) for one in others if one.task != longest.task and one.until]
         if paces and self._pace(longest) >= SLOWER * max(paces):
-            return  # it may hang at one record, which more tasks would not change
+            # The task may be stuck on one record, and more tasks would not help with that.
+            return
         known = (one for one in self._spans if one.timing or self._work_s(one) >= UNREPORTED_S)
         lost_s = self._as_wall_s(sum(map(self._work_s, known))) * (1 - stage.tasks / stage.room)
         advice = "split its input into more files or chunks"
@@ -162,13 +175,15 @@ class _Stage:
         yield Finding(Cause.FEW_TASKS, lost_s, text)
 
     def heavy_key(self) -> Iterator[Finding]:
+        """Yield a finding if one frequent key made its task much slower than all the others."""
         stage = self._stage
         counting = [one for one in self._spans if one.state is not AttemptState.STOPPED]
         if stage.heavy_share < KEY_SHARE_MIN or not counting:
             return
         longest = max(counting, key=self._each_s)
         others = [one for one in counting if one.task != longest.task]
-        # The number of the key's records is an estimate, and a running task reports none.
+        # Check that the slowest task is the one with the key. The key's record count is only an
+        # estimate, and a running task has not reported its records yet.
         having = [one for one in counting if 2 * one.records >= stage.heavy_records * one.attempts]
         is_its_task = having == ([longest] if longest.until else [])
         if not others or not is_its_task or longest.records > 2 * stage.heavy_records:
@@ -183,7 +198,7 @@ class _Stage:
             yield Finding(Cause.HEAVY_KEY, max(0.0, alone_s), text)
 
     def slow_nodes(self, name_of: Callable[[str], str]) -> Iterator[Finding]:
-        """Find the slowest node, if nearly all its tasks are slower than nearly all others."""
+        """Yield the slowest node if most of its tasks are much slower than nearly all others."""
         done = [one for one in self._spans if one.state is AttemptState.DONE and one.timing]
         paces: dict[str, list[float]] = {}
         for span in done:
@@ -193,11 +208,12 @@ class _Stage:
         here = [one for one in self._all if one.node == node]
         there = [one for one in done if one.node != node]
         ended = [one for one in done if one.node == node]
-        # Tasks that began together may be neighbours with hard inputs.
+        # Tasks that all overlapped in time may simply be neighbours with difficult inputs.
         if len(rest) < SAMPLES_MIN or max(s.since for s in ended) < min(s.until for s in ended):
             return
         is_slower = own[len(own) // 4] >= SLOWER * rest[len(rest) * 9 // 10] and median(rest) > 0
-        # Small tasks are slow for each record. The batches of a map are cut to equal times.
+        # Small tasks look slow per record, so also compare whole durations. That does not work for
+        # a map's batches, which are cut to take equal times.
         is_longer = median(map(self._each_s, ended)) >= SLOWER * median(map(self._each_s, there))
         if is_slower and (is_longer or self._survey.has_items):
             factor = median(own) / median(rest)
@@ -209,14 +225,16 @@ class _Stage:
             yield Finding(Cause.SLOW_NODE, lost_s, text)
 
     def _as_wall_s(self, busy_s: float) -> float:
+        """Convert time summed over parallel attempts into a part of the stage's wall time."""
         return self._wall_s * min(1.0, busy_s / self._busy_s) if self._busy_s > 0 else 0.0
 
     def _end(self, span: Span) -> float:
         return span.until or self._survey.at
 
     def _work_s(self, span: Span) -> float:
-        """The time of a span's attempts, without their loading."""
-        if span.timing and span.until:  # a merged span may have gaps, or attempts side by side
+        """Return the total duration of a span's attempts, excluding their loading time."""
+        # Prefer the measured time, because a merged span may contain gaps or parallel attempts.
+        if span.timing and span.until:
             return span.timing.total / MICROSECONDS - _loading_s(span)
         return self._end(span) - span.since - _loading_s(span)
 
@@ -224,6 +242,7 @@ class _Stage:
         return self._work_s(span) / span.attempts
 
     def _pace(self, span: Span) -> float:
+        """Return the seconds per record, or per attempt if attempts outnumber records."""
         return self._work_s(span) / max(span.attempts, span.records)
 
 
@@ -232,7 +251,7 @@ def _loading_s(span: Span) -> float:
 
 
 def _covered_s(intervals: Iterable[tuple[float, float]]) -> float:
-    """The length of the union of intervals."""
+    """Return the total length of the union of the intervals."""
     total = reached = 0.0
     for since, until in sorted(intervals):
         total += max(0.0, until - max(since, reached))

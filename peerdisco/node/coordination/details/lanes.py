@@ -1,6 +1,8 @@
-"""`Lanes`: the ended attempts of a job as the spans of a timeline, limited in number. Pure.
+"""`Lanes`: arranges a job's ended attempts on a timeline with a bounded number of spans.
 
-When the nodes ran too many attempts to show, consecutive ones of a stage are merged into one span.
+A *span* is one bar of the timeline, and a *lane* is a sequence of spans on one node that do not
+overlap. If there are too many attempts to show, consecutive attempts of a stage are merged into one
+span. This module is pure.
 """
 
 from __future__ import annotations
@@ -17,10 +19,10 @@ from peerdisco.node.coordination.details.messages import Span
 from peerdisco.node.coordination.state.messages import AttemptState
 
 SPANS_MAX = 3000
-"""The most spans of all nodes together, unless nodes have very many lanes."""
+"""The maximum number of spans across all nodes. It is exceeded if there are very many lanes."""
 
 FOLDED_FROM = 4500
-"""Above this many spans, as with thousands of slots, a timeline is `folded`."""
+"""A timeline with more spans than this, as with thousands of slots, is passed to `folded`."""
 SEVERITY = (
     AttemptState.DONE,
     AttemptState.STOPPED,
@@ -28,22 +30,22 @@ SEVERITY = (
     AttemptState.LOST,
     AttemptState.FAILED,
 )
-"""The states of attempts, the most severe last."""
+"""The states of attempts, from the least to the most severe."""
 
 
 class Lanes:
-    """For each node, lanes of consecutive spans, sorted by the time at which they end."""
+    """Keeps each node's lanes of spans, sorted by the time at which each lane ends."""
 
     def __init__(self) -> None:
         self._lanes: dict[str, list[list[Span]]] = {}
         self._grain_s = 0.0
-        """Spans are merged up to this length."""
+        """Consecutive spans are merged as long as the result is shorter than this."""
 
     def __iter__(self) -> Iterator[Span]:
         return (span for node in sorted(self._lanes) for lane in self._lanes[node] for span in lane)
 
     def add(self, spans: Iterable[Span], length_s: float) -> None:
-        """Add spans, ideally sorted by their ends, to a timeline of `length_s` seconds."""
+        """Add spans to a timeline that is `length_s` seconds long. Sort them by end time first."""
         for span in spans:
             lanes = self._lanes.setdefault(span.node, [])
             free = bisect_right(lanes, span.since, key=_end)
@@ -52,12 +54,13 @@ class Lanes:
             insort(lanes, lane, key=_end)
         every = [lane for lanes in self._lanes.values() for lane in lanes]
         if sum(map(len, every)) > SPANS_MAX:
-            # Two consecutive spans that stay apart cover at least this time, so no lane gets more
-            # than its share of spans.
+            # Two consecutive spans that are not merged cover at least this much time, which limits
+            # each lane to its share of SPANS_MAX.
             self._coarsen(every, 2 * length_s * len(every) / SPANS_MAX)
 
     def _coarsen(self, lanes: list[list[Span]], grain_s: float) -> None:
-        if grain_s <= 1.1 * self._grain_s:  # a grain that is barely larger would merge few spans
+        # A grain that is only slightly larger would merge too few spans to be worth a pass.
+        if grain_s <= 1.1 * self._grain_s:
             return
         self._grain_s = grain_s
         for lane in lanes:
@@ -73,9 +76,9 @@ class Lanes:
 
 
 def folded(spans: Iterable[Span]) -> Iterator[list[Span]]:
-    """Yield each node's spans, reduced to its share of SPANS_MAX by merging overlapping ones too.
+    """Yield each node's spans, reduced to its share of SPANS_MAX by merging across lanes.
 
-    Only spans of the same stage and state are merged, so a node may have a few more.
+    Only spans with the same stage and state are merged, so a node may exceed its share slightly.
     """
     nodes: dict[str, list[Span]] = {}
     for span in spans:

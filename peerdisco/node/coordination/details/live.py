@@ -1,4 +1,4 @@
-"""`LiveDetails`: the tasks of an active job, from its state on a voter of its group."""
+"""`LiveDetails`: computes the task details of an active job from its replicated state."""
 
 from __future__ import annotations
 
@@ -23,23 +23,23 @@ from peerdisco_common.codec import encode
 T = TypeVar("T")
 
 ARCHIVED_BYTES_MAX = 48 << 20
-"""Limit for the archived details of tasks; readers refuse more than `RECORD_BYTES_MAX` in all."""
+"""The size limit of archived task details. Readers refuse blobs above `RECORD_BYTES_MAX`."""
 
 
 class LiveDetails:
-    """Computes the details of an active job on demand, looking only at what has changed."""
+    """Computes the details of an active job on demand, examining only what has changed."""
 
     def __init__(self) -> None:
         self._surveyor = Surveyor()
         self._turn = asyncio.Lock()
 
     async def survey(self, state: JobState, now: float) -> JobSurvey:
-        """A survey of all attempts. `now` is wall time."""
+        """Return a survey of all the job's attempts. `now` is wall-clock time."""
         async with self._turn:
             return await _in_steps(self._surveyor.survey(state, now))
 
     async def page(self, state: JobState, now: float, request: TasksRequest) -> TaskPage:
-        """A page of the tasks of one stage; empty if the stage has not begun."""
+        """Return a page of one stage's tasks. The page is empty if the stage has not begun."""
         is_ranked = request.only in (TaskFilter.FAILED, TaskFilter.SLOWEST)
         found = await self.survey(state, now) if is_ranked else JobSurvey(now)
         stage = request.stage
@@ -53,7 +53,10 @@ class LiveDetails:
 
 
 async def archived_tasks(state: JobState, watch: Watch | None = None) -> bytes:
-    """Encode an ended job's `TaskArchive`; if the tasks are too large, with only the survey."""
+    """Return the encoded `TaskArchive` of an ended job.
+
+    If the tasks are too many or too large, the archive contains only the survey.
+    """
     tasks = sum(len(stage.tasks) for stage in state.stages)
     pauses = tasks > BLOCK_TASKS
     found = await _in_steps(Surveyor().survey(state, state.ended_at), pauses=pauses)
@@ -75,7 +78,7 @@ async def archived_tasks(state: JobState, watch: Watch | None = None) -> bytes:
 
 
 async def _in_steps(steps: Generator[None, None, T], *, pauses: bool = True) -> T:
-    """Run a generator to its result; with `pauses`, other tasks run between its steps."""
+    """Run a generator and return its result. With `pauses`, yield to the loop between steps."""
     while True:
         try:
             next(steps)

@@ -1,6 +1,7 @@
-"""Details of a job's tasks, on the wire between nodes and in the archive. Pure.
+"""The messages that carry task details between nodes and store them in the archive.
 
-A status has only counts of tasks. The details have calls of their own.
+A job's status contains only counts of tasks, so the details are requested separately. This module
+is pure.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ from peerdisco_common.codec import Message
 
 
 class TaskState(enum.StrEnum):
-    """The state of a task, by the names of Disco's counts."""
+    """The state of a task. The names are those of Disco's task counts."""
 
     PENDING = "pending"
     WAITING = "waiting"
@@ -26,7 +27,7 @@ class TaskState(enum.StrEnum):
 
 
 class TaskFilter(enum.StrEnum):
-    """Which tasks of a stage to show: in their order, or the slowest first."""
+    """Selects which tasks of a stage to show. SLOWEST sorts by duration, the others by number."""
 
     ALL = "all"
     RUNNING = "running"
@@ -35,10 +36,10 @@ class TaskFilter(enum.StrEnum):
 
 
 class TasksRequest(JobRequest, frozen=True, array_like=True):
-    """Asks for a page of tasks.
+    """Requests a page of a stage's tasks.
 
     Attributes:
-        first: How many matching tasks come before the page.
+        first: How many matching tasks to skip.
     """
 
     stage: int
@@ -55,15 +56,15 @@ class TaskDetail(Message, frozen=True, array_like=True):
         input: A description of the task's inputs.
         input_node: The node whose outputs the task reads, if they are grouped by node.
         inputs: How many inputs the task reads.
-        bytes_in: The size of the inputs; 0 until the task is done.
+        bytes_in: The size of the inputs, or 0 until the task is done.
         tries: How many attempts the task has had.
-        attempts: The latest attempts; running ones come last.
-        results: The URLs of the task's first results in DDFS.
+        attempts: The most recent attempts, with the running ones last.
+        results: The URLs of the task's first few results in DDFS.
         outputs: How many outputs the task has.
-        labels: The first and last label that the task reads, with automatic partitions.
+        labels: The first and last label that the task reads, if partitioning is automatic.
         key: The key of the task's stored outputs, once the job has ended (`task_keys.py`).
-        made_by: The job that made the outputs, if the task was reused.
-        scanned, share: As in `JobTask`; None unless the task scans, or shares its labels.
+        made_by: The job that computed the outputs, if they were reused.
+        scanned, share: See `JobTask`. None unless the task scans, or shares its labels.
     """
 
     number: int
@@ -88,19 +89,19 @@ class TaskDetail(Message, frozen=True, array_like=True):
 
 
 class TaskPage(Message, frozen=True, array_like=True):
-    """A page of tasks, and how many there are."""
+    """One page of tasks, and the total number of tasks that match the request."""
 
     tasks: tuple[TaskDetail, ...]
     total: int
 
 
 class SlowTask(Message, frozen=True, array_like=True, gc=False):
-    """A task that takes or took much longer, or read much more, than most of its stage.
+    """A task that is much slower, or read much more, than most tasks of its stage.
 
     Attributes:
-        runs: Whether the task still runs.
-        bytes_in: The size of the task's inputs; 0 when unknown.
-        backup: The node that runs a second copy of the task.
+        runs: Whether the task is still running.
+        bytes_in: The size of the task's inputs, or 0 if it is unknown.
+        backup: The node that runs a speculative copy of the task, if any.
     """
 
     stage: int
@@ -113,7 +114,10 @@ class SlowTask(Message, frozen=True, array_like=True, gc=False):
 
 
 class Spread(Message, frozen=True, array_like=True):
-    """The minimum, the quantiles of 25, 50, 75 and 95 %, and the maximum of tasks' measures."""
+    """The distribution of each measure over a stage's tasks.
+
+    Each tuple contains the minimum, the 25th, 50th, 75th and 95th percentiles, and the maximum.
+    """
 
     tasks: int
     took_s: tuple[float, ...]
@@ -123,20 +127,22 @@ class Spread(Message, frozen=True, array_like=True):
 
 
 class StageSurvey(Message, frozen=True, array_like=True):
-    """A summary of a stage's tasks.
+    """Statistics about the tasks of one stage. Reused tasks are left out of the measures.
 
     Attributes:
-        opened_at: The wall time at which the stage began.
-        median_s: The median duration of its tasks that were not reused; 0 when none is done.
-        median_bytes: The median input size of the tasks that were not reused.
-        slowest: Numbers of the tasks that took longest (the first hundred).
-        failed: Numbers of tasks of which an attempt failed or was lost (the first 10,000).
-        spread: The quantiles of its done tasks that were not reused; None if there are none.
-        slow: The tasks that stand out most by their duration.
-        large: The tasks that stand out most by the size of their inputs.
+        opened_at: The timestamp at which the stage began.
+        median_s: The median duration of the finished tasks, or 0 if there are none.
+        median_bytes: The median input size of the finished tasks.
+        slowest: The numbers of the slowest tasks, up to 100.
+        failed: The numbers of the tasks that had a failed or lost attempt, up to 10,000.
+        spread: The quantiles of the finished tasks, or None if there are none.
+        slow: The most extreme outliers by duration.
+        large: The most extreme outliers by input size.
         is_growing: Whether more tasks may be added.
-        room: How many of its tasks the job's nodes could run at once; 0 if unknown.
-        heavy_key: The most frequent key of its input, with estimates of its records and share.
+        room: How many of the stage's tasks the job's nodes could run at once, or 0 if unknown.
+        heavy_key: The most frequent key in the stage's input.
+        heavy_records: The estimated number of records with that key.
+        heavy_share: The estimated fraction of records with that key.
     """
 
     name: str
@@ -157,18 +163,18 @@ class StageSurvey(Message, frozen=True, array_like=True):
 
 
 class Span(Message, frozen=True, array_like=True, gc=False):
-    """Attempts that a node ran one after the other, mostly a single one.
+    """One bar of a job's timeline: a single attempt, or several merged attempts on one node.
 
     Attributes:
-        since: Wall time of the first attempt's start.
-        until: Wall time of the last attempt's end; 0 while it runs.
-        stage: The number of the first attempt's stage.
-        state: The worst state of the attempts.
+        since: The timestamp at which the first attempt started.
+        until: The timestamp at which the last attempt ended, or 0 while it is running.
+        stage: The number of the attempts' stage.
+        state: The most severe state among the attempts.
         attempts: How many attempts the span covers.
         bad: How many of the attempts failed or were lost.
-        backup: Whether the first attempt is a second copy of a slow one.
-        retry: Whether an attempt follows one that failed or was lost.
-        records: How many records the successful attempts have read.
+        backup: Whether any of the attempts is a speculative copy of a slow one.
+        retry: Whether any of the attempts follows one that failed or was lost.
+        records: How many records the successful attempts read.
     """
 
     node: str
@@ -187,16 +193,17 @@ class Span(Message, frozen=True, array_like=True, gc=False):
 
 
 class JobSurvey(Message, frozen=True, array_like=True):
-    """A survey of a job's attempts.
+    """The timeline and statistics of all of a job's attempts.
 
     Attributes:
-        at: The wall time of the survey.
+        at: The timestamp of the survey.
         stages: The stages that have begun.
-        spans: The attempts of each node; short ones are merged when there are many.
-        coordinators: Wall time and node for each change of the coordinator.
-        slow: The slowest tasks, compared with their stages.
-        builds: Each node that has built the job's environment, from when, and until when or 0.
-        held_s: An estimate of the wall time that the job has lost since others held slots.
+        spans: The attempts on each node. If there are many, short ones are merged.
+        coordinators: The timestamp and the node for each change of coordinator.
+        slow: The slowest of the tasks that are outliers in their stages.
+        builds: A (node, start, end) tuple for each build of the job's environment. The end is 0 for
+            an unfinished build.
+        held_s: The estimated wall time that the job lost because other jobs occupied the slots.
     """
 
     at: float
@@ -211,10 +218,11 @@ class JobSurvey(Message, frozen=True, array_like=True):
 
 
 class TaskArchive(Message, frozen=True, array_like=True):
-    """The details of an ended job.
+    """The task details of an ended job, as stored in the archive.
 
     Attributes:
-        blocks: For each stage its tasks, encoded in blocks of `BLOCK_TASKS`.
+        blocks: Each stage's tasks, encoded in blocks of `BLOCK_TASKS` so that reading a page does
+            not decode them all.
     """
 
     survey: JobSurvey
@@ -222,13 +230,13 @@ class TaskArchive(Message, frozen=True, array_like=True):
 
 
 class StackRequest(JobRequest, frozen=True, array_like=True):
-    """Asks the node of an attempt where that is now."""
+    """Asks the node that runs an attempt for the attempt's stack traces."""
 
     attempt: int
 
 
 class Stack(Message, frozen=True, array_like=True):
-    """The stacks of an attempt's threads, or a sentence on why it has none."""
+    """The stack traces of an attempt's threads, or a message that explains why there are none."""
 
     text: str
 
@@ -240,14 +248,20 @@ class JobErrors(Message, frozen=True, array_like=True):
 
 
 class DescriptionRequest(JobRequest, frozen=True, array_like=True):
-    """Asks for a job's specification with `limit` of its inputs, from number `first` on."""
+    """Requests a job's specification with up to `limit` inputs, starting at index `first`."""
 
     first: int
     limit: int
 
 
 class Description(Message, frozen=True, array_like=True):
-    """A specification with a page of its inputs, and how many it has; see `description.py`."""
+    """A job's specification with one page of its inputs (see `description.py`).
+
+    Attributes:
+        spec: The shortened specification, or None if it is not available.
+        inputs: The total number of inputs, not counting placeholders.
+        placeholders: How many `NO_INPUT` entries were left out.
+    """
 
     spec: JobSpec | None
     inputs: int = 0

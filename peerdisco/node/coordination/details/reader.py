@@ -1,4 +1,4 @@
-"""`DetailReader`: the tasks of any job, from its coordinator or from the archive."""
+"""`DetailReader`: reads a job's task details from its coordinator, or else from the archive."""
 
 from __future__ import annotations
 
@@ -29,13 +29,13 @@ from peerdisco_common.codec import BadMessage, decode
 
 STACK_TIMEOUT_S = 8.0
 CACHED_MAX = 4
-"""Maximum number of archived jobs whose details are cached; a large job's take 20 MB."""
+"""How many archived jobs have their details cached. The details of a large job take 20 MB."""
 
 
 class DetailReader:
-    """Reads the details of a job's tasks.
+    """Reads the task details of any job, whether it is active or has ended.
 
-    Methods raise NoSuchJob for unknown names and JobUnreachable when no voter responds.
+    Methods raise NoSuchJob for an unknown name, and JobUnreachable if no voter responds.
     """
 
     def __init__(self, ports: Ports, config: CoordinationConfig, jobs: Jobs) -> None:
@@ -74,7 +74,7 @@ class DetailReader:
         return task_page(request, archive.survey, (), tasks, read)
 
     async def stack(self, job: str, node: str, attempt: int) -> str:
-        """Where an attempt is now, or why that is unknown."""
+        """Return the stack traces of a running attempt, or a message on why there are none."""
         rpc, request = self._ports.rpc, StackRequest(job, attempt)
         try:
             return (await calls.call(rpc, node, calls.STACK, request, STACK_TIMEOUT_S)).text
@@ -82,7 +82,7 @@ class DetailReader:
             return "The task's node does not respond, or has a release before 0.4.0."
 
     async def errors(self, job: str) -> tuple[ErrorGroup, ...] | None:
-        """The errors of a job; None if an earlier release has archived it."""
+        """Return the job's errors, or None if it was archived by a release that kept none."""
         request, route = JobRequest(job), self._jobs.route(job)
         try:
             found = await self._leader_client.call(
@@ -93,7 +93,7 @@ class DetailReader:
         return found.groups
 
     async def description(self, request: DescriptionRequest, *, is_served: bool) -> Description:
-        """What a job was submitted with. Without `is_served`, only the archive is asked."""
+        """Return what a job was submitted with. If `is_served` is False, only read the archive."""
         try:
             if is_served:
                 route = self._jobs.route(request.job)
@@ -108,7 +108,7 @@ class DetailReader:
             return Description(None)
 
     async def _archived(self, job: str) -> TaskArchive:
-        """The archived details of an ended job; empty if an earlier release archived it."""
+        """Return an ended job's details. They are empty if its release did not archive any."""
         if (cached := self._cache.use(job)) is not None:
             return cached
         record = await self._jobs.archived(job)

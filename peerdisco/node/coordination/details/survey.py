@@ -1,7 +1,8 @@
-"""`Surveyor`: the data of a job's timeline, its quantiles, and the tasks that stand out. Pure.
+"""`Surveyor`: computes a job's timeline, the quantiles of its stages, and its outlier tasks.
 
-There may be 100,000 tasks. So a surveyor remembers what it has seen and looks only at tasks that
-have changed since, in steps between which its caller yields. It may be abandoned between any two.
+A job may have 100,000 tasks, so a surveyor remembers what it has seen and examines only the tasks
+that have changed. It works in short steps, between which its caller can yield to the event loop. A
+survey can safely be abandoned between any two steps. This module is pure.
 """
 
 from __future__ import annotations
@@ -27,27 +28,27 @@ from peerdisco.node.coordination.state.tasks import JobTask
 from peerdisco.spec.timing import MICROSECONDS
 
 STEP_TASKS = 500
-"""Tasks looked at in one step: a few milliseconds."""
+"""How many tasks are examined in one step, which takes a few milliseconds."""
 TASKS_MAX = 200_000
-"""In a job with more tasks, only failed attempts, their retries and backups have spans."""
+"""If a job has more tasks than this, only failed attempts, retries and backups keep spans."""
 SLOWEST_MAX = 100
 FAILED_MAX = 10_000
 SLOW_SHOWN_MAX = 5
 
 SKEW_FACTOR = 3.0
-"""A task that stands out takes, or reads, at least this multiple of its stage's median."""
+"""An outlier's duration or input size is at least this multiple of its stage's median."""
 SLOW_S = 2.0
 LARGE_BYTES = 1_000_000
 """The least margin, in seconds or bytes, by which an outlier exceeds its stage's median."""
 KNOWN_MIN = 3
-"""Minimum number of successful tasks in a stage before any stands out."""
+"""A stage has no outliers until this many of its tasks have succeeded."""
 QUANTILES = (0.0, 0.25, 0.5, 0.75, 0.95, 1.0)
 
 BAD = (AttemptState.FAILED, AttemptState.LOST)
 
 
 class _Success(NamedTuple):
-    """An attempt that has done its task."""
+    """The measurements of one successful attempt."""
 
     took_s: float
     task: int
@@ -68,12 +69,17 @@ class Surveyor:
         self._unplaced: list[Span] = []
 
     def survey(self, state: JobState, now: float) -> Generator[None, None, JobSurvey]:
-        """Catch up with the state; returns the survey. `now` is wall time."""
-        opened = list(state.stages)  # the state may change between two steps
+        """Process the changes in `state`, yielding between steps, and return the survey.
+
+        `now` is wall-clock time.
+        """
+        # Copy the list, because the state may change between two steps.
+        opened = list(state.stages)
         names = [state.stage_name(number) for number in range(len(opened))]
         known = [(seen.name, seen.opened_at) for seen in self._stages]
         present = [(name, stage.opened_at) for name, stage in zip(names, opened, strict=True)]
-        if known != present[: len(known)]:  # the job began again after its sampling
+        # If the stages were replaced, as happens after sampling, what was seen is obsolete.
+        if known != present[: len(known)]:
             self._forget()
         for number in range(len(self._stages), len(opened)):
             self._stages.append(_SeenStage(number, *present[number]))
@@ -114,7 +120,7 @@ class _SeenStage:
         self.name, self.opened_at = name, opened_at
         self._number = number
         self._tasks: list[list[JobTask]] = []
-        """The tasks as they were last seen, a list for each step."""
+        """The tasks as they were last seen, in one list per step."""
         self._measures: tuple[list[float], ...] = ([], [], [], [])
         """For each measure of `Spread`, the value of each successful attempt."""
         self._spread: Spread | None = None
@@ -123,12 +129,13 @@ class _SeenStage:
         self._failed: list[int] = []
 
     def catch_up(self, tasks: Sequence[JobTask]) -> Iterator[list[Span]]:
-        """Count the attempts that have ended since the last time; yields their spans in steps."""
+        """Count the attempts that have ended since the last call, and yield each step's spans."""
         for step, start in enumerate(range(0, len(tasks), STEP_TASKS)):
             if step == len(self._tasks):
                 self._tasks.append([])
             before, present = self._tasks[step], list(tasks[start : start + STEP_TASKS])
-            if before == present:  # quick, since a task that has not changed is the same object
+            # This comparison is fast, because an unchanged task is the same object.
+            if before == present:
                 continue
             spans: list[Span] = []
             successes: list[_Success] = []
@@ -155,6 +162,7 @@ class _SeenStage:
         spans: list[Span],
         successes: list[_Success],
     ) -> None:
+        """Count a task's attempts that are not in `seen`, appending to `spans` and `successes`."""
         is_bad = False
         for attempt in task.past:
             if attempt not in seen:
@@ -210,7 +218,7 @@ class _SeenStage:
 
 
 def _heavy_key(state: JobState, stage: int) -> tuple[str, int, float]:
-    """The most frequent key that a stage reads, with its records and their share."""
+    """Return the most frequent key that a stage reads, its record count and its fraction."""
     keys = state.history.heavy_keys.get(stage - 1)
     if not keys or stage >= len(state.stages) or state.grouping(stage) is Grouping.SPLIT:
         return "", 0, 0.0
@@ -230,7 +238,7 @@ def _longest(tasks: list[SlowTask]) -> tuple[SlowTask, ...]:
 
 
 def _running(state: JobState, stages: int) -> Iterator[Span]:
-    """The spans of the attempts that run in the first stages."""
+    """Yield a span for each running attempt of the first `stages` stages."""
     for number, attempt in state.attempts.items():
         if attempt.stage < stages:
             key = attempt.stage, attempt.task
@@ -239,8 +247,10 @@ def _running(state: JobState, stages: int) -> Iterator[Span]:
 
 
 def _slow_now(state: JobState, stage: int, now: float, limit: float) -> list[SlowTask]:
+    """Return the stage's tasks that have been running for more than `limit` seconds."""
     slow: dict[int, SlowTask] = {}
-    for attempt in state.attempts.values():  # oldest first
+    # Attempts are ordered oldest first, so a task's later attempt is its backup.
+    for attempt in state.attempts.values():
         if attempt.stage != stage:
             continue
         first = slow.get(attempt.task)

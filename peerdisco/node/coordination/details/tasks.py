@@ -1,4 +1,4 @@
-"""The details of single tasks, from a job's state. Pure."""
+"""Builds the details of individual tasks from a job's state. This module is pure."""
 
 from __future__ import annotations
 
@@ -31,7 +31,11 @@ def task_page(
     tasks: int,
     read: Callable[[int], TaskDetail],
 ) -> TaskPage:
-    """The requested page of the tasks of a stage."""
+    """Return the requested page of a stage's tasks.
+
+    `tasks` is the number of tasks in the stage, `running` lists those that are running, and `read`
+    returns the details of a task, given its number.
+    """
     numbers: Sequence[int] = range(tasks)
     if request.only is TaskFilter.RUNNING:
         numbers = running
@@ -43,7 +47,7 @@ def task_page(
 
 
 def task_detail(state: JobState, stage: int, number: int) -> TaskDetail:
-    """The current details of a task."""
+    """Return the current details of task `number` of a stage."""
     task = state.stages[stage].tasks[number]
     words, node, inputs = _input(state, stage, task)
     running = (running_attempt(one, state.attempts[one]) for one in task.running)
@@ -72,7 +76,7 @@ def task_detail(state: JobState, stage: int, number: int) -> TaskDetail:
 
 
 def _may_be_stored(state: JobState, stage: int) -> bool:
-    """Whether a job that has ended has cached a stage, or keeps it for resuming."""
+    """Return True if the job has ended and may have stored the stage for reuse or resuming."""
     if not state.ended or state.spec is None or not has_keys(state, stage):
         return False
     return state.phase is not JobPhase.READY or state.spec.reuse is not None
@@ -90,13 +94,13 @@ def _state(state: JobState, stage: int, number: int, task: JobTask) -> TaskState
 
 
 def running_attempt(number: int, attempt: Attempt) -> TaskAttempt:
-    """An attempt that has not ended."""
+    """Return the `TaskAttempt` that describes an attempt which is still running."""
     node, since, backup = attempt.node, attempt.at, attempt.backup
     return TaskAttempt(number, node, since, 0.0, AttemptState.RUNNING, backup=backup)
 
 
 def _input(state: JobState, stage: int, task: JobTask) -> tuple[str, str, int]:
-    """A task's inputs: a description, their node if they are grouped by node, and their number."""
+    """Return a description of a task's inputs, their node if grouped by node, and their count."""
     assert state.spec is not None
     sources = len(task.sources)
     if stage == 0 or task.is_scan:

@@ -1,7 +1,8 @@
-"""`Watch`: what a coordinator knows of its job beside the log. Pure.
+"""`Watch`: the progress information that a coordinator keeps outside the replicated log.
 
-Heartbeats say how far the running attempts are, and how many slots other jobs hold. That is only
-shown, so it is not committed, and a new coordinator begins anew.
+Heartbeats report the progress of running attempts, and how many slots other jobs occupy. This is
+only for display, so it is not committed, and a new coordinator starts without it. This module is
+pure.
 """
 
 from __future__ import annotations
@@ -21,7 +22,7 @@ from peerdisco.spec.resources import resources_of, tasks_at_once
 
 
 class Watch:
-    """Completes the status and the survey of one job."""
+    """Adds information from heartbeats to the status and the survey of one job."""
 
     def __init__(self, capacities: Callable[[], Mapping[str, Capacity]]) -> None:
         self._capacities = capacities
@@ -38,7 +39,10 @@ class Watch:
             self._others[node] = heartbeat.others
 
     def turn(self, state: JobState, alive: Sequence[str], fitness: Fitness, wall: float) -> None:
-        """Note which share of the slots that the job could use now is held by other jobs."""
+        """Add up the time lost to other jobs so far, and measure the current rate of loss.
+
+        The rate is the fraction of the slots that this job could use now but other jobs occupy.
+        """
         self._held_s, self._counted_at, self._held_share = self._held_until(wall), wall, 0.0
         self._alive, self._fitness = alive, fitness
         stage = next((n for n, one in enumerate(state.stages) if not one.is_done), None)
@@ -47,7 +51,8 @@ class Watch:
         if state.spec.run is not None:  # A run needs no slot.
             return
         running, waiting = len(state.attempts), len(state.idle[stage].untried)
-        if state.items is not None:  # batches are cut only for free slots
+        # Batches are cut only just before they are needed, so count the remaining items instead.
+        if state.items is not None:
             begun = sum(state.item_range(one.task)[1] for one in state.attempts.values())
             waiting = state.items.total - state.totals(0).records_in - begun
         if most := state.spec.options.max_cores:
@@ -57,7 +62,10 @@ class Watch:
             self._held_share = held / (held + running)
 
     def status(self, status: JobStatus, state: JobState) -> JobStatus:
-        """Add the counters of the running tasks, of each only those of its first attempt."""
+        """Return `status` with the counters of the running tasks added.
+
+        Only each task's oldest running attempt is included, so that backups are not counted twice.
+        """
         counters: dict[int, list[tuple[str, int]]] = {}
         for attempt, live in () if state.sampling.is_active else self._running(state):
             task = state.task((attempt.stage, attempt.task))
@@ -70,7 +78,7 @@ class Watch:
         return replace(status, stages=tuple(stages))
 
     def survey(self, survey: JobSurvey, state: JobState) -> JobSurvey:
-        """Add the timings of running attempts, the room for each stage, and the wait for slots."""
+        """Return `survey` with live timings, each stage's `room` and the time lost to others."""
         timings = {(of.stage, of.task, of.node): one.timing for of, one in self._running(state)}
         capacities = self._capacities()
 
