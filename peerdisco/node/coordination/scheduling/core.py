@@ -305,7 +305,7 @@ class CoordinatorCore:
             self._record(InputsListed(data, len(inputs), tuple(nodes), is_first, is_last, wall))
 
     def cache_opened(self, changes: Sequence[str], wall: float) -> None:
-        """Record that the job's cache tags have been looked up."""
+        """Record the messages for the user that resulted from opening the job's cache."""
         if not self._draft.ended:
             self._record(CacheOpened(tuple(changes), wall))
 
