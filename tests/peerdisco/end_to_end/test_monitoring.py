@@ -55,7 +55,9 @@ def run(*command, **settings):
 
 
 def block(language):
-    return MANUAL.partition(f"```{language}\n")[2].partition("```")[0]
+    """Return the first code block in a language from the manual's section on Prometheus."""
+    section = MANUAL.partition("\n## Prometheus\n")[2]
+    return section.partition(f"```{language}\n")[2].partition("```")[0]
 
 
 class Watched:
