@@ -1,6 +1,6 @@
-"""Running tasks on this node: slots, worker processes, inputs and outputs.
+"""Runs tasks on this node, and manages their worker processes, inputs and outputs.
 
-`Runner` is what the node's composition needs; start reading in `runner.py`.
+The rest of the node uses this package through `Runner`. Start reading in `runner.py`.
 """
 
 from peerdisco.node.runner.config import ExecutionConfig

@@ -1,7 +1,8 @@
-"""`Discarder`: has a worker remove what jobs have left in an output folder.
+"""Runs a worker process to remove the files that jobs have left in an output folder.
 
-Only the job's pack has the folder's login, and perhaps only its environment has the library of the
-URL. The worker takes no slot, since a purge must not wait for other jobs' tasks.
+The daemon cannot do this itself. Only the job pack contains the folder's credentials, and the
+library for the URL's scheme may be installed only in the job's environment. The worker takes no
+slot, because a purge must not wait for the tasks of other jobs.
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ from peerdisco_dht import Blobs
 
 AT_ONCE_MAX = 2
 DISCARD_S_MAX = 900.0
-"""The timeout of a removal, including its wait for a turn and for an environment to be rebuilt."""
+"""The timeout of a removal, including the time spent queueing and rebuilding an environment."""
 
 
 class Discarder:
@@ -49,7 +50,8 @@ class Discarder:
     ) -> None:
         """Remove the temporary files and uploads of `jobs` from the folder of the job `spec`.
 
-        Without `jobs`, only its own uploads. Raises OSError, BadMessage and NoEnvironment.
+        If `jobs` is empty, only abort that job's own uploads.
+        Raises OSError, BadMessage and NoEnvironment.
         """
         name = f"%discard-{next(self._numbers)}"  # no job has such a directory
         directory, config = f"{SPOOL}/{name}", self._config

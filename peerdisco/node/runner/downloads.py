@@ -1,10 +1,13 @@
-"""`Downloads`: inputs of one attempt that its worker reads while they arrive.
+"""Downloads an attempt's inputs while its worker is already reading them.
 
-Such an input is a *stream*. It is fetched into the spool in windows: the one that the worker reads
-and the next, while the one before is still kept. So a slow task slows its download, holds no
-connection meanwhile, and takes a bounded part of the disk whatever the size of its inputs. A worker
-that keeps jumping back gets a whole copy instead. A mover fills the windows of a large input, and
-its source sends whatever that leaves. The worker's side is `worker/inputs/input_streams.py`.
+Such an input is called a *stream*. It is downloaded to the spool in ranges called *windows*. The
+spool normally holds three windows of a stream: the one being read, the previous one and the next
+one. A slow task therefore slows its download, holds no idle connection, and uses a bounded amount
+of disk space however large its inputs are. If a worker keeps seeking backwards, all windows are
+kept.
+
+For a large input, a mover (a data transfer process) fills the windows, and the daemon fetches any
+bytes that the mover did not deliver. The worker's side is in `worker/inputs/input_streams.py`.
 """
 
 from __future__ import annotations
@@ -28,15 +31,16 @@ T = TypeVar("T")
 
 WINDOWS_HELD = 3
 FETCHES_OF_WINDOW_MAX = 2
-"""How often a window may be fetched; after that, all windows of its input are kept."""
+"""If a window is fetched more often than this, all windows of its input are kept from then on."""
 FILE_WINDOW_BYTES_MAX = 32 << 20
 """The largest download window for an input of the job, which may be read only in part."""
 INLINE_BYTES_MAX = 1 << 20
-"""Up to this total size, an attempt's streams go to its worker without a file."""
+"""Small streams are sent to the worker in a message, without a file, up to this total per
+attempt."""
 
 Source = Callable[[int, int], AsyncGenerator[bytes, None]]
-"""Takes an offset and a size, and yields these bytes of an input. After a ConnectionError it is
-called for the rest."""
+"""Takes an offset and a size, and yields that range of an input. After a ConnectionError, it is
+called again for the remaining bytes."""
 
 
 Copy = Callable[[SpoolFile], Awaitable[None]]
@@ -48,7 +52,7 @@ class OtherVersion(OSError):
 
 
 class SourceFailed(Exception):
-    """Wraps the `error` of a stream's source, to tell it from errors of the local disk."""
+    """Wraps an `error` from a stream's source, to distinguish it from errors of the local disk."""
 
     def __init__(self, error: Exception) -> None:
         super().__init__(str(error))
@@ -68,7 +72,7 @@ async def with_retries(fetch: Callable[[], Awaitable[T]], config: ExecutionConfi
 
 @dataclass(slots=True)
 class _Window:
-    """A range of a stream in a file, which has `arrived` bytes so far."""
+    """A range of a stream that is stored in one file. `arrived` counts the bytes written so far."""
 
     path: str = ""
     arrived: int = 0
@@ -114,13 +118,13 @@ class Downloads:
         self.expect(1)
 
     def expect(self, streams: int) -> None:
-        """Share the buffer among this many streams."""
+        """Set the window size so that this many streams fit into the download buffer together."""
         buffer = self._config.fetch_buffer_bytes
         share = buffer // (WINDOWS_HELD * max(1, streams))
         self.window_bytes = max(share, min(PIECE_BYTES, buffer))
 
     def local(self, extents: Sequence[Extent]) -> Stream:
-        """A stream of bytes that are on this node already."""
+        """Return a stream over bytes that are already on this node."""
         self._count += 1
         return Stream(self._count, sum(extent.size for extent in extents), tuple(extents))
 
@@ -133,9 +137,10 @@ class Downloads:
         window_bytes: int = 0,
         move: Move | None = None,
     ) -> Stream:
-        """Begin to download an input; `begun` yields its first window, if that is under way.
+        """Start to download an input, and return its stream.
 
-        Raises what the source of a small input raises.
+        If the first window has already been requested, pass its pieces as `begun`. A small input is
+        read at once, so this call raises the errors of its source.
         """
         self._count += 1
         number, window_bytes = self._count, window_bytes or self.window_bytes
@@ -161,9 +166,10 @@ class Downloads:
         return Stream(self._count, size, block_bytes=block_bytes)
 
     async def extent(self, wanted: ExtentWanted) -> Extent:
-        """Wait for the wanted bytes and return their place; empty if a whole copy is needed.
+        """Wait for the requested bytes, and return their location on disk.
 
-        Raises SourceFailed, and OSError of the spool.
+        An empty extent means that the input has changed, and that the worker needs a whole copy.
+        Raises SourceFailed, or OSError if the spool cannot be written.
         """
         download = self._downloads[wanted.stream]
         download.keeps_all |= wanted.keep
@@ -191,7 +197,7 @@ class Downloads:
         return Extent(file.path, 0, file.size)
 
     async def _exact(self, download: _Download, offset: int, size: int) -> Extent:
-        """Fetch exactly these bytes, replacing those of the last such request."""
+        """Fetch exactly this range, and delete the file of the previous exact request."""
         if download.exact is not None:
             await self.spool.remove(download.exact.path, download.exact.arrived)
         window = download.exact = _Window()
@@ -201,6 +207,7 @@ class Downloads:
         return Extent(window.path, 0, window.arrived)
 
     async def _in_window(self, download: _Download, wanted: ExtentWanted) -> Extent:
+        """Wait for the wanted byte, prefetch the next window, and drop distant windows."""
         number, within = divmod(wanted.offset, download.window_bytes)
         start, stop = wanted.within
         needed = (
@@ -232,6 +239,7 @@ class Downloads:
         self, download: _Download, number: int, begun: AsyncGenerator[bytes, None] | None = None
     ) -> _Window:
         download.fetches[number] += 1
+        # A reader that keeps seeking backwards would otherwise download the same bytes endlessly.
         download.keeps_all |= download.fetches[number] > FETCHES_OF_WINDOW_MAX
         window = download.windows[number] = _Window()
         size = download.window_bytes
@@ -246,6 +254,7 @@ class Downloads:
         window: _Window,
         begun: AsyncGenerator[bytes, None] | None = None,
     ) -> None:
+        """Download a range into a window's file. Errors are stored in the window for its reader."""
         size = min(size, download.size - start)
 
         async def fetch_rest() -> None:
@@ -282,7 +291,7 @@ class Downloads:
 
 
 class _SpoolFailed(Exception):
-    """Carries an OSError of this node's disk past the handling of a source's errors."""
+    """Wraps an OSError from the local disk, so that the source is not blamed for it."""
 
 
 @contextmanager

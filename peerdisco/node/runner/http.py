@@ -1,10 +1,11 @@
-"""Fetches `http(s)://` inputs, with a timeout for silent servers.
+"""Fetches `http(s)://` inputs, with a timeout for servers that stop responding.
 
-A large document is read in ranges if its server has these and a validator; any other is copied.
-A body that ends before its length, its last chunk or the end of its compressed stream is an error.
+A large document is read in ranges if its server supports range requests and sends a validator, such
+as an ETag. Any other document is copied whole. A truncated body is an error, whether it ends before
+its declared length, its last chunk or the end of its compressed stream.
 
-A mover asks for large ranges itself, where the redirects have ended. Proxies, compression and
-whatever goes wrong are handled only here.
+A mover (a data transfer process) requests large ranges directly from the URL at which the redirects
+ended. Proxies, compression and errors are handled only in this module.
 """
 
 from __future__ import annotations
@@ -33,13 +34,14 @@ from peerdisco_webui.http.wire import PLAIN, WINDOW_BITS, decompressed
 
 WHOLE, PARTIAL = 200, 206
 ABOUT_RANGES = (PARTIAL, 400, 416, 501)
-"""The HTTP statuses that send or refuse a range; a refused document may still exist."""
+"""The statuses with which a server sends or refuses a range. After a refusal, the whole document
+may still be available."""
 SMALL_BYTES = 256 << 10
 """The size of the first range requested: a small document arrives whole with it."""
 MOVED_COPY_BYTES_MIN = 16 << 20
-"""A copy of this size is worth a mover's second request, although the first has been answered."""
+"""For a document of this size or larger, a mover is worth the cost of a second request."""
 SAME_HEADERS = ("ETag", "Last-Modified", "Content-Encoding")
-"""A mover accepts a range only if these are as in the response that its daemon has got."""
+"""A mover accepts a range only if these headers match the response that the daemon received."""
 GZIP = {"Accept-Encoding": "gzip"}
 _CONTENT_RANGE = re.compile(r"bytes ([0-9]{1,18})-([0-9]{1,18})/([0-9]{1,18})")
 
@@ -55,11 +57,11 @@ WAIT_S_MAX = 120.0
 
 
 Note = Callable[[str], object]
-"""A callback that gets the version of a document being read; see `input_versions.py`."""
+"""A callback that receives the version of the document being read; see `input_versions.py`."""
 
 
 class BadResponse(OSError):
-    """The server did not return the document; `wait_s` is when it asks to be tried again."""
+    """The server did not return the document. `wait_s` is its `Retry-After` delay, if any."""
 
     def __init__(self, reason: str, wait_s: float | None = None) -> None:
         super().__init__(reason)
@@ -71,7 +73,10 @@ class NoDocument(BadResponse):
 
 
 class _Direct:
-    """Has movers repeat the request of a response for other ranges, until one of them stops."""
+    """Lets movers fetch ranges of a document by repeating a request that has succeeded.
+
+    Movers are not used through a proxy, or after one of them has failed to deliver a whole range.
+    """
 
     def __init__(self, movers: Movers, response: aiohttp.ClientResponse, size: int) -> None:
         asked = response.request_info
@@ -83,7 +88,7 @@ class _Direct:
         self._works = proxy_for(asked.url) is None
 
     async def move(self, offset: int, size: int, file: FileWriter) -> AsyncGenerator[int, None]:
-        """A `Move` of the document."""
+        """Append a range of the document to `file`, yielding the byte counts; see `Move`."""
         if not self._works or size < self._movers.bytes_min:
             return
         span = f"{offset}-{offset + size - 1}"
@@ -99,7 +104,7 @@ class _Direct:
 
 @dataclass(frozen=True, slots=True)
 class Document:
-    """One version of a document whose server sends ranges."""
+    """One version of a document whose server supports range requests."""
 
     url: str
     size: int
@@ -114,6 +119,8 @@ class Document:
         async with _response(self.url, {"Range": f"bytes={offset}-{last}"}, config) as response:
             found = _range_in(response)
             is_same = validator_of_headers(response.headers.get) == self.validator
+            # Each range is a separate request. Without this check, a task could read a mixture of
+            # two versions of the document.
             if not (found and is_same and (found[0], found[2]) == (offset, self.size)):
                 raise OtherVersion("it was changed while it was being read")
             async for piece in response.content.iter_chunked(PIECE_BYTES):
@@ -125,7 +132,10 @@ class Document:
 async def open_http(
     url: str, file: SpoolFile, config: ExecutionConfig, validator: str, note: Note, movers: Movers
 ) -> Document | None:
-    """Return a large document that can be read in ranges; copy any other to `file` instead."""
+    """Return a `Document` if the URL is large and can be read in ranges.
+
+    Otherwise, copy the whole document to `file` and return None.
+    """
     async with _response(url, _first_headers(validator, in_ranges=True), config) as response:
         found = validator_of_headers(response.headers.get)
         if response.status == WHOLE:
@@ -155,7 +165,7 @@ async def fetch_http(
     note: Note | None = None,
     movers: Movers | None = None,
 ) -> None:
-    """Copy the document at a URL, in the version with this validator if there is one.
+    """Copy a document to `file`. If `validator` is given, the document must still match it.
 
     Raises OSError with a reason for the user.
     """
@@ -172,9 +182,11 @@ async def fetch_http(
 async def current_version(
     url: str, config: ExecutionConfig, validator: str, *, in_ranges: bool
 ) -> str:
-    """Return the version that `open_http`, or else `fetch_http`, would note. Raises OSError.
+    """Return a document's current version, or an empty string if it has none. Raises OSError.
 
-    The headers are theirs, since an ETag depends on the coding. A compressed body hides its size.
+    The first request has the same headers as that of `open_http` (with `in_ranges`) or
+    `fetch_http`, because an ETag depends on the content encoding. If its response yields no
+    version, for example because compression hides the size, a plain request follows.
     """
     for headers in (_first_headers(validator, in_ranges=in_ranges), {}):
         async with _response(url, headers, config) as response:
@@ -242,6 +254,7 @@ async def _follow(
 
 @contextmanager
 def _explained(place: URL, proxy: URL | None, silence_s: float) -> Iterator[None]:
+    """Translate the HTTP client's errors into errors with a reason for the user."""
     try:
         yield
     except (aiohttp.InvalidURL, UnicodeError) as error:  # a host like a..b raises UnicodeError
@@ -253,7 +266,7 @@ def _explained(place: URL, proxy: URL | None, silence_s: float) -> Iterator[None
 
 
 def _range_in(response: aiohttp.ClientResponse) -> tuple[int, int, int] | None:
-    """The start and the end of a body, and the size of its document, if it is a plain range."""
+    """Return the start, end and document size of an uncompressed partial response, or None."""
     found = _CONTENT_RANGE.fullmatch(response.headers.get("Content-Range", "").strip())
     coding = _coding(response)
     if response.status != PARTIAL or found is None or coding in WINDOW_BITS or coding == "br":
@@ -271,7 +284,10 @@ def _coding(response: aiohttp.ClientResponse) -> str:
 
 
 async def _copy(response: aiohttp.ClientResponse, file: SpoolFile, validator: str) -> None:
-    """Copy a body, decompressed. Some servers name a charset as its coding, which is ignored."""
+    """Decompress a response body into `file`.
+
+    Unknown content encodings are ignored, because some servers put a charset in that header.
+    """
     _check(validator_of_headers(response.headers.get), validator)
     coding = _coding(response)
     if coding == "br":
@@ -284,7 +300,7 @@ async def _copy(response: aiohttp.ClientResponse, file: SpoolFile, validator: st
 
 
 def _size_in_ranges(response: aiohttp.ClientResponse) -> int:
-    """The size of a whole document of which a second request would get the same bytes, or 0."""
+    """Return the document's size if range requests can fetch the same bytes again, or else 0."""
     size = response.content_length or 0
     has_ranges = response.headers.get("Accept-Ranges", "").strip().lower() == "bytes"
     return size if has_ranges and _coding(response) in PLAIN and _version(response, size) else 0
@@ -298,7 +314,10 @@ async def _copy_with_mover(
     config: ExecutionConfig,
     movers: Movers,
 ) -> None:
-    """The first response waits, and gives whatever is left: its URL may work only once."""
+    """Copy a document with a mover, and fetch whatever the mover did not deliver.
+
+    The original response stays open as the last resort, because the URL may work only once.
+    """
     validator = validator_of_headers(response.headers.get)
     document = Document(url, size, validator, _Direct(movers, response, size).move)
     await file.move(document.move, 0, size)
@@ -323,7 +342,10 @@ def _refusal(response: aiohttp.ClientResponse) -> BadResponse:
 
 
 def _retry_after(headers: Mapping[str, str]) -> float | None:
-    """The seconds of `Retry-After`. A date is compared with the server's clock, not with ours."""
+    """Return the `Retry-After` delay in seconds, or None if it is missing or invalid.
+
+    A date is compared with the response's `Date` header, because our clock may differ.
+    """
     value = headers.get("Retry-After", "").strip()
     if value.isdecimal():
         return float(value)

@@ -1,4 +1,4 @@
-"""`JobBlobs`: blobs that many tasks of a job read, so that each travels to a node only once."""
+"""Caches the blobs that many tasks of a job read, so that the tasks on a node share one copy."""
 
 from __future__ import annotations
 
@@ -19,11 +19,13 @@ from peerdisco_dht import Blobs
 
 @dataclass(slots=True)
 class _Copy:
-    """A blob of which this node has no replica. The lock lets one attempt fetch it for all.
+    """A cached copy of a blob that has no replica on this node.
 
     Attributes:
-        path: The path of the local copy, or of what a cancelled fetch has left.
-        size: 0 until the copy is complete.
+        lock: Keeps concurrent attempts from fetching the blob twice.
+        path: The path of the copy, or of the partial file that a cancelled fetch has left.
+        size: The size in bytes, or 0 until the copy is complete.
+        users: How many attempts are using the copy. A copy in use is never evicted.
     """
 
     lock: asyncio.Lock = field(default_factory=asyncio.Lock)
@@ -33,7 +35,7 @@ class _Copy:
 
 
 class JobBlobs:
-    """Keeps copies until their job is over, or they are evicted as the least recently used."""
+    """An LRU cache of blobs on disk. A job's copies are dropped when the job ends."""
 
     def __init__(self, disk: Disk, blobs: Blobs, config: ExecutionConfig) -> None:
         self._disk = disk
@@ -47,9 +49,10 @@ class JobBlobs:
     async def held(
         self, job: str, urls: Sequence[str], hashed: Container[str] = ()
     ) -> AsyncIterator[dict[str, str]]:
-        """Yield each blob's path, valid within the block. Raises what blobs raise, and OSError.
+        """Yield a map from each URL to a local path that stays valid within the block.
 
-        Replicas of the URLs in `hashed` are left to their reader to verify; see `damaged`.
+        Local replicas of the URLs in `hashed` are not verified here, so their reader must verify
+        them; see `damaged`. Raises blob storage errors and OSError.
         """
         paths: dict[str, str] = {}
         used: list[_Copy] = []
@@ -60,6 +63,7 @@ class JobBlobs:
             if not is_here and (path := await path_of(blob_id(url))):
                 paths[url] = path
                 return
+            # Inserting the copy again moves it to the end of the eviction order.
             copy = self._copies[job, url] = self._copies.pop((job, url), _Copy())
             copy.users += 1
             used.append(copy)
@@ -78,7 +82,10 @@ class JobBlobs:
                 copy.users -= 1
 
     async def damaged(self, job: str, urls: Iterable[str]) -> str | None:
-        """Verify the local replicas of these blobs, set corrupt ones aside, and return one URL."""
+        """Verify the local replicas of these blobs, and return the URL of a corrupt one, if any.
+
+        Corrupt replicas are set aside.
+        """
         replicas = [url for url in urls if (job, url) not in self._copies]
         bad = [url for url in replicas if await self._blobs.local_path(blob_id(url)) is None]
         return next(iter(bad), None)

@@ -1,4 +1,4 @@
-"""`JobVariables`: the environment variables with which this node starts a job's processes."""
+"""Determines the environment variables with which this node starts a job's processes."""
 
 from __future__ import annotations
 
@@ -13,12 +13,13 @@ from peerdisco.spec.variables import MASK_ONLY, MissingSecret, secrets_from
 from peerdisco_common.bounded import BoundedDict
 
 PROGRAM_ENVIRONMENTS_MAX = 100_000
-"""For how many jobs an embedded node remembers its program's environment. Equal ones are shared."""
+"""The number of jobs for which an embedded node remembers its program's environment variables.
+Consecutive jobs with equal variables share one copy."""
 
 
 @dataclass(frozen=True, repr=False)
 class ProcessVariables:
-    """What the processes of one job receive.
+    """The environment variables of one job's processes, and the secrets to mask in their output.
 
     Attributes:
         own: The job's `env`, and the values of its secrets.
@@ -66,7 +67,10 @@ class JobVariables:
     async def of_running_job(
         self, job: str, env: Variables, secrets: Variables
     ) -> ProcessVariables:
-        """Like `find`, but the same until `forget`, so that the mask fits all its processes."""
+        """Return the result of `find`, cached until `forget` is called.
+
+        All processes of the job thus get the same secrets, and one mask covers them all.
+        """
         if job not in self._of_jobs:
             self._of_jobs.setdefault(job, await self.find(job, env, secrets))
         return self._of_jobs[job]

@@ -1,7 +1,7 @@
-"""Blobs of other nodes and documents of the web: small ones are copied, and large ones stream.
+"""Opens remote blobs and web documents. Small ones are copied, and large ones are streamed.
 
-A blob's bytes are verified chunk by chunk before they are written, and each range of a document
-must have the validator of the first. Next: `downloads.py`.
+Each chunk of a blob is verified before it is written. Each range of a document must have the same
+validator as the first range. `downloads.py` implements the streams.
 """
 
 from __future__ import annotations
@@ -26,7 +26,10 @@ BLOB_BYTES_MIN = 16 << 20
 
 
 async def open_blob(blobs: Blobs, blob: str, downloads: Downloads, name: str) -> Stream | SpoolFile:
-    """Open a blob as a stream, or copy it to `name`. Raises what the blobs raise, and OSError."""
+    """Open a blob as a stream, or copy it to the spool file `name` if it is small.
+
+    Raises blob storage errors and OSError.
+    """
 
     async def source(offset: int, size: int) -> AsyncGenerator[bytes, None]:
         async with blobs.get(blob, offset=offset, size=size) as pieces:
@@ -43,13 +46,14 @@ async def open_blob(blobs: Blobs, blob: str, downloads: Downloads, name: str) ->
 
 
 async def copy_blob(blobs: Blobs, blob: str, file: SpoolFile) -> None:
-    """Write a whole blob to an empty file. Raises what the blobs raise, and OSError."""
+    """Write a whole blob to an empty file. Raises blob storage errors and OSError."""
     async with blobs.open(blob) as reader:
         await _copy(reader, file)
 
 
 async def _copy(reader: BlobReader, file: SpoolFile) -> None:
     await file.move(reader.move, 0, reader.size)
+    # Fetch whatever the mover did not deliver, which may be the whole blob.
     async with aclosing(reader.pieces(file.size, None)) as pieces:
         await file.write_all(pieces)
 
@@ -76,11 +80,15 @@ async def open_document(
 
 
 async def document_version(url: str, one: Input, config: ExecutionConfig) -> str:
-    """The version that `open_document` would note now. Raises OSError."""
+    """Return the version that `open_document` would record now. Raises OSError."""
     validator = one.split.validator if one.split else ""
     return await current_version(url, config, validator, in_ranges=_may_stream(url, one))
 
 
 def _may_stream(url: str, one: Input) -> bool:
-    """A stream could not continue at a mirror, nor once a signature in the query has expired."""
+    """Return True if the URL may be read with several requests over time.
+
+    A stream cannot fail over to a mirror, so inputs with mirrors are copied. So are URLs with a
+    query string, which may hold a signature that expires, unless the input is a split.
+    """
     return len(one.urls) == 1 and ("?" not in url or one.split is not None)

@@ -1,12 +1,14 @@
-"""`MemoryWatch`: keeps a node's tasks from taking the last of its memory.
+"""Keeps a node's tasks from exhausting its memory.
 
-While memory is *short*, the node asks for fewer tasks (`Intake`). When it is *spent*, and the swap
-too, the node ends its idle processes, and then its largest task without `memory=`: in a container
-the kernel would kill the node with it. The failure says what the task should reserve next time
-(`coordination/state/parts/reservations.py`).
+There are two thresholds. While memory is *short*, the node asks for fewer tasks (see `Intake`).
+When memory and swap are *spent*, the node ends its idle processes, and then kills its largest task
+that has no `memory=` option. Otherwise, in a container, the kernel would kill the node together
+with the task. The task's error reports how much to reserve for the next attempt (see
+`coordination/state/parts/reservations.py`).
 
-A node acts only if its tasks have most of the memory that is in use. So it does not pay for other
-programs, and of several nodes on one machine at most one acts.
+A node kills processes only if they hold more than half of the memory in use. Its tasks are
+therefore not killed for what other programs use, and of several nodes on one machine, at most one
+kills tasks.
 """
 
 from __future__ import annotations
@@ -33,11 +35,12 @@ SPARE_BYTES_MAX = 1 << 30
 SHORT_FACTOR = 4
 """Memory is short below this multiple of the spare memory."""
 GROWTH_BYTES_PER_S = 2 << 30
-"""How fast a task can fill memory. The next look comes before the tasks can have spent it."""
+"""How fast a task is assumed to fill memory. The polling interval is derived from this rate, so
+that the next check comes before memory is spent."""
 LOOK_S_MIN = 0.01
 LOOK_S_MAX = 1.0
 SPENT_LOOK_S = 0.25
-"""The pause while memory is spent, and no task is to blame."""
+"""The polling interval while memory is spent, but ending this node's processes would not help."""
 IDLE_LOOK_S = 1.0
 
 
@@ -47,14 +50,15 @@ class Intake(enum.Enum):
     FULL = "full"
     NONE = "none"
     ONE_OF_EACH_JOB = "one_of_each_job"
-    """Waiting has not helped. For each job, since a task may wait for another job."""
+    """Memory is short, and waiting does not help. The limit applies per job, because a task may be
+    waiting for another job."""
 
 
 class MemoryWatch:
     """Watches the memory of one node.
 
     Attributes:
-        intake: What the node's agent may ask for.
+        intake: How many tasks the node's agent may ask for.
         changed: Set when `intake` changes; the agent clears it.
     """
 
@@ -66,18 +70,21 @@ class MemoryWatch:
         self._config = config
         self._stopped_until = self._recovered_at = -math.inf
         self._beside_evicted: dict[PooledWorker, int] = {}
-        """The processes that ran beside the last evicted one, each with the count of its tasks."""
+        """The workers that were busy at the last eviction, with their task counts at that time."""
         self._evicted_bytes = 0
         self.intake = Intake.FULL
         self.changed = asyncio.Event()
 
     def warnings(self, since: float) -> tuple[str, ...]:
-        """What a job is told if memory was short since then; without figures, to be said once."""
+        """Return a warning for the job if memory has been short at any time after `since`.
+
+        The text contains no figures, so that the warnings of a job's tasks collapse into one.
+        """
         text = f"{self._name} is short of memory, and runs fewer tasks than it has slots"
         return () if self.intake is Intake.FULL and self._recovered_at <= since else (text,)
 
     async def run(self, pool: WorkerPool) -> None:
-        """Watch until cancelled, if the machine says anything about its memory."""
+        """Poll the memory until cancelled. Return at once if disabled or if it cannot be read."""
         if not self._config.memory_spare or not self._levels():
             return
         while True:
@@ -90,9 +97,10 @@ class MemoryWatch:
             await asyncio.sleep(pause_s)
 
     def _look(self, pool: WorkerPool) -> float:
-        """Act on what is free now; returns the time until the next look."""
+        """Check the free memory, act on it, and return the seconds until the next check."""
         levels = self._levels()
-        # What an eviction has freed is no room for the same task, or for one like it.
+        # The memory that an eviction freed was too little for the evicted task. While any task from
+        # that time still runs, require twice as much, or the next task would be evicted too.
         is_crowded = any(self._beside_evicted.get(one) == one.tasks for one in pool.busy)
         wanted = 2 * self._evicted_bytes if is_crowded else 0
         short = [one for one in levels if one.free_bytes < max(wanted, self._short_bytes(one))]
@@ -106,7 +114,7 @@ class MemoryWatch:
         return min(max(pause_s, LOOK_S_MIN), LOOK_S_MAX)
 
     def _spare_bytes(self, level: MemoryLevel) -> int:
-        """What must stay free, since tasks grow between two looks."""
+        """Return the margin that must stay free, because tasks keep growing between two checks."""
         share = max(int(level.total_bytes * self._config.memory_spare), SPARE_BYTES_MIN)
         return min(share, SPARE_BYTES_MAX, level.total_bytes // 16)
 
@@ -114,7 +122,7 @@ class MemoryWatch:
         return min(SHORT_FACTOR * self._spare_bytes(level), level.total_bytes // 8)
 
     def _left_bytes(self, level: MemoryLevel) -> float:
-        """How much more may be taken until memory is spent."""
+        """Return how many more bytes can be allocated before memory is spent."""
         return level.free_bytes + level.swap_bytes - self._spare_bytes(level)
 
     def _set_intake(self, short: Sequence[MemoryLevel], *, is_busy: bool) -> None:
@@ -139,11 +147,12 @@ class MemoryWatch:
         self.changed.set()
 
     def _relieve(self, pool: WorkerPool, spent: Sequence[MemoryLevel]) -> bool:
-        """End processes if they have spent the memory; whether that frees any."""
+        """End the idle processes or evict one task, if that helps. Return True if any was ended."""
         idle_bytes = sum(worker.process.memory_bytes() for worker in pool.idle)
         sizes = {worker: worker.process.memory_bytes() for worker in pool.busy}
         own_bytes = idle_bytes + sum(sizes.values())
         level = min(spent, key=lambda one: one.total_bytes - one.free_bytes)
+        # Other programs hold at least half of the used memory, so our tasks are not the cause.
         if 2 * own_bytes <= level.total_bytes - level.free_bytes:
             return False
         if idle_bytes >= self._spare_bytes(level):
@@ -156,7 +165,7 @@ class MemoryWatch:
                 largest = max(candidates, key=candidates.__getitem__)
                 self._evict(pool, largest, candidates[largest], level)
                 return True
-        return False  # tasks with `memory=` have it, and ending the others would not help
+        return False  # the tasks without `memory=` hold too little to make a difference
 
     def _evict(
         self, pool: WorkerPool, worker: PooledWorker, peak_bytes: int, level: MemoryLevel
@@ -178,10 +187,11 @@ class MemoryWatch:
 def after_eviction(
     error: TaskError, assignment: Assignment, peak_bytes: int, memory_bytes: int
 ) -> TaskError:
-    """The error of a task that a node with this much memory has ended.
+    """Return the error to report for an evicted task. `memory_bytes` is the node's memory.
 
-    It has run out of memory only if it had the node to itself. Until then it uses up no retry, and
-    its reservation grows each time, so that it gets there.
+    The eviction counts as running out of memory only if the task had the node to itself. Otherwise
+    it uses up no retry, and the task's reservation at least doubles, so that the task eventually
+    either fits or runs alone.
     """
     had_bytes = assignment.resources.memory_bytes
     was_alone = 0 < memory_bytes < had_bytes

@@ -1,7 +1,7 @@
-"""Where execution keeps its files, and which of them other nodes may read.
+"""The layout of the runner's files, and the rule for which of them other nodes may read.
 
     segments/<job>/<attempt>.<run>/data      intermediate outputs, served to peers
-    segments/<job>/<attempt>.<run>/index     their labels, places and checksums
+    segments/<job>/<attempt>.<run>/index     their labels, offsets and checksums
     spool/<job>/merged/<stage>/<number>      copies of tiny outputs, in the order of their readers
     spool/<job>/<attempt>.<run>/...          fetched inputs, removed after the attempt
     spool/<job>/work-<attempt>.<run>/        the working directory of the job's own code
@@ -9,7 +9,7 @@
     spool/<job>/pack-<blob>                  the job pack, removed with the job
 
 The path of a single output ends with its position in the index. Below wire version 3 there is no
-index, and it is a file that is named after its label.
+index, and each output is a separate file named after its label.
 
 The run number separates a repeated attempt from files of an earlier one that are not removed yet.
 """
@@ -26,13 +26,14 @@ NAME_CHARACTERS_MAX = 255
 
 
 def job_directory(root: str, job: str) -> str:
-    """The directory of a job below `SEGMENTS` or `SPOOL`, whatever the job is called."""
+    """Return a job's directory under `SEGMENTS` or `SPOOL`. Any job name is safe to pass."""
     quoted = quote(job, safe="@:")
+    # `quote` leaves dots alone, so a job named ".." would otherwise escape from the root.
     return f"{root}/{quoted.replace('.', '%2E') if not quoted.strip('.') else quoted}"
 
 
 def job_of(directory_name: str) -> str:
-    """The job that a directory below `SEGMENTS` belongs to."""
+    """Return the name of the job that owns a directory under `SEGMENTS`."""
     return unquote(directory_name)
 
 
@@ -42,7 +43,7 @@ def attempt_directory(root: str, job: str, attempt: int, run: int) -> str:
 
 
 def work_directory(job: str, attempt: int, run: int) -> str:
-    """The working directory of one run of an attempt; a task that ends well removes it."""
+    """Return the working directory of one run of an attempt. A successful task removes it."""
     return f"{job_directory(SPOOL, job)}/work-{attempt}.{run}"
 
 
@@ -57,7 +58,7 @@ def shared_directory(job: str) -> str:
 
 
 def pack_name(pack_id: str) -> str:
-    """The file of a job pack in its job's spool directory."""
+    """Return the file name of a job pack within its job's spool directory."""
     return f"pack-{quote(pack_id, safe='')}"
 
 
@@ -67,7 +68,7 @@ def segment_url(node: str, path: str) -> str:
 
 
 def split_segment_url(url: str) -> tuple[str, str]:
-    """Node and path of a segment URL. Raises ValueError for any other."""
+    """Return the node and the path of a segment URL. Raises ValueError for any other URL."""
     node, _, path = url.removeprefix(SEGMENT).partition("/")
     if not url.startswith(SEGMENT) or not node or not is_segment_path(path):
         raise ValueError(f"{url} is not a segment URL")
@@ -75,7 +76,10 @@ def split_segment_url(url: str) -> tuple[str, str]:
 
 
 def is_segment_path(path: str) -> bool:
-    """Whether a path names a segment; peers may read nothing else."""
+    """Return True if the path names a segment.
+
+    Peers send these paths, so this check keeps them from reading other files on the node.
+    """
     parts = path.split("/")
     return (
         len(parts) == 4

@@ -1,8 +1,9 @@
-"""Which idle persistent processes have to end before a task can start.
+"""Decides which idle persistent processes must end before a task can start.
 
-A persistent process (`worker/persistent.py`) holds its memory and its GPUs also between two tasks,
-while the node reserves these only for running ones. It holds no slot, so jobs that take turns keep
-their processes as long as all fit. Part of `pool.py`.
+A persistent process (`worker/persistent.py`) keeps its memory and GPUs between tasks, but the node
+reserves those resources only for running tasks. The pool (`pool.py`) must therefore end idle
+processes whose resources a new task needs. An idle process holds no slot, so jobs that take turns
+keep their processes as long as all of them fit.
 """
 
 from __future__ import annotations
@@ -16,7 +17,10 @@ from peerdisco.spec.resources import Variables
 
 @dataclass(frozen=True, slots=True)
 class Hold:
-    """What the process of a task holds. A persistent one takes only tasks with an equal hold."""
+    """The resources and variables of a task's process.
+
+    A persistent process accepts only tasks whose hold equals its own.
+    """
 
     job: str
     stage: int
@@ -27,7 +31,10 @@ class Hold:
     inherited: Variables = ()
 
     def is_like(self, other: Hold) -> bool:
-        """Whether one process can serve both holds; its variables and memory limit are fixed."""
+        """Return True if both holds have the same resources, GPUs and memory limit.
+
+        A process can serve both only then, because its variables and memory limit cannot change.
+        """
         has_same = (self.resources, self.devices) == (other.resources, other.devices)
         return has_same and self.memory_limit == other.memory_limit
 
@@ -44,9 +51,10 @@ class Hold:
 def in_the_way(
     new: Hold, running: Sequence[Hold], idle: Sequence[Hold], memory_bytes: int
 ) -> list[int]:
-    """Return the positions of the `idle` processes to end for a new one; earlier ones go first.
+    """Return the indexes of the `idle` processes that must end to make room for `new`.
 
-    `memory_bytes` is what the node has, or 0 if that is unknown.
+    Processes earlier in the list are ended first. `memory_bytes` is the node's memory, or 0 if it
+    is unknown.
     """
     left = dict(enumerate(idle))
     for place, one in enumerate(idle):

@@ -1,12 +1,13 @@
-"""Processes for tasks: each runs one, or several short ones of the same job.
+"""The pool of worker processes. Each process runs one task, or several short tasks of one job.
 
-An attempt takes an idle process of its job or starts one. A process is killed if it crashed, if its
-task was cancelled or long, or when it has run `worker_tasks_max` tasks. Once a stage has lost or
-retired one, the next is started in advance: most small jobs need only one.
+An attempt takes an idle process of its job, or starts a new one. A process is killed after a crash,
+after a cancelled or long task, or when it has run `worker_tasks_max` tasks. Spare processes are
+started in advance only after a stage has used up a process, because most small jobs need just one.
 
-A *persistent* process takes any number of tasks of one stage, of any length, and none is started in
-advance. It ends with its stage, or when its place is needed (`persistent.py`). One that has run
-only the SQL of a query may go on to other stages. Next: `runner.py`.
+A *persistent* process runs any number of tasks of one stage, however long they take, and is never
+started in advance. It ends with its stage, or when another task needs its resources (see
+`persistent.py`). A persistent process that has run only the SQL of a query may serve other stages
+too.
 """
 
 from __future__ import annotations
@@ -38,15 +39,16 @@ from peerdisco_common.background import each
 from peerdisco_common.codec import BadMessage
 
 SHARE_S = 0.05
-"""How long the first tasks of a job wait for its only process before they start another one.
-
-That costs a template too, and so more than twice the first."""
+"""How long a job's first tasks wait for its only process before they start another. A second
+process also needs a template process to fork from, so it costs more than twice as much as the
+first."""
 STARTS_MAX = 3
-"""How many processes may exit before they start a task, until the task fails."""
+"""A task fails after this many processes have exited without starting it."""
 CLOSE_S = 3.0
 """How long a process has to close its objects."""
 BLOCKED_S = 3.0
-"""A map's calls with limits keep their own timeouts. A blocked loop is ended this much later."""
+"""A worker enforces the timeout of each call with limits itself. If its event loop is blocked, the
+pool kills the worker this many seconds after that timeout."""
 RUN_STOP_S = STOP_GRACE_S + 2.0
 """How long the task of a run has to stop its program and to store the last output."""
 
@@ -59,7 +61,7 @@ class WorkerLost(Exception):
     """The process ended during a task. Its outputs are incomplete.
 
     Attributes:
-        peak_bytes: The memory that it had, if the node has evicted it.
+        peak_bytes: The memory that the process was using, if the node evicted it; otherwise 0.
     """
 
     def __init__(self, reason: str, *, out_of_memory: bool = False, peak_bytes: int = 0) -> None:
@@ -74,7 +76,13 @@ class NoSlot(Exception):
 
 @dataclass(slots=True, eq=False)
 class PooledWorker:
-    """A worker process of the job with this `pack`. `hold` is what its latest task holds."""
+    """A worker process for the job with this `pack`.
+
+    Attributes:
+        hold: The resources and variables of its latest task.
+        lasts: Whether the process is persistent.
+        spans_stages: Whether it may run tasks of other stages although it is persistent.
+    """
 
     process: Process
     pack: str
@@ -87,12 +95,14 @@ class PooledWorker:
     attempt: int = 0
     spans_stages: bool = False
     closer: PrintSink | None = None
-    """Where it prints while it closes its objects, if it has any and is idle."""
+    """Receives what the process prints while it closes its objects. None while the process is busy,
+    or if it has nothing to close."""
     kill_at: float | None = None
-    """When it is killed, if it has received SIGTERM so that its run's program can clean up."""
+    """The deadline for killing a process that received SIGTERM to let its run's program clean
+    up."""
 
     def serves(self, hold: Hold) -> bool:
-        """Whether it is persistent, and can take a task with this hold."""
+        """Return True if the process is persistent and can run a task with this hold."""
         own = replace(self.hold, stage=hold.stage) if self.spans_stages else self.hold
         return self.lasts and own == hold
 
@@ -101,7 +111,7 @@ class WorkerPool:
     """The task processes of this node.
 
     Attributes:
-        environments: For each job that has an environment, what starts its processes.
+        environments: The process starter of each job that has its own environment.
         has_tasks: Set while a task has a process, or is starting one.
     """
 
@@ -118,16 +128,16 @@ class WorkerPool:
         self._tasks: Counter[str] = Counter()
         """How many tasks each job has had here, by its pack."""
         self._paths: dict[str, dict[int, str]] = {}
-        """The file of a job's pack, for each of its stages that has used up a process here."""
+        """The pack's path, by pack and stage, for stages that have used up a process here."""
         self._holds: list[Hold] = []
         """The holds of the tasks that have a process or are starting one."""
         self._memory_bytes = memory_bytes
-        """What the node has for the tasks that reserve memory; 0 if that is unknown."""
+        """The memory that tasks can reserve on this node, or 0 if it is unknown."""
         self.environments: dict[str, Processes] = {}
         self._starters: dict[str, Processes] = {}
         """The starter of each job's processes, by the job's pack."""
         self._forgotten: dict[str, Processes] = {}
-        """The starters that have to outlast processes which are closing their objects."""
+        """The starters of ended jobs, kept until their processes have closed their objects."""
         self._changed = asyncio.Event()
         self._freed = asyncio.Event()
         self.has_tasks = asyncio.Event()
@@ -135,7 +145,7 @@ class WorkerPool:
         self._evicted_at = 0.0
 
     async def supervise(self) -> None:
-        """Start processes in advance, end idle ones, reap ended ones; ends all when cancelled."""
+        """Start spare processes, end idle ones and reap ended ones. Cancelling ends them all."""
         try:
             while True:
                 with suppress(OSError):  # the next attempt that needs a process reports the error
@@ -166,7 +176,7 @@ class WorkerPool:
         devices: tuple[int, ...] = (),
         inherited: Variables = (),
     ) -> Completed:
-        """Run a task; cancelling kills its process. `output` gets what it prints.
+        """Run a task, and write what it prints to `output`. Cancelling kills its process.
 
         Raises WorkerLost, NoSlot, and OSError when no process could be started.
         """
@@ -206,7 +216,7 @@ class WorkerPool:
             raise NoSlot(f"no slot became free within {self._config.slot_wait_s:.0f} s") from None
 
     def allow(self, slots: int) -> None:
-        """Raise the number of slots to at least this; the caller may use fewer."""
+        """Raise the number of slots to at least `slots`. The number never shrinks."""
         while self._slots_max < slots:
             self._slots_max += 1
             self._slots.release()
@@ -225,28 +235,29 @@ class WorkerPool:
 
     @property
     def is_freeing(self) -> bool:
-        """Whether the processes that were last ended for their memory may still have it."""
+        """Whether the processes last ended to free memory may still be holding that memory."""
         if asyncio.get_running_loop().time() >= self._evicted_at + self._config.end_timeout_s:
             return False
         return any(worker in self._busy or worker in self._ended for worker in self._evicted)
 
     def evict(self, worker: PooledWorker, reason: str, peak_bytes: int) -> None:
-        """End a busy process for its memory; its task fails with that reason."""
+        """Kill a busy process to free its memory. Its task fails with `reason`."""
         worker.eviction = WorkerLost(reason, peak_bytes=peak_bytes)
         worker.process.kill()
         self._evicted, self._evicted_at = [worker], asyncio.get_running_loop().time()
 
     def end_all_idle(self) -> None:
-        """End the idle processes for their memory."""
+        """End all idle processes to free their memory."""
         self._evicted, self._evicted_at = list(self._idle), asyncio.get_running_loop().time()
         for worker in self._evicted:
             self._discard(worker)
 
     async def stacks(self, job: str, attempt: int) -> bytes:
-        """The stacks of an attempt's process; empty if it has none, or has ended meanwhile."""
+        """Return a stack dump of an attempt's process, or no bytes if the attempt has none."""
         for worker in self._busy:
             if (worker.hold.job, worker.attempt) == (job, attempt):
                 dump = await worker.process.stacks()
+                # During the wait, the process may have moved on to another attempt.
                 return dump if worker in self._busy and worker.attempt == attempt else b""
         return b""
 
@@ -289,7 +300,8 @@ class WorkerPool:
         pack = request.assignment.pack
         for failed in range(STARTS_MAX):
             worker = None
-            # Retry in a new process: it reports its start, so a crash in the task shows.
+            # Retry only in a new process. A new process reports that it has started the task, so a
+            # crash in the task is not mistaken for another failure to start.
             if not failed:
                 worker = self._take_idle(pack, hold) or await self._soon_idle(pack, hold)
             if worker is not None:
@@ -350,11 +362,11 @@ class WorkerPool:
             self._paths.get(worker.pack, {}).pop(worker.hold.stage, None)
 
     def _idle_persistent(self) -> list[PooledWorker]:
-        """The idle persistent processes, the one that has waited longest first."""
+        """Return the idle persistent processes, the longest idle first."""
         return [worker for worker in self._idle if worker.lasts]
 
     def _take_idle(self, pack: str, hold: Hold) -> PooledWorker | None:
-        """Take the fitting idle process that was used last, preferring a persistent one."""
+        """Take the most recently used idle process that fits, preferring a persistent one."""
         own = [worker for worker in reversed(self._idle) if worker.pack == pack]
         fitting = [worker for worker in own if worker.serves(hold)] or [
             worker for worker in own if not worker.lasts and worker.hold.is_like(hold)
@@ -391,7 +403,7 @@ class WorkerPool:
             self._changed.set()
 
     def _lacks_spare(self, busy: PooledWorker) -> bool:
-        """Whether the stage of a busy process is likely to need more soon than are idle."""
+        """Return True if a spare process should be started for the stage that `busy` is running."""
         own = (worker for worker in self._idle if worker.pack == busy.pack and not worker.lasts)
         spare = sum(worker.hold.is_like(busy.hold) for worker in own)
         has_used_up = busy.hold.stage in self._paths.get(busy.pack, ())
@@ -400,7 +412,10 @@ class WorkerPool:
     async def _exchange_frames(
         self, worker: PooledWorker, request: RunTask, output: PrintSink, respond: Respond
     ) -> Completed | None:
-        """Send a task and handle the responses; None if the process exited before it started."""
+        """Send a task to a worker, and handle its messages until the task completes.
+
+        Returns None if the process exited before it started the task. Raises WorkerLost.
+        """
         process, timeout_s = worker.process, request.assignment.timeout_s
         try:
             async with asyncio.timeout(timeout_s or None) as limit:
@@ -432,7 +447,7 @@ class WorkerPool:
         raise worker.eviction or await self._loss(process)
 
     async def _loss(self, process: Process) -> WorkerLost:
-        """Wait for a process that broke off its task, and return an error that says why."""
+        """Wait for a process that stopped in mid-task, and return an error that explains why."""
         try:
             async with asyncio.timeout(self._config.end_timeout_s):
                 status = await process.wait()
@@ -526,7 +541,7 @@ class WorkerPool:
 
 
 async def _untimed(waiting: Awaitable[bytes | None], limit: asyncio.Timeout) -> bytes | None:
-    """Wait for inputs; that does not count towards this task's timeout."""
+    """Await `waiting` with the task's timeout paused, because the task is not at fault for it."""
     loop, end = asyncio.get_running_loop(), limit.when()
     began = loop.time()
     limit.reschedule(None)

@@ -1,7 +1,8 @@
-"""Gives the files of a successful attempt the URLs by which others read them.
+"""Publishes the output files of a successful attempt under URLs that other nodes can read.
 
-Intermediate outputs stay on this node as segments. Results become blobs: here, or if they are small
-by the coordinator, which gets their bytes with the report and stores them while it commits that.
+Intermediate outputs stay on this node as segments. Final results become blobs. This node stores
+large results itself. Small results are sent with the attempt's report, and the coordinator stores
+them while it commits the report.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ from peerdisco_common.urls import blob_url
 from peerdisco_dht import Blobs
 
 LOGGED_OUTPUTS_MAX = 16
-"""Maximum number of an attempt's results in the log: each becomes a separate blob."""
+"""The most results that an attempt may send with its report. Each becomes a separate blob."""
 
 
 class PublishFailed(Exception):
@@ -36,9 +37,10 @@ class Publisher:
     async def publish(
         self, assignment: Assignment, outcome: Finished, inline: Mapping[str, bytes]
     ) -> Finished:
-        """Publish the outputs, and return the outcome with URLs for paths. Raises PublishFailed.
+        """Publish the outputs, and return the outcome with its paths replaced by URLs.
 
-        `inline` has the bytes of the results that have no file, by their paths.
+        `inline` maps the paths of results that were never written to a file to their bytes. Raises
+        PublishFailed.
         """
         job, outputs = assignment.job, outcome.outputs
         if (side := outcome.side_results) is not None:
@@ -67,6 +69,7 @@ class Publisher:
         return replace(output, url=blob_url(info.id))
 
     async def _logged(self, outcome: Finished, inline: Mapping[str, bytes]) -> Finished:
+        """Attach the bytes of the results to the outcome, for the coordinator to store."""
         outputs, contents = [], []
         for output in outcome.outputs:
             data = inline.get(output.url) or await self._disk.read(output.url, 0, output.size)

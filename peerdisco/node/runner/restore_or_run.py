@@ -1,8 +1,10 @@
-"""`Reuser`: lets an attempt restore stored outputs in place of running, and fills the cache.
+"""Restores a task's stored outputs instead of running the task, and caches new outputs.
 
-Whatever is lost, damaged or in doubt is a *miss*: the task runs, in the same attempt, and a warning
-says why. Its text is the same for all tasks, so that a job has it once. A failure to store is a
-warning, too. Next: `stamps.py` (whether outputs still count) and `restoring.py` (their bytes).
+Stored outputs that are lost, damaged or possibly out of date are a cache *miss*. The task then runs
+within the same attempt, and a warning gives the reason. The warning's text is the same for all
+tasks, so that the job reports it once. A failure to cache new outputs is also only a warning.
+
+`stamps.py` records what outputs depend on, and `restoring.py` copies their bytes.
 """
 
 from __future__ import annotations
@@ -60,7 +62,7 @@ LOST = "these are lost or damaged, or cannot be reached"
 
 Installed = tuple[tuple[str, str], ...]
 Versions = Callable[[str, Sequence[Library]], Awaitable[Mapping[str, str]]]
-"""The versions of Python and of some libraries, as the workers of a job have them here."""
+"""Returns the versions of Python and of the given libraries that a job's workers use here."""
 AddEntries = Callable[[str, Sequence[StoredTask]], Awaitable[object]]
 """Adds entries to a tag of the cache."""
 
@@ -82,7 +84,7 @@ class RunnableAttempt:
 
 
 class _Miss(Exception):
-    """Outputs are not restored, or not stored; the message completes a warning."""
+    """Outputs cannot be restored or cached. The message gives the reason for the warning."""
 
 
 class Reuser:
@@ -104,10 +106,10 @@ class Reuser:
         self._versions = versions
         self._config = config
         self._first_installed: BoundedDict[str, Installed] = BoundedDict(JOBS_MAX)
-        """The library versions that each job found first, which its processes keep loaded."""
+        """The library versions that each job first saw here. Its processes keep those loaded."""
 
     async def run(self, attempt: RunnableAttempt) -> Outcome:
-        """Restore the outputs of an attempt, or else have them made. Raises OSError of the disk."""
+        """Restore an attempt's outputs, or else run its task. Raises OSError if the disk fails."""
         assignment, notes = attempt.assignment, Notes()
         if not _may_reuse(assignment):
             return await attempt.run(assignment, notes, None)
@@ -119,7 +121,8 @@ class Reuser:
             except Exception as error:  # any error of a source
                 logger.debug("event=stored_output_missed job=%s error=%r", assignment.job, error)
                 warnings.append(NOT_REUSED + (str(error) if isinstance(error, _Miss) else LOST))
-                # Writing to a restored link would change both files.
+                # The failed restore may have left a hard link to another job's output. Remove it,
+                # or the task would overwrite that output too.
                 await self._machine.disk.remove_tree(attempt.target)
         outcome = await attempt.run(assignment, notes, None)
         if not isinstance(outcome, Finished):
@@ -135,6 +138,7 @@ class Reuser:
     async def _restore(
         self, attempt: RunnableAttempt, stored: StoredTask, installed: Installed
     ) -> Finished:
+        """Check that the stored outputs are still valid, and restore them. Raises on any miss."""
         assignment, outcome = attempt.assignment, stored.outcome
         stamp = Stamp.decoded(outcome.stamp)
         if assignment.missing or assignment.final == bool(outcome.digest):
@@ -179,12 +183,14 @@ class Reuser:
             raise _Miss("their programs get the number of the task, which has changed")
         if not installed:
             raise _Miss(NO_LIBRARIES)
-        # Another build may have a bug that this one has not. Stamps before 0.4.0 name no build.
+        # Another build may have had a bug that affected its outputs. Stamps written before 0.4.0 do
+        # not name a build.
         if dict(stamp.installed).get(BUILD, "") != self._machine.build:
             raise _Miss("these were made by another build of peerdisco")
         now = dict(installed)
         for name, before in stamp.installed:
-            # A library that only one of the jobs imports is irrelevant: this stage's code is equal.
+            # Ignore libraries that only one of the two jobs imports. This stage's code is the same
+            # in both jobs, so it cannot depend on them.
             if now.get(name, before) != before:
                 raise _Miss(f"these were made with {name} {before}, and a node has {now[name]}")
 
@@ -234,6 +240,8 @@ class Reuser:
         if not installed:
             raise _Miss(NO_LIBRARIES)
         now = await self._installed(assignment)
+        # After an upgrade, a worker may have either version of a library loaded. The entry could
+        # then record versions that did not produce its outputs.
         if not installed == now == self._first_installed.get(assignment.job):
             raise _Miss("a library was installed on a node while the job ran")
         has_kept = outcome.outputs and not assignment.final
@@ -248,7 +256,7 @@ class Reuser:
         await self._add_entries(place.tag, [stored])
 
     async def _installed(self, assignment: Assignment) -> Installed:
-        """The versions that a task depends on; empty if it is not cached or they are unknown."""
+        """Return the versions that a task depends on, or () if uncached or unknown."""
         if (place := assignment.cache) is not None:
             with suppress(OSError):
                 versions = {"python": "", **await self._versions(assignment.job, place.libraries)}
@@ -261,7 +269,11 @@ class Reuser:
 
 
 def _may_reuse(assignment: Assignment) -> bool:
-    """Whether a task may be reused. Batches differ from run to run, and a commit has effects."""
+    """Return True if the task's outputs may be reused.
+
+    Batches are excluded because their items differ from run to run, and commit tasks because they
+    have side effects.
+    """
     is_commit = assignment.writes_output and assignment.stage_name == COMMIT
     return supports(assignment.wire, Feature.REUSE) and assignment.batch is None and not is_commit
 
@@ -271,7 +283,10 @@ def _reading(assignment: Assignment, inputs: Sequence[Input]) -> Assignment:
 
 
 def _reason(error: Exception) -> str:
-    """Why storing failed, in the same words for all tasks: a storage error would name a blob."""
+    """Describe why caching failed, in the same words for all tasks.
+
+    The message of a storage error names a blob, so each task would add a different warning.
+    """
     if isinstance(error, Unavailable | TimeoutError):
         return "too few nodes could store them"
     if isinstance(error, OSError) and error.strerror:

@@ -1,9 +1,12 @@
-"""`OutputRestorer`: restores stored outputs for an attempt, and stores new ones for the cache.
+"""Copies stored outputs back for an attempt, and stores new outputs in the cache.
 
-Kept outputs become segments of this node again: from their blob, which has the index and then the
-data, or from the segments of a job that has failed. Results are pinned for the new job. Every byte
-is checked as its readers will check it, so what they find damaged is not restored once more.
-Movers copy large outputs; where they stop, the copy is made again as that of small ones.
+Intermediate ("kept") outputs are restored as segments on this node. They come either from the
+segments of a failed job, or from a blob that contains their index followed by their data. Final
+results are already blobs, and are pinned for the new job.
+
+Every byte is verified in the same way as its readers will verify it. Otherwise an output that a
+reader reported as damaged would be restored again. Movers (data transfer processes) copy large
+outputs. If a mover stops early, the daemon repeats the copy itself.
 """
 
 from __future__ import annotations
@@ -45,13 +48,13 @@ SILENT_NODES_MAX = 1000
 SILENT_S = 30.0
 """How long a node that did not respond is not asked for further segments."""
 JOINED = "joined"
-"""The file with an index and its data, until it has become a blob."""
+"""The temporary file in which an index and its data are joined before they become a blob."""
 
 Pieces = AsyncGenerator[bytes, None]
 
 
 class OutputRestorer:
-    """Moves the bytes of stored outputs. Its methods raise OSError, and what the blobs raise."""
+    """Copies and verifies stored outputs. Its methods raise OSError and blob storage errors."""
 
     def __init__(
         self, me: str, disk: Disk, blobs: Blobs, shuffle: ShuffleClient, config: ExecutionConfig
@@ -65,7 +68,7 @@ class OutputRestorer:
         self._silent_at: BoundedDict[str, float] = BoundedDict(SILENT_NODES_MAX)
 
     async def restore(self, assignment: Assignment, stored: StoredTask, target: str) -> Finished:
-        """Restore a stored task, with its kept outputs in `target`, and return its outcome."""
+        """Restore a task, writing intermediate outputs to `target`, and return its outcome."""
         outcome = stored.outcome
         urls = [one.url for one in outcome.outputs] if assignment.final else []
         if outcome.side_results is not None:
@@ -73,7 +76,7 @@ class OutputRestorer:
         if blobs := list(map(blob_id, urls)):
             async with asyncio.timeout(self._config.restore_timeout_s):
                 await self._blobs.pin(blobs, owner=assignment.job)
-            await each(blobs, self._verify, self._config.fetches_max)  # a pin reads nothing
+            await each(blobs, self._verify, self._config.fetches_max)  # pinning does not verify
         if assignment.final or not outcome.outputs:
             return outcome
         index = await self._restore_kept(stored, target)
@@ -129,6 +132,7 @@ class OutputRestorer:
         directory = path.rpartition("/")[0]
         source, now = f"{directory}/{DATA}", asyncio.get_running_loop().time
         data: str | None = target
+        # The node timed out recently. Fail at once, or every task would wait for the same timeout.
         if now() < self._silent_at.get(node, -math.inf) + SILENT_S:
             raise TimeoutError
         if node == self.me:
@@ -158,7 +162,10 @@ class OutputRestorer:
     async def _move_outputs(
         self, node: str, path: str, start: int, index: bytes, outcome: Finished, data: str | None
     ) -> bool:
-        """Have a mover check large outputs in a node's file, and write them to `data`, if any."""
+        """Use a mover to verify large outputs in a node's file, and to copy them to `data` if set.
+
+        Returns False if the outputs are too small for a mover, or if the mover did not finish.
+        """
         if not self._is_bulk(outcome):
             return False
         _require(digest_of(index) == outcome.digest)
@@ -169,7 +176,7 @@ class OutputRestorer:
     async def _move(
         self, node: str, ranges: Sequence[FileRange], path: str | None, hashes: Sequence[bytes] = ()
     ) -> bool:
-        """Whether a mover has done all of a copy to a new file."""
+        """Use a mover to copy ranges to a new file. Return True if all bytes were delivered."""
         file = await self._disk.create(path) if path else None
         try:
             moved = sum([size async for size in self._movers.copy(node, ranges, file, hashes)])
@@ -184,7 +191,10 @@ class OutputRestorer:
     async def _copy(
         self, source: Pieces, outcome: Finished, data: str | None, index: bytes = b""
     ) -> bytes:
-        """Check outputs, and write them to `data`, if any. Their index comes first unless given."""
+        """Verify outputs, write them to `data` if it is set, and return their index.
+
+        `source` must yield the index before the data, unless `index` is passed.
+        """
         check = _Check(outcome)
         _require(not check.add(index))
         async with aclosing(self._in_time(source)) as pieces:
@@ -214,6 +224,7 @@ class OutputRestorer:
             await writer.close()
 
     async def _in_time(self, source: Pieces) -> Pieces:
+        """Yield the pieces of `source`, with a separate timeout for each piece."""
         async with aclosing(source):
             while True:
                 async with asyncio.timeout(self._config.restore_timeout_s):
@@ -245,7 +256,7 @@ class OutputRestorer:
 
 
 class _Check:
-    """Compares an index with its digest, and the data after it with the index, as they arrive.
+    """Verifies an index against its digest, and then the data against the index, piece by piece.
 
     Its methods raise SegmentMissing.
     """
@@ -255,7 +266,7 @@ class _Check:
         self._index_bytes = _index_bytes(outcome)
         self._index = b""
         self._waiting: list[tuple[int, bytes]] = []
-        """The missing bytes and the checksum of each output, the last output first."""
+        """The remaining size and the checksum of each unverified output, in reverse order."""
         self._checksum = Checksum()
 
     def add(self, piece: bytes) -> bytes:

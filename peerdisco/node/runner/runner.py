@@ -1,8 +1,11 @@
-"""`Runner`: runs an attempt, from its Assignment to its Outcome.
+"""Runs task attempts on this node. Each attempt turns an `Assignment` into an `Outcome`.
 
-It stages the inputs, runs a worker, publishes the outputs (`publishing.py`) and cleans up. `run`
-returns an Outcome unless it is cancelled, which kills the worker. The files of an ended attempt are
-removed by `serve`, so that cancelling is quick.
+An attempt first tries to restore stored outputs (`restore_or_run.py`). If it cannot, the runner
+stages its inputs (`staging.py`), runs the task in a worker process (`pool.py`) and publishes the
+outputs (`publishing.py`).
+
+`Runner.run` reports failures as outcomes. Cancelling it kills the worker. An attempt's files are
+removed in the background by `Runner.serve`, so that cancellation does not wait for the disk.
 """
 
 from __future__ import annotations
@@ -100,35 +103,37 @@ logger = logging.getLogger(__name__)
 TRACEBACK_CHARACTERS_MAX = 16_000
 """How much of a lost process's last output is reported as its traceback."""
 MASKED_FIELDS = ("error", "warnings", "item_errors", "heavy_keys")
-"""The fields of outcomes that may repeat a secret. `PrintBuffer` masks what was printed."""
+"""The outcome fields that may contain a secret. `PrintBuffer` masks the printed output."""
 
 
 @dataclass(slots=True)
 class _Pack:
-    """A job's pack on this node. The lock lets one attempt fetch it for all."""
+    """The local copy of a job pack. The lock keeps concurrent attempts from fetching it twice."""
 
     lock: asyncio.Lock = field(default_factory=asyncio.Lock)
     path: str = ""
 
 
 DRAINING_PER_SLOT = 3
-"""How many tasks that only wait for their last calls may lend a slot to their job's next ones."""
+"""A task that only waits for its last calls may lend its slot to the next task of its job, as long
+as the node has fewer than this many waiting tasks per slot."""
 
 RECORDS_SHARE = 4
-"""A task's memory limit, divided by this, is for records: the rest is for Python,
-libraries and the user's functions."""
+"""A task's memory limit is divided by this number to get its budget for records. The rest is left
+for Python, libraries and the user's functions."""
 
 
 @dataclass(frozen=True, slots=True)
 class JobServices:
-    """What running attempts ask of their jobs' coordinators and of the cache.
+    """The callbacks through which attempts reach their job's coordinator and the output cache.
 
     Attributes:
-        side_result: Reads the stored side results with a key that an attempt may see.
+        side_result: Reads the side results that are stored under a key and visible to an attempt.
         more_inputs: Waits for inputs that an attempt still lacks.
-        logged_pack: Reads a job's pack, by its id, from the job's log; None if it is a blob.
-        lend: Lends an attempt's slots to the jobs that it now waits for.
-        calls: Passes on what an attempt asks about its calls with limits.
+        logged_pack: Takes a job and a pack id, and reads the pack from the job's log. Returns None
+            if the pack is stored as a blob.
+        lend: Lends an attempt's slots to the jobs that the attempt is waiting for.
+        calls: Forwards an attempt's request about its call limits, and returns the response.
         client_of_run: Creates the client string for a run's program, if the node requires one.
     """
 
@@ -144,13 +149,13 @@ class JobServices:
 
 
 def _as_stored(local: LocalInput) -> LocalInput:
-    """Mark another job's kept output to be read like a stored result: by a reader."""
+    """Mark another job's intermediate output to be read like a stored result, through a reader."""
     is_segment = local.kind is InputKind.RECORDS
     return msgspec.structs.replace(local, kind=InputKind.LINES) if is_segment else local
 
 
 class _InputsUnavailable(Exception):
-    """An attempt cannot get the inputs that it waits for; `args` has its outcome."""
+    """An attempt cannot get its inputs. `args[0]` is the outcome to report."""
 
 
 class Runner:
@@ -159,15 +164,15 @@ class Runner:
     Attributes:
         shuffle: Reads the outputs of all nodes.
         outputs: Serves the outputs on this node.
-        memory: Says how many tasks the node may ask for.
+        memory: Limits how many tasks the node asks for while memory is low.
         ended: How many attempts have succeeded, failed transiently, and failed permanently.
         totals: The bytes that attempts have read and written.
 
     Arguments:
-        me: This node.
+        me: This node's id.
         name: The node's name in error messages.
-        memory_bytes, gpus, labels: What the node offers beside slots; see `NodeConfig`.
-        client: Where clients in tasks reach the cluster, if they need no client string.
+        memory_bytes, gpus, labels: The node's resources other than slots; see `NodeConfig`.
+        client: The cluster's address for clients inside tasks, if they need no client string.
     """
 
     def __init__(
@@ -210,7 +215,8 @@ class Runner:
         self._left: dict[str, None] = {}
         """Jobs that may have files on this node."""
         self._kept: dict[str, dict[int, dict[str, int]]] = {}
-        """For each job and stage: the directories of its outputs, with their attempts."""
+        """Maps each job and stage to its output directories, and each directory to its attempt
+        number."""
         self._garbage: list[str] = []
         self._garbage_came = asyncio.Event()
         self._removing = asyncio.Lock()
@@ -228,7 +234,7 @@ class Runner:
 
     @property
     def capacity(self) -> Capacity:
-        """What this node has for all its attempts together."""
+        """The total resources that this node offers to attempts."""
         return msgspec.structs.replace(self._offered, slots=self._slots)
 
     def resize(self, slots: int) -> None:
@@ -236,7 +242,10 @@ class Runner:
         self._pool.allow(slots)
 
     async def serve(self) -> None:
-        """Maintain workers and clean up, until cancelled. Attempts wait until it has started."""
+        """Supervise the workers and remove unused files until cancelled.
+
+        Attempts wait until this method has cleared the spool that the previous start left behind.
+        """
         await self._disk.remove_tree(SPOOL)
         await self.jobs()
         self._ready.set()
@@ -251,9 +260,9 @@ class Runner:
     async def prepare(
         self, job: str, environment: Environment, on_progress: OnProgress
     ) -> AsyncIterator[Prepared]:
-        """Within this block a job's attempts run in its environment, which is built if need be.
+        """Build a job's environment if necessary, and run its attempts there within the block.
 
-        Raises NoEnvironment on entering; see `Environments.prepare`.
+        Raises NoEnvironment on entry; see `Environments.prepare`.
         """
         environments = self._machine.environments
         async with environments.prepare(environment, self._blobs.get, on_progress) as ready:
@@ -272,9 +281,10 @@ class Runner:
         return {**modules, **await self.installation.versions(libraries)}
 
     async def run(self, assignment: Assignment, devices: tuple[int, ...] = ()) -> Outcome:
-        """Run an attempt until it ends. Cancelling kills it; every failure is an Outcome.
+        """Run an attempt to its end, and return its outcome, which also reports any failure.
 
-        The caller has reserved its resources; `devices` are the numbers of its GPUs, from 0.
+        Cancelling the call kills the attempt. The caller must have reserved the attempt's
+        resources. `devices` lists its GPUs as indexes into this node's GPUs.
         """
         number, self._runs = self._runs, self._runs + 1
         job, attempt = assignment.job, assignment.attempt
@@ -293,6 +303,8 @@ class Runner:
                 )
             if isinstance(outcome, Finished):
                 self.totals.add(assignment, outcome)
+                # Final results have been copied to blobs or into the outcome, so their files can
+                # go. Intermediate outputs must stay until later stages have read them.
                 is_copied = assignment.final and bool(outcome.outputs) and running.has_files
                 garbage = [target] if is_copied or running.forgotten else []
                 if not garbage and not assignment.final:
@@ -306,7 +318,7 @@ class Runner:
                 return msgspec.structs.replace(outcome, warnings=outcome.warnings + warnings)
             return outcome
         except asyncio.CancelledError:
-            if assignment.resources.is_run:  # its program is cleaning up; `forget` removes these
+            if assignment.resources.is_run:  # its program needs `work` until `forget`
                 garbage = [target]
             raise
         finally:
@@ -322,17 +334,17 @@ class Runner:
             self.ended = (succeeded, transient + (not is_permanent), permanent + is_permanent)
 
     def running(self) -> list[Running]:
-        """The attempts that run now, oldest first."""
+        """Return the running attempts, oldest first."""
         return list(self._running.values())
 
     def taken(self) -> Reserved:
-        """The resources that the running attempts have reserved, but for lent slots."""
+        """Return the resources that running attempts have reserved, excluding lent slots."""
         tasks = ((one.assignment.resources, one.devices) for one in self._running.values())
         busy = sum(map(self._busy_slots, self._running.values()))
         return taken_by(tasks, self.capacity)._replace(slots=busy)
 
     def busy_s(self) -> float:
-        """For how long slots were taken since the start, summed over the slots."""
+        """Return the seconds that slots have been busy since the start, summed over all slots."""
         return self._busy_s + sum(map(self._slot_seconds, self._running.values()))
 
     def _slot_seconds(self, one: Running) -> float:
@@ -343,13 +355,13 @@ class Runner:
         return reserved(one.assignment.resources, self.capacity).slots if one.uses_slots else 0
 
     def printed(self, job: str) -> dict[int, tuple[str, ...]]:
-        """Lines that running attempts of a job have printed since the last call, by number."""
+        """Return the lines that a job's attempts printed since the last call, by attempt number."""
         running = [one for one in self._running.values() if one.assignment.job == job]
         lines = {one.assignment.attempt: one.printed.take() for one in running}
         return {attempt: new for attempt, new in lines.items() if new}
 
     async def stack(self, job: str, attempt: int) -> str:
-        """Where an attempt is now, as a text for users."""
+        """Return an attempt's current stack traces, or a sentence that explains why it has none."""
         if text := shown_stacks(await self._pool.stacks(job, attempt)):
             return text
         for one in self._running.values():
@@ -365,17 +377,17 @@ class Runner:
         return self._stager.segment(url, offset)
 
     async def check_segment(self, url: str, digest: str, offset: int) -> None:
-        """Check a segment of any node for a read from an offset on. See SegmentFetcher.check."""
+        """Verify a segment on any node before a read from `offset`; see `SegmentFetcher.check`."""
         await self._stager.check_segment(url, digest, offset)
 
     async def jobs(self) -> list[str]:
-        """The jobs that may have files on this node, including those that are over."""
+        """Return the jobs that may have files on this node, including jobs that have ended."""
         found = [job_of(name) for name in await self._disk.list(SEGMENTS)]
         self._left.update(dict.fromkeys(found))
         return list(self._left)
 
     def keeps_outputs(self, job: str) -> bool:
-        """Whether this node has outputs of a job that are not released yet."""
+        """Return True if this node holds outputs of the job that have not been released."""
         return any(self._kept.get(job, {}).values())
 
     def has_persistent(self, job: str) -> bool:
@@ -386,12 +398,12 @@ class Runner:
         self._pool.end_stages(job, stages)
 
     async def read_shared(self, job: str, url: str) -> bytes:
-        """Read a blob that many tasks of a job need. Raises what blobs raise, and OSError."""
+        """Read a blob that many tasks of a job need. Raises blob storage errors and OSError."""
         async with self._job_blobs.held(job, [url]) as paths:
             return await self._disk.read(paths[url])
 
     def release(self, job: str, stage: int, last: int) -> None:
-        """Remove the outputs of a stage's attempts up to this number. Idempotent.
+        """Remove the outputs of a stage's attempts numbered up to `last`. Idempotent.
 
         Outputs from before a restart of this node stay until the job is over.
         """
@@ -404,9 +416,10 @@ class Runner:
             self._discard([*released, merged_directory(job, stage + 1)])
 
     async def forget(self, job: str, *, keeps_segments: bool = False) -> None:
-        """Remove a job's files, even of running attempts; `keeps_segments` spares segments.
+        """Remove a job's files from this node, including those of attempts that are still running.
 
-        Raises OSError of the disk, and can then be repeated.
+        With `keeps_segments`, the job's intermediate outputs stay. If the disk raises OSError, the
+        call can be repeated.
         """
         await self._pool.wait_for_run(job)
         for running in self._running.values():
@@ -420,7 +433,9 @@ class Runner:
         has_bundles = self.outputs.forget(job)
         if self._ready.is_set() and job not in self._left and not has_bundles:
             return
-        self._left.pop(job, None)  # before the removal: an attempt may begin meanwhile
+        # An attempt that starts during the removal adds the job again. Dropping the entry
+        # afterwards would lose track of that attempt's files.
+        self._left.pop(job, None)
         try:
             roots = (SPOOL,) if keeps_segments else (SEGMENTS, SPOOL)
             await self._remove(*(job_directory(root, job) for root in roots))
@@ -431,7 +446,7 @@ class Runner:
             self._left[job] = None
 
     async def discard(self, spec: JobSpec, pack: bytes, jobs: Sequence[str]) -> None:
-        """Have a worker remove what `jobs` have left in the output folder of the job `spec`."""
+        """Run a worker that removes what `jobs` left in the output folder of the job `spec`."""
         find = partial(self._services.variables.find, spec.name, spec.options.env)
         try:
             variables = await find(spec.options.secrets)
@@ -471,6 +486,7 @@ class Runner:
             return self._failed(ErrorKind.NODE, f"the node could not run the task: {error}")
 
     async def _attempt(self, running: Running, staging: Staging, target: str, work: str) -> Outcome:
+        """Fetch the job pack and the inputs, run the task, and publish its outputs."""
         assignment = running.assignment
         try:
             pack = await self._pack(assignment)
@@ -484,7 +500,8 @@ class Runner:
                 )
             if assignment.batch is not None:
                 block = assignment.batch.block
-                # A worker hashes large values before it uses them, but not earlier results.
+                # The worker verifies large values itself, so the node need not hash them too. The
+                # worker does not verify results that are reused from an earlier map.
                 hashed = () if block.taken else frozenset(block.values)
                 held = self._job_blobs.held(assignment.job, block.urls, hashed)
                 running.blob_paths = await running.held.enter_async_context(held)
@@ -521,8 +538,10 @@ class Runner:
         target: str,
         work: str,
     ) -> Outcome:
+        """Run the task in a worker process, once its inputs are staged."""
         assignment = running.assignment
         memory = self._config.memory_bytes_max
+        # The node has more slots than it was configured with, so each task gets less memory.
         if self._slots > self._config.slots:
             memory = min(memory, self._config.memory_bytes_shared // self._slots)
         if assignment.memory_bytes:
@@ -567,6 +586,8 @@ class Runner:
         running.measured(completed.outcome.timing)
         running.stopwatch.enter(Phase.FETCHING if running.check else Phase.STORING)
         if isinstance(completed.outcome, Failed):
+            # If the worker found a damaged stream, report the inputs that caused it, so that they
+            # can be recomputed.
             if (blame := staging.blames.get(completed.damaged)) is not None:
                 if unreadable := await blame(None):
                     return self._unreadable(running.assignment, unreadable)
@@ -587,6 +608,7 @@ class Runner:
     async def _respond(
         self, running: Running, staging: Staging, response: InterimResponse
     ) -> bytes | None:
+        """Handle a message from a running worker, and return the encoded reply if it needs one."""
         if isinstance(response, Progress):
             running.report(response)
             return None
@@ -595,6 +617,8 @@ class Runner:
             return None
         if isinstance(response, CallRequest):
             if response.is_draining and not running.is_waiting:
+                # A task that lends its slot keeps its process. Without a limit, such processes
+                # would pile up while the calls are slow.
                 lenders = sum(one.is_waiting for one in self._running.values())
                 if lenders < DRAINING_PER_SLOT * self._slots:
                     self._lend(running, (running.assignment.job,))
@@ -608,7 +632,7 @@ class Runner:
             found = SideResultFound(records)
         except Exception as error:  # any error of coordination or storage
             found = SideResultFound(None, f"cannot read the side result {response.key!r}: {error}")
-        is_in_key = response.key.startswith(MARK)  # so it needs no stamp
+        is_in_key = response.key.startswith(MARK)  # the task's key covers it, so no stamp does
         if not is_in_key and len(staging.notes.side_results.by_url) <= SIDE_RESULTS_MAX:
             version = "" if found.error else hash_of(found.records)
             staging.notes.side_results.note(response.key, version)
@@ -632,7 +656,10 @@ class Runner:
         self._services.lend(running.assignment, jobs)
 
     async def _extent(self, running: Running, staging: Staging, wanted: ExtentWanted) -> Extent:
-        """Wait for bytes of a stream and locate them. Raises _InputsUnavailable and OSError."""
+        """Wait for bytes of a stream, and return their location on disk.
+
+        Raises _InputsUnavailable and OSError.
+        """
         try:
             return await staging.downloads.extent(wanted)
         except SourceFailed as failed:
@@ -640,7 +667,7 @@ class Runner:
             raise _InputsUnavailable(self._unreadable(running.assignment, unreadable)) from None
 
     async def _fetch_more(self, running: Running, staging: Staging) -> InputsArrived:
-        """Fetch the inputs that were made since the attempt began. Raises _InputsUnavailable."""
+        """Wait for more of the attempt's inputs, and stage them. Raises _InputsUnavailable."""
         before = running.assignment
         more = await self._services.more_inputs(before)
         if more.must_yield:
@@ -669,12 +696,17 @@ class Runner:
         return msgspec.structs.replace(outcome, log=running.printed.take(last=True))
 
     def _explain(self, assignment: Assignment, error: TaskError) -> Outcome:
+        """Convert a task's error to an outcome that names the node and the input at fault.
+
+        Returns InputsLost instead if recomputing the input may cure the error.
+        """
         given = [one for one in assignment.inputs if one.producer < 0 and one.urls]
         if not error.input and len(given) == len(assignment.inputs) == 1:
             error = msgspec.structs.replace(error, input=given[0].urls[0])
         bad = [one for one in assignment.inputs if error.input in one.urls]
         if error.kind is ErrorKind.INPUT:
-            # An output that has passed its check is as it was written, and would be so again.
+            # An output with a digest has passed its checksum, so recomputing it would not help. An
+            # output without a digest may have been damaged after it was written.
             unchecked = (one for one in bad if one.producer >= 0 and not one.digest)
             producers = tuple(sorted({one.producer for one in unchecked}))
             if producers:
@@ -685,10 +717,11 @@ class Runner:
         return Failed(msgspec.structs.replace(error, node=self._name, origin=origin))
 
     def _unreadable(self, assignment: Assignment, unreadable: Iterable[Unreadable]) -> Outcome:
-        """The outcome of an attempt whose inputs cannot be read.
+        """Return the outcome of an attempt whose inputs cannot be read.
 
-        Outputs of tasks can be recomputed. A missing input of the job is the user's error, and one
-        that is only unreachable is a failure of the node, which is retried for longer.
+        Outputs of other tasks are reported as lost, because they can be recomputed. A job input
+        that does not exist is the user's error. A job input that is only unreachable counts as a
+        failure of the node, which is retried for longer.
         """
         every = list(unreadable)
         missing = [one for one in every if not one.bundle]
@@ -705,6 +738,7 @@ class Runner:
         return InputsLost(tuple(producers), unreached, bundles)
 
     async def _pack(self, assignment: Assignment) -> str:
+        """Return the local path of the job pack, fetching the pack if necessary."""
         pack = self._packs.setdefault((assignment.job, assignment.pack), _Pack())
         async with pack.lock:
             is_loaded = self._pool.has_idle(assignment.pack)
@@ -734,6 +768,7 @@ class Runner:
         return Failed(TaskError(kind, message, node=self._name))
 
     def _discard(self, directories: list[str]) -> None:
+        """Queue directories for removal in the background."""
         if directories:
             self._garbage += directories
             self._garbage_came.set()

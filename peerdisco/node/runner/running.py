@@ -1,4 +1,4 @@
-"""`Running`: an attempt on this node, with what it has printed and measured so far."""
+"""The state of an attempt that is running on this node, including its output and its timing."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from peerdisco.worker.messages import (
 )
 
 LINE_CHARACTERS = 40
-"""A printed line counts as one line per this many characters, since the log has to store them."""
+"""A long printed line counts as one line per this many characters, to bound the job log's size."""
 
 
 class PrintBuffer:
@@ -47,16 +47,16 @@ class PrintBuffer:
         self.mask = Mask()
 
     def write(self, data: bytes) -> None:
-        """Add a piece of output; an unfinished line waits for its end."""
+        """Add a piece of output. An unfinished line is buffered until its newline arrives."""
         *lines, rest = (self._rest + data).split(b"\n")
         self._rest = rest[: self._bytes_max]
         self._new += len(lines)
         self._last.extend(map(self._text, lines[-(self._last.maxlen or 0) :]))
 
     def take(self, *, last: bool = False) -> tuple[str, ...]:
-        """Return the lines since the last call; with `last` an unfinished one, too.
+        """Return the lines printed since the last call. `last` includes an unfinished line.
 
-        If lines were omitted, a first line says how many.
+        If there are too many, the oldest are replaced by a line that reports how many were omitted.
         """
         if last and self._rest:
             self.write(b"\n")
@@ -90,7 +90,7 @@ class PrintBuffer:
 
 @dataclass(slots=True)
 class Running:
-    """An attempt that runs on this node now, for status pages.
+    """The state of an attempt that is running on this node. Status pages read it too.
 
     Attributes:
         started_at: The start time on the event loop's clock.
@@ -104,8 +104,8 @@ class Running:
         check: A check that the worker does in place of the task.
         is_waiting: Whether the attempt waits for a job, so that its slots are not busy.
         is_throttled: Whether the attempt waits for its call limits, so that its slots are not busy.
-        counted_at: Until when the node's busy time includes the attempt.
-        stopwatch: The node's own phases. All the time in a worker counts as loading here.
+        counted_at: The time up to which the attempt has been added to the node's busy time.
+        stopwatch: Times the node's own phases. It counts all time in the worker as loading.
         counters, timing: As of the worker's last message; `timing` includes the node's phases.
     """
 
@@ -146,7 +146,7 @@ class Running:
             self.timing = with_node(in_worker, self.stopwatch.timing())
 
     def timed(self, outcome: Outcome) -> Outcome:
-        """The outcome with this attempt's timing, never that of the task that it has restored."""
+        """Return the outcome with this attempt's timing, replacing that of a restored task."""
         if isinstance(outcome, InputsLost):
             return outcome
         timing = self.timing and self.timing.plus(Timing(storing=self.stopwatch.timing().storing))

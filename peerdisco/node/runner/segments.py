@@ -1,14 +1,15 @@
-"""This node's segments and their indexes, and the reading of single ones by peers.
+"""Serves this node's segments (intermediate outputs), and reads single segments from peers.
 
-Clients read segments this way, and so do the tasks of jobs below wire version 3, which have no
+Clients read segments this way. So do the tasks of jobs below wire version 3, whose outputs have no
 index. All other tasks use `shuffle/`.
 
-The response to a `SegmentRead` is a stream: the size of the whole segment (8 bytes, big endian), or
-`MISSING`; and then its bytes from the offset on.
+The response to a `SegmentRead` is a stream. It starts with the size of the whole segment (8 bytes,
+big endian) or with `MISSING`. The segment's bytes follow, starting at the requested offset.
 
-With `CHECK_METHOD` the segment's node checks it instead of sending it. The response is `CHECKING`
-for each piece, so that a large segment causes no timeout, and then `INTACT` if it is. With an
-offset, an earlier check counts, unless the node has restarted since or the size has changed.
+With `CHECK_METHOD`, the node verifies the segment instead of sending it. It sends `CHECKING` after
+each piece, so that a large segment causes no timeout, and finally `INTACT` if the checksum matches.
+A request with a nonzero offset reuses an earlier successful check, unless the node has restarted or
+the file's size has changed since.
 """
 
 from __future__ import annotations
@@ -43,15 +44,17 @@ from peerdisco_common.codec import BadMessage, Message, decode, encode
 GONE = "its node no longer has it"
 DAMAGED = "it is damaged"
 INDEXES_BYTES_MAX = 32 << 20
-"""Maximum size of the cached indexes: each is needed once for every task that reads from it."""
+"""The size limit of the index cache. Every task that reads an output needs that output's index."""
 INDEXES_MAX = 50_000
 PAGED_MAX = 2000
-"""How many large indexes can be read in pages after eviction; each costs a 200th of its size."""
+"""How many large indexes stay readable page by page after they are evicted from the cache. Each
+takes about 0.5% of its size in memory."""
 CHECKED_MAX = 10_000
-"""How many checked segments are remembered; clients read only those, some range by range."""
+"""How many verified segments are remembered. Clients read only verified segments, sometimes with
+many range requests."""
 PLACE_TIMEOUT_S = 2.0
 UNREADABLE = (errno.EIO, errno.EBADMSG, errno.EACCES, errno.ENOTDIR, errno.EISDIR)
-"""Errors of a file that a retry does not fix, unlike a lack of memory or descriptors."""
+"""File errors that a retry will not fix, unlike a lack of memory or of file descriptors."""
 
 METHOD = "segments/read"
 CHECK_METHOD = "segments/check"
@@ -77,7 +80,7 @@ class SegmentRead(Message, frozen=True, array_like=True):
 
 
 class SegmentMissing(OSError):
-    """The node does not have the segment, or not as it was written."""
+    """The segment is missing from its node, or is damaged."""
 
 
 class LocalSegments:
@@ -90,16 +93,16 @@ class LocalSegments:
         self._index_bytes = 0
         self._pages: BoundedDict[str, Pages] = BoundedDict(PAGED_MAX)
         self._checked: BoundedDict[str, tuple[int, IndexEntry]] = BoundedDict(CHECKED_MAX)
-        """Segments that were intact, by their paths: the size of their file, and their place."""
+        """Maps the path of each verified segment to its file's size and its index entry."""
 
     def serve(self, rpc: Peers) -> None:
-        """Let peers read segments, and nothing else."""
+        """Register the handlers through which peers read and verify segments."""
         rpc.serve_fetch(METHOD, self._serve_read)
         rpc.serve_fetch(CHECK_METHOD, self._serve_check)
         rpc.serve(PLACE_METHOD, self._serve_place)
 
     async def check(self, path: str, digest: str) -> AsyncGenerator[None, None]:
-        """Compare a segment with its index, pausing after each piece of a large one.
+        """Verify a segment against its index, yielding after each piece to signal progress.
 
         Raises OSError: SegmentMissing when it has to be recomputed.
         """
@@ -116,7 +119,10 @@ class LocalSegments:
             raise SegmentMissing(DAMAGED)
 
     async def index(self, directory: str, digest: str) -> bytes:
-        """The index with that digest. Raises OSError: SegmentMissing if it is gone or damaged."""
+        """Return the verified index of an output directory.
+
+        Raises SegmentMissing if the index is missing or damaged, and OSError for other failures.
+        """
         if (index := self._indexes.get(digest)) is not None:
             self._indexes.move_to_end(digest)
             return index
@@ -143,7 +149,11 @@ class LocalSegments:
         return part.between(first, last)
 
     async def _locate(self, path: str, digest: str) -> tuple[str, IndexEntry]:
-        """Return a segment's file and place in it; without a digest, those of its last check."""
+        """Return the file that contains a segment, and the segment's index entry.
+
+        Without a digest, use the entry from the last check. If there is none, the segment is taken
+        to be a file of its own.
+        """
         directory, _, name = path.rpartition("/")
         if digest:
             index = await self.index(directory, digest)
@@ -223,7 +233,10 @@ def _request(body: bytes) -> SegmentRead:
 
 
 async def place_of(rpc: Peers, node: str, path: str) -> FileRange | None:
-    """Where a mover finds a segment; None if it must be streamed, which tells what is wrong."""
+    """Ask a node for a segment's file range, so that a mover can fetch it.
+
+    Returns None on any failure. The caller must then stream the segment, which reports the error.
+    """
     with suppress(OSError, BadMessage):
         body = encode(SegmentRead(path))
         place = await rpc.call(node, PLACE_METHOD, body, timeout=PLACE_TIMEOUT_S)
@@ -239,7 +252,10 @@ class SegmentFetcher:
         self._config = config
 
     async def check(self, node: str, request: SegmentRead) -> None:
-        """Let a node check its segment. Raises OSError: SegmentMissing unless it is intact."""
+        """Ask a node to verify a segment. Without a digest, only check that the segment exists.
+
+        Raises SegmentMissing if it is missing or damaged, and OSError for other failures.
+        """
         if not request.digest:
             async with aclosing(self.stream(node, request)) as pieces:
                 await anext(pieces)
@@ -254,7 +270,10 @@ class SegmentFetcher:
             raise SegmentMissing(DAMAGED)
 
     async def fetch(self, node: str, path: str, spool: Spool, name: str) -> str:
-        """Copy a segment to the spool; return its path. Raises OSError: SegmentMissing if lost."""
+        """Copy a segment to the spool, and return the path of the copy.
+
+        Raises SegmentMissing if the segment is lost, and OSError for other failures.
+        """
         file = await spool.create(name)
 
         async def fetch_rest() -> None:

@@ -1,4 +1,4 @@
-"""Files that an attempt needs for a while: written within limits, read in pieces."""
+"""The spool: temporary files for an attempt's inputs, with a limit on their total size."""
 
 from __future__ import annotations
 
@@ -11,11 +11,12 @@ from peerdisco.machine import Disk, FileWriter
 PIECE_BYTES = 1 << 20
 
 Move = Callable[[int, int, FileWriter], AsyncGenerator[int, None]]
-"""Has a mover append an input's bytes, by offset and size, to a file; see `Movers.copy`."""
+"""Takes an offset, a size and a file, and uses a mover to append that range of an input to the
+file. Yields the byte counts as they arrive, and may stop early; see `Movers.copy`."""
 
 
 class SpoolFull(OSError):
-    """The attempt's inputs take more disk than one attempt may."""
+    """The attempt's inputs exceed the disk space that one attempt may use."""
 
 
 class Spool:
@@ -84,7 +85,7 @@ class SpoolFile:
         self.size = 0
 
     async def write(self, data: bytes) -> None:
-        """Append. Raises OSError, SpoolFull among them."""
+        """Append to the file. Raises SpoolFull or another OSError."""
         self._spool.reserve(len(data))
         await self._writer.write([data])
         self.size += len(data)
@@ -92,7 +93,7 @@ class SpoolFile:
     async def move(
         self, move: Move, offset: int, size: int, on_growth: Callable[[], None] = lambda: None
     ) -> None:
-        """Append as much of a range as a mover brings. Raises as `write` does."""
+        """Append as much of a range as the mover delivers. Raises the same errors as `write`."""
         async with aclosing(move(offset, size, self._writer)) as sizes:
             async for moved in sizes:
                 self._spool.reserve(moved)

@@ -1,4 +1,4 @@
-"""Makes a text for users of the stacks that a task's process has dumped. Pure.
+"""Formats the stack dump of a task's process for users. Pure.
 
 The dump has the format of Python's `faulthandler`; see `worker/process/stacks.py`.
 """
@@ -17,7 +17,7 @@ WITHOUT_STACK = {
     Phase.LOADING: "The task's process does not respond: it may still be loading imports.",
     Phase.STORING: "The task's functions are done: its node is storing its outputs.",
 }
-"""What is said of an attempt without a stack, by the phase that its node is in."""
+"""The message for an attempt that has no stack to show, by the attempt's phase."""
 OWN_FRAMES_MAX = 8
 """How many of peerdisco's frames are shown if the task is in none of the job's functions."""
 
@@ -35,9 +35,10 @@ _Frames = tuple[tuple[str, str, str], ...]
 
 
 def shown_stacks(dump: bytes) -> str:
-    """The stack of each thread in the order of a traceback, the task's own thread first.
+    """Format each thread's stack like a traceback, starting with the task's own thread.
 
-    Calls with limits follow, those that are at the same place together.
+    The stacks of calls with limits follow. Calls with identical stacks are shown once, with a
+    count.
     """
     text = _ESCAPE.sub(lambda one: chr(int(one[1] or one[2], 16)), dump.decode(errors="replace"))
     parts = _THREAD.split(text.partition(_PROGRAM_END)[0])  # a run shows only its program
@@ -63,14 +64,14 @@ def _lines(title: str, frames: Iterable[tuple[str, str, str]]) -> list[str]:
 
 
 def _of_the_call(frames: list[tuple[str, str, str]]) -> _Frames:
-    """The frames of the user's function; none if it is not running here."""
+    """Return the frames of the user's function, or () if this stack is not inside it."""
     ours = [place for place, (file, _, _) in enumerate(frames) if file.endswith(_CALL_FILE)]
     inner = tuple(frames[ours[-1] + 1 :]) if ours else ()
     return () if inner and inner[0][0].endswith(_LOOP_FILE) else inner
 
 
 def _of_the_job(frames: list[tuple[str, str, str]]) -> list[tuple[str, str, str]]:
-    """Leave out how peerdisco has come to call the job's function, and Python's import system."""
+    """Drop the frames of Python's import system, and peerdisco's frames above the user's code."""
     frames = [one for one in frames if not one[0].startswith("<frozen importlib")]
     if starts := [place for place, (file, _, _) in enumerate(frames) if file.endswith(_RUN_FILE)]:
         return frames[starts[-1] + 1 :] or frames

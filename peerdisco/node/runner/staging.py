@@ -1,4 +1,4 @@
-"""`Stager`: turns the inputs of an attempt into files and streams that its worker can open.
+"""Stages the inputs of an attempt as files and streams that its worker can open.
 
 | URL                       | becomes                                                   |
 |---------------------------|-----------------------------------------------------------|
@@ -53,7 +53,8 @@ from peerdisco_dht import Blobs, NoSuchBlob
 STAGED = (BLOB, SEGMENT, *WEB, RAW)
 """Prefixes of URLs that this node reads itself."""
 UNKNOWN_BUNDLE = "?"
-"""Replaces the id of a bundle whose node is reachable, so that none of its tasks runs again."""
+"""Reported instead of a bundle's id if its node responds but does not know the bundle, so that the
+tasks that produced the bundle are not run again."""
 GONE = (SegmentMissing, NoDocument, LookupError, ValueError)
 """Errors that mean that the input does not exist. After any other, a retry may help."""
 
@@ -78,15 +79,15 @@ class Unreadable:
 
 
 Blame = Callable[[Exception | None], Awaitable[list[Unreadable]]]
-"""Given a stream's error (None for a wrong checksum), finds the inputs that caused it."""
+"""Takes a stream's error, or None for a checksum mismatch, and returns the inputs at fault."""
 
 
 @dataclass(slots=True)
 class Staging:
-    """What is staged for one attempt.
+    """The streams and other staging state of one attempt.
 
     Attributes:
-        streams: The streams that the attempt's worker does not know yet.
+        streams: The streams that have not been announced to the worker yet.
         blames: By stream number, the function that finds the inputs that made the stream fail.
         notes: What the attempt has read, for its stamp.
     """
@@ -136,7 +137,10 @@ class Stager:
         self.shuffle = ShuffleClient(me, rpc, self.server, config)
 
     async def blob(self, blob: str, spool: Spool, name: str) -> str:
-        """Return a blob's path, fetching it if need be. Raises what blobs raise, and OSError."""
+        """Return a blob's local path, copying it to the spool if this node has no replica.
+
+        Raises blob storage errors and OSError.
+        """
         if (path := await self._blobs.local_path(blob)) is not None:
             return path
         async with spool.creating(name) as file:
@@ -149,21 +153,23 @@ class Stager:
         return self._segments.stream(node, SegmentRead(path, offset))
 
     async def check_segment(self, url: str, digest: str, offset: int = 0) -> None:
-        """Have a node check its segment. Raises OSError: SegmentMissing unless it is intact."""
+        """Ask a node to verify its segment. Raises SegmentMissing or another OSError."""
         node, path = split_segment_url(url)
         await self._segments.check(node, SegmentRead(path, offset, digest))
 
     async def inputs(
         self, given: Sequence[Input], staging: Staging, first: int = 0
     ) -> list[LocalInput | Unreadable]:
-        """Stage inputs in order, numbering their files from `first`; failures become Unreadable.
+        """Stage inputs, and return a `LocalInput` or an `Unreadable` for each, in the same order.
 
-        Raises SpoolFull.
+        Spool files are numbered from `first`. Raises SpoolFull.
         """
         staged: dict[int, LocalInput | Unreadable] = {}
         by_node: dict[str, list[int]] = {}
         batches: list[tuple[str, list[int]]] = []
         here: list[int] = []
+        # Indexed outputs are grouped by node, so that one stream carries all outputs of a node. Raw
+        # text and local files need no download, so they are staged without concurrency.
         for number, one in enumerate(given):
             if one.digest:
                 by_node.setdefault(split_segment_url(one.urls[0])[0], []).append(number)
@@ -192,7 +198,7 @@ class Stager:
         return [staged[number] for number in range(len(given))]
 
     async def bundles(self, assignment: Assignment, staging: Staging) -> list[Unreadable]:
-        """Make streams of an attempt's bundles; returns what cannot be read."""
+        """Open a stream for each of an attempt's bundles, and return the unreadable inputs."""
         if (bundled := assignment.bundled) is None:
             return []
         bundles = decode(bundled.bundles, tuple[Bundle, ...])
@@ -212,7 +218,7 @@ class Stager:
             home = segment_url(bundle.node, job_directory(SEGMENTS, assignment.job))
             staging.add(replace(stream, table=table, home=home), blame)
 
-        # Each task begins with another node, or all would wait for the same ones.
+        # Start each task at a different node, or all tasks would queue at the same nodes.
         turn = assignment.task % max(1, len(bundles))
         await each([*bundles[turn:], *bundles[:turn]], stage, self._config.fetches_max)
         return unreadable
@@ -267,6 +273,7 @@ class Stager:
         return [Unreadable(one, reasons, is_gone=False) for one in inputs]
 
     async def _stage(self, one: Input, staging: Staging, name: str) -> LocalInput | Unreadable:
+        """Try the replicas of an input in turn, and return the first that can be opened."""
         reasons, is_gone = [], True
         for url in nearest_first(one.urls, self._me):
             try:
@@ -276,6 +283,7 @@ class Stager:
             except Exception as error:  # any error of a source; the next replica may work
                 why = why_unreadable(error)
                 reasons.append(f"{_scheme(url)}: {why}" if why else type(error).__name__)
+                # The input is gone only if every replica is. An unreachable replica may come back.
                 is_gone = is_gone and isinstance(error, GONE)
             else:
                 if url.startswith(FIXED) and can_change(one):  # a mirror of this URL can change
@@ -322,12 +330,12 @@ class Stager:
 
 
 def why_unreadable(error: Exception) -> str:
-    """Describe an error for the user; that of a missing blob has only the blob's id."""
+    """Describe an error for the user. The message of NoSuchBlob alone is only the blob's id."""
     return f"no node has {error}" if isinstance(error, NoSuchBlob) else str(error)
 
 
 def nearest_first(urls: tuple[str, ...], me: str = "") -> list[str]:
-    """Order URLs: local segments first, and last those that only the worker can open."""
+    """Sort URLs so that local segments come first, and URLs that only workers can open last."""
     ours = segment_url(me, "")
     return sorted(urls, key=lambda url: (not url.startswith(ours), prefix_of(url) not in STAGED))
 
@@ -353,7 +361,7 @@ def _scheme(url: str) -> str:
 
 
 def prefix_of(url: str) -> str:
-    """The prefix in `peerdisco_common.urls` that has the scheme of a URL, in whatever case."""
+    """Return a URL's lower-case scheme as a prefix like those in `peerdisco_common.urls`."""
     prefix = f"{_scheme(url)}:"
     return prefix if prefix == BLOB else f"{prefix}//"
 

@@ -1,7 +1,8 @@
-"""A `Stamp`: what a task's outputs depend on beside its key and its functions.
+"""Stamps record what a task's outputs depend on, other than the task's key and its functions.
 
-The node notes it while the task runs, and restores stored outputs only where their stamp still
-holds. Most tasks have an empty one. Next: `restore_or_run.py`.
+A stamp is a fingerprint of what the task read, such as the versions of its inputs. The node builds
+the stamp while the task runs. Later, `restore_or_run.py` restores the outputs only if the stamp
+still matches. Most tasks have an empty stamp.
 """
 
 from __future__ import annotations
@@ -18,12 +19,12 @@ from peerdisco_common.codec import Message, decode, encode
 from peerdisco_common.urls import BLOB, RAW
 
 FIXED = (BLOB, RAW)
-"""Prefixes of URLs that name their content."""
+"""Prefixes of URLs whose content cannot change, because the URL itself determines the content."""
 UNKNOWN = "?"
 SIDE_RESULTS_MAX = 16
-"""The most side results that a restorable task may `get`: a restore reads each again."""
+"""The most side results that a restorable task may `get`. A restore must read each one again."""
 WARNINGS_MAX = 3
-"""The most warnings in a task's stamp; the state of its job holds them."""
+"""The most warnings that a stamp keeps. They are limited because the job's state stores them."""
 
 NO_VERSION = "an input has no validator, such as an ETag, or has changed just now"
 MANY_SIDE_RESULTS = f"they get more than {SIDE_RESULTS_MAX} side results"
@@ -34,13 +35,13 @@ class Stamp(Message, frozen=True, array_like=True):
 
     Attributes:
         inputs: A hash of the versions of the inputs that can change; UNKNOWN if one has none.
-        asked: What the functions have asked about their task, with the answers.
+        asked: The attributes of `Task` that the functions have read, with their values.
         task_number: The task's number, if it was passed to a program, which may have used it.
         side_results: The keys of the side results that the task has read, with their hashes.
         output: The place, format and columns of the job's output, if the task writes that.
         installed: The versions of Python, libraries and the build; set in all and only cache
             entries.
-        partitioned_into: What the task gave `partitioned_output`; 0 if it did not call that.
+        partitioned_into: The count passed to `partitioned_output`, or 0 if it was not called.
         warnings: The task's first warnings, which a job that resumes it repeats.
     """
 
@@ -59,12 +60,12 @@ class Stamp(Message, frozen=True, array_like=True):
         return decode(data, cls) if data else cls()
 
     def encoded(self) -> bytes:
-        """The stamp as bytes; empty for the usual task."""
+        """Encode the stamp. An empty stamp, which most tasks have, takes no bytes."""
         return b"" if self == Stamp() else encode(self)
 
     @property
     def never_holds(self) -> str:
-        """Why no task of another job can have this stamp; empty if one can."""
+        """The reason why no other job can reuse these outputs, or an empty string if one can."""
         if self.inputs == UNKNOWN:
             return NO_VERSION
         if len(self.side_results) > SIDE_RESULTS_MAX:
@@ -76,7 +77,7 @@ class Stamp(Message, frozen=True, array_like=True):
 
 @dataclass(slots=True)
 class Notes:
-    """What the node and the worker have seen of an attempt so far."""
+    """The dependencies of an attempt that the node and the worker have observed so far."""
 
     versions: InputVersions = field(default_factory=InputVersions)
     side_results: InputVersions = field(default_factory=InputVersions)
@@ -119,7 +120,10 @@ def can_change(one: Input) -> bool:
 
 
 def hash_of_versions(inputs: Sequence[Input], versions: InputVersions) -> str:
-    """Hash the versions of the inputs that can change; of mirrors, only the one that was read."""
+    """Hash the versions of the inputs that can change, counting only the mirrors that were read.
+
+    Returns UNKNOWN if such an input has no version, and an empty string if no input can change.
+    """
     read = versions.by_url
     found = [
         [(url, read[url]) for url in one.urls if url in read] for one in filter(can_change, inputs)
@@ -130,5 +134,5 @@ def hash_of_versions(inputs: Sequence[Input], versions: InputVersions) -> str:
 
 
 def hash_of(value: object) -> str:
-    """A short hash, which also keeps the credentials in URLs out of stamps."""
+    """Return a short hash. Storing hashes also keeps the credentials in URLs out of stamps."""
     return blake3(encode(value)).hexdigest(16)

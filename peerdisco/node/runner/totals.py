@@ -1,4 +1,4 @@
-"""What the attempts of a node have read and written since it started."""
+"""Counts the bytes that a node's attempts have read and written since the node started."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from peerdisco.messages import Assignment, Finished
 
 @dataclass(slots=True)
 class ByteTotals:
-    """Bytes, as stored, of the attempts that have succeeded.
+    """The bytes that successful attempts have read and written, measured as stored.
 
     Attributes:
         shuffled_bytes: The size of the outputs for later stages.

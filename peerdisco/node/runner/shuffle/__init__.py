@@ -1,5 +1,6 @@
-"""The shuffle: a task asks each node once for its part of all outputs there.
+"""The shuffle moves intermediate outputs from the tasks of one stage to those of the next.
 
-`messages.py` has the protocol, `client.py` the reading side, `server.py` the side that holds the
-outputs, and `merging.py` what it does about tiny ones.
+A reading task asks each node for its partition of all the outputs on that node at once, instead of
+sending one request per output. `messages.py` defines the protocol, `client.py` reads outputs,
+`server.py` serves them, and `merging.py` merges tiny outputs so that they take fewer disk reads.
 """

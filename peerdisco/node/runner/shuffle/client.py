@@ -1,8 +1,9 @@
-"""`ShuffleClient`: makes a selection of a node's outputs a stream for a worker.
+"""The reading side of the shuffle: opens a selection of a node's outputs as a worker's stream.
 
-Outputs on this node are read where they are. Those of another come with the response if they are
-small, and else are downloaded while the worker reads (`downloads.py`). The worker checks each one.
-Whatever goes wrong, their node then reads them itself, and names all that must be recomputed.
+Outputs on this node are read in place. Small outputs from another node arrive with the response,
+and larger ones are downloaded while the worker reads them (`downloads.py`). The worker verifies
+each output's checksum. After an error, `diagnose` asks the serving node to verify the outputs and
+to list all those that must be recomputed.
 """
 
 from __future__ import annotations
@@ -42,7 +43,7 @@ UNKNOWN = "its node cannot learn from the job's coordinator which outputs these 
 
 
 class OutputsMissing(OSError):
-    """Outputs of a selection are gone or damaged; `lost` has their task or output numbers."""
+    """Some selected outputs are missing or damaged. `lost` lists their task or output numbers."""
 
     def __init__(self, lost: Sequence[int]) -> None:
         super().__init__(f"{GONE}, or {DAMAGED}")
@@ -50,11 +51,14 @@ class OutputsMissing(OSError):
 
 
 class BundleUnknown(OSError):
-    """The node cannot find a bundle. Nothing need be lost: the job may have new bundles."""
+    """The node cannot find a bundle.
+
+    This does not imply that outputs are lost, because the job may have replaced its bundles.
+    """
 
 
 class ShuffleClient:
-    """Reads outputs of all nodes for this one."""
+    """Reads outputs from any node, including this one."""
 
     def __init__(self, me: str, rpc: Peers, own: ShuffleServer, config: ExecutionConfig) -> None:
         self._me = me
@@ -66,7 +70,10 @@ class ShuffleClient:
     async def open(
         self, node: str, selection: OutputSelection, downloads: Downloads
     ) -> tuple[bytes, Stream]:
-        """Open a selection; return its table and its stream. Raises OSError; see `diagnose`."""
+        """Open a selection, and return the table of its outputs and the stream of their bytes.
+
+        Raises OSError. Pass the error to `diagnose` to find its cause.
+        """
         if node == self._me:
             selected = await self._own.select(selection)
             head = _checked(selected.head())
@@ -79,7 +86,7 @@ class ShuffleClient:
             head = await _head(pieces)
             if not head.extents:
                 return head.table, await downloads.add(head.size, read, begun=pieces)
-            async for _ in pieces:  # a connection is kept only if its response was read
+            async for _ in pieces:  # read to the end, so that the connection can be reused
                 pass
             move = partial(self._move, node, list(head.extents), downloads.turns)
             return head.table, await downloads.add(head.size, read, move=move)
@@ -105,9 +112,10 @@ class ShuffleClient:
     async def diagnose(
         self, node: str, selection: OutputSelection, error: Exception | None
     ) -> Exception:
-        """Find the cause of an error in reading a selection; None stands for a wrong checksum.
+        """Return the cause of a failed read. Pass None as `error` for a checksum mismatch.
 
-        Returns OutputsMissing if tasks must run again, LookupError if the outputs are intact.
+        OutputsMissing means that tasks must run again. LookupError means that the outputs are
+        intact, and only the copy that was read was damaged.
         """
         if isinstance(
             error, TimeoutError | ConnectionRefusedError | BundleUnknown | OutputsMissing
@@ -122,12 +130,15 @@ class ShuffleClient:
         return error or LookupError("a copy of intact outputs was damaged")
 
     async def sum(self, node: str, members: Sequence[Member]) -> bytes:
-        """Have a node sum its outputs' sizes; return the encoded `Summed`. Raises OSError."""
+        """Ask a node for its outputs' total sizes, as an encoded `Summed`. Raises OSError."""
         async with aclosing(self._exchange(node, SUM_METHOD, SumRequest(tuple(members)))) as pieces:
             return await anext(pieces)
 
     async def index(self, node: str, member: Member) -> bytes:
-        """The index of a task. Raises OSError: OutputsMissing if it is gone or damaged."""
+        """Fetch the index of a task's outputs.
+
+        Raises OutputsMissing if the index is missing or damaged, and OSError for other failures.
+        """
         timeout = self._config.fetch_timeout_s
         if not (index := await self._rpc.call(node, INDEX_METHOD, encode(member), timeout=timeout)):
             raise OutputsMissing([member.task])
@@ -149,7 +160,9 @@ class ShuffleClient:
                 size -= moved
                 yield moved
         if size:
-            extents.clear()  # they may be outdated, and must not delay each window
+            # The mover stopped early, so the extents may be out of date. Forget them, or every
+            # later window would first wait for a mover to fail.
+            extents.clear()
 
     async def _exchange(
         self, node: str, method: str, request: object, turns: asyncio.Semaphore | None = None
@@ -196,7 +209,7 @@ def _decoded(data: bytes, kind: type[T]) -> T:
 
 
 async def _unframed(pieces: AsyncIterator[bytes]) -> tuple[bytes, bytes]:
-    """The message at the beginning of a response, and the bytes that came with it."""
+    """Read the message at the start of a response. Return it and any bytes read beyond it."""
     held, start = bytearray(), len(DONE) + LENGTH_BYTES
     async for piece in pieces:
         held += piece if held else piece.lstrip(WORKING)

@@ -1,8 +1,8 @@
-"""Merges tiny outputs of many tasks into one file, in which each reader finds its own together.
+"""Merges the tiny outputs of many tasks into one file, grouped by the task that reads them.
 
-So a reader costs two reads of it, instead of one for each task. It is only a copy: the outputs
-stay, and are served if it cannot be written or read. A mover writes it if the outputs are many;
-what it contains is in `peerdisco/spec/merges.py`.
+A reader then costs two disk reads, instead of one for each producing task. The merged file is only
+a copy. The original outputs stay, and are served if the file cannot be written or read. A mover (a
+data transfer process) writes large merged files. `peerdisco/spec/merges.py` defines the format.
 """
 
 from __future__ import annotations
@@ -19,21 +19,24 @@ from peerdisco.spec.output_index import count_of, span_of
 from peerdisco.worker.messages import Extent
 
 MERGED_MIN = 8
-"""Fewer tasks, or outputs for fewer readers, are not merged."""
+"""Outputs are merged only if at least this many tasks wrote them, and this many read them."""
 MEMBERS_MAX = 512
 INDEXES_BYTES_MAX = 24 << 20
-"""The limits of one merged file, whose tasks' indexes are in memory together."""
+"""With MEMBERS_MAX, limits one merged file, because its tasks' indexes are all held in memory."""
 
 
 @dataclass(frozen=True, slots=True)
 class MergedFile:
-    """A merged file, and the `PLACE` of each reader in it."""
+    """A merged file. `places` contains one packed `PLACE` per reader, which locates its data."""
 
     path: str
     places: bytes
 
     async def read(self, disk: Disk, reader: int) -> tuple[bytes, Extent] | None:
-        """Read a reader's table and locate its bytes; None if not merged. Raises OSError."""
+        """Return a reader's table and the extent of its data, or None if it was not merged.
+
+        Raises OSError.
+        """
         offset, size, data_size, checksum = PLACE.unpack_from(self.places, reader * PLACE.size)
         if offset < 0:
             return None
@@ -51,7 +54,10 @@ async def merge_outputs(
     indexes: Sequence[bytes],
     starts: Sequence[int],
 ) -> MergedFile | None:
-    """Write a merged file; None if it is of no use or would fill the disk. Raises OSError."""
+    """Write a merged file. Raises OSError.
+
+    Returns None if merging would not help, or would leave less than a tenth of the disk free.
+    """
     spans = [span_of(index, 0, count_of(index)) for index in indexes if index]
     size = sum(end - begin for begin, end in spans)
     blocks_max = sum(min(count_of(index), len(starts)) for index in indexes)

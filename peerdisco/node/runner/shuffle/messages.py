@@ -1,7 +1,8 @@
 """The requests and responses of the shuffle. Pure.
 
-A response is a stream: `WORKING` from time to time, so that a long merge causes no timeout; then
-`DONE`, the length of a message in 4 bytes and that message; and after a `Head` the requested bytes.
+A response is a stream. While the server prepares it, the server sends `WORKING` at intervals, so
+that a long merge causes no timeout. It then sends `DONE`, the length of a message in 4 bytes, and
+the message. If the message is a `Head`, the requested bytes follow.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ LENGTH_BYTES = 4
 
 
 class OutputSelection(Message, frozen=True, array_like=True):
-    """Outputs on one node. Read one after the other they are a stream, always of the same bytes.
+    """A list of outputs on one node. Concatenated, they always form the same stream of bytes.
 
     Attributes:
         outputs: The path and digest of each output; tables and `lost` use their positions here.
@@ -35,13 +36,13 @@ class OutputSelection(Message, frozen=True, array_like=True):
 
 
 class ReadRequest(Message, frozen=True, array_like=True):
-    """Requests a range of a selection's stream; it may end before `size`.
+    """Requests a range of a selection's stream. The stream may end before `size` bytes.
 
     Attributes:
         is_first: Whether the reader still needs the table.
         verifies: Whether the node reads the outputs itself, to find the damaged ones.
-        was_damaged: Whether the reader has got bytes with a wrong checksum.
-        bulk_bytes: Unless 0: the size of streams from which the reader's mover pulls the bytes.
+        was_damaged: Whether the reader has received bytes with a wrong checksum.
+        bulk_bytes: The minimum stream size that the reader fetches with a mover; 0 for never.
     """
 
     selection: OutputSelection
@@ -61,7 +62,7 @@ class Head(Message, frozen=True, array_like=True):
         table: Lists the outputs in the stream; see `peerdisco/spec/output_index.py`.
         lost: The tasks, or numbers of outputs, that are gone or damaged.
         is_unknown: The job's coordinator has no such bundle any more, or does not respond.
-        extents: Where the whole stream is, for the reader's mover; then no bytes follow either.
+        extents: The stream's file ranges, for the reader's mover. If they are set, no bytes follow.
     """
 
     size: int = 0
@@ -72,7 +73,7 @@ class Head(Message, frozen=True, array_like=True):
 
 
 class SumRequest(Message, frozen=True, array_like=True):
-    """Requests how much some tasks have written under each label."""
+    """Requests the total bytes and records that some tasks have written under each label."""
 
     members: tuple[Member, ...]
 

@@ -1,7 +1,8 @@
-"""`ShuffleServer`: serves selections of this node's outputs, and sums their sizes.
+"""The serving side of the shuffle: sends selections of this node's outputs, and sums sizes.
 
-A reader names a *bundle* by its id alone. This node asks the job's coordinator once which tasks are
-in it, and merges their outputs if they are tiny (`merging.py`).
+A *bundle* is a group of tasks whose outputs are on this node. Readers refer to a bundle only by its
+id. On the first request, this node asks the job's coordinator which tasks the bundle contains, and
+merges their outputs if they are tiny (`merging.py`).
 """
 
 from __future__ import annotations
@@ -55,10 +56,11 @@ from peerdisco_common.codec import decode, encode
 logger = logging.getLogger(__name__)
 
 BUNDLES_MAX = 1000
-"""How many bundles a node remembers; for others it asks the coordinator again."""
+"""How many bundles a node caches. It asks the coordinator again for a bundle that was evicted."""
 
 FindBundle = Callable[[str, int, str], Awaitable[BundleContents | None]]
-"""Asks a job's coordinator for a bundle, by the reading stage and its id; None if it is unknown."""
+"""Takes a job, the reading stage and a bundle id, and asks the job's coordinator for the bundle.
+Returns None if the bundle is unknown."""
 
 
 @dataclass(slots=True)
@@ -109,7 +111,7 @@ class _Bundle:
 
 
 class ShuffleServer:
-    """This node's side of all shuffles."""
+    """Serves this node's intermediate outputs to the tasks of all jobs."""
 
     def __init__(
         self,
@@ -133,12 +135,18 @@ class ShuffleServer:
         rpc.serve(INDEX_METHOD, self._serve_index)
 
     async def run(self) -> None:
-        """Host the preparation of bundles, which must outlive the reader that asked first."""
+        """Own the background tasks that prepare bundles, until cancelled.
+
+        Many readers wait for one preparation, so it must survive the reader that requested it.
+        """
         async with background() as self._spawn:
             await asyncio.Event().wait()
 
     def forget(self, job: str, stage: int | None = None) -> bool:
-        """Drop the bundles of a job or a stage, before their files are removed; False if none."""
+        """Drop the bundles of a job or a stage, and return True if there were any.
+
+        Call this before removing their files.
+        """
         keys = [
             key
             for key, one in self._bundles.items()
@@ -171,6 +179,7 @@ class ShuffleServer:
             async for sign in signs:
                 yield sign
         head = selected.head(with_table=request.is_first)
+        # Send only the location of a large stream. The reader's mover fetches the bytes.
         if request.bulk_bytes and head.size >= max(request.bulk_bytes, self._movers.bytes_min):
             yield _framed(replace(head, extents=tuple(selected.extents)))
             return
@@ -226,7 +235,7 @@ class ShuffleServer:
                     since = loop.time()
 
     async def _select(self, request: ReadRequest, selected: Selected) -> AsyncGenerator[None, None]:
-        """Fill `selected`, yielding after each step so that the caller can send signs of life."""
+        """Fill `selected`, yielding after each step so that the caller can send keepalives."""
         selection = request.selection
         for number, (path, digest) in enumerate(selection.outputs):
             directory, _, name = path.rpartition("/")
@@ -247,6 +256,7 @@ class ShuffleServer:
             yield
         selected.is_unknown = bundle.groups is None
         for members, merged in bundle.groups or ():
+            # Verification must read the original outputs, so it bypasses the merged file.
             labels = None if request.verifies else selection.labels
             if merged and labels and await self._add_merged(bundle, merged, labels[0], selected):
                 continue
@@ -255,6 +265,8 @@ class ShuffleServer:
                 async for _ in self._add(member, part, request, selected):
                     yield
                 yield
+        # The reader saw a bad checksum although the originals are intact, so the merged copy may be
+        # damaged.
         if request.was_damaged and not selected.lost:
             bundle.unmerge()
 
@@ -320,6 +332,7 @@ class ShuffleServer:
     def _bundle(self, selection: OutputSelection) -> _Bundle:
         key = selection.job, selection.bundle
         bundle = self._bundles.use(key)
+        # A failed lookup is not cached, because the coordinator may only have been unreachable.
         if bundle is None or (bundle.prepared.is_set() and bundle.groups is None):
             bundle = self._bundles[key] = _Bundle(selection.stage)
             if self._spawn is None:  # the node is starting
@@ -373,7 +386,7 @@ def _framed(message: Head | Summed) -> bytes:
 
 
 def ranges_in(extents: Sequence[Extent], start: int, stop: int) -> list[FileRange]:
-    """Split a range of the joined extents into the ranges of their files."""
+    """Return the file ranges that hold bytes `start` to `stop` of the concatenated extents."""
     found, at = [], 0
     for extent in extents:
         first, last = max(start - at, 0), min(stop - at, extent.size)
