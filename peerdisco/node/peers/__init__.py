@@ -1,10 +1,13 @@
-"""Peer HTTP on TCP: calls, streams and links between nodes that have proved who they are.
+"""The transport between authenticated nodes: calls, streams and links over HTTP.
 
-`Peers` is what the rest of the node uses. It offers three forms of exchange (`call`, `fetch`,
-`push`), each with a `serve` twin, and `links`, one long-lived ordered stream of frames per pair of
-nodes. Small calls share a stream too (`calls.py`); everything else is a request of its own. No
-protocol lives here: methods are names, bodies are bytes. Its `movers` copy large ranges of files
-through the same port (`peerdisco/machine.py`).
+The rest of the node uses this package through `Peers`, which offers three kinds of exchange. `call`
+sends bytes and returns bytes, `fetch` returns a stream, and `push` sends a stream. Each has a
+matching `serve` method that registers a handler. `Peers.links` provides one long-lived, ordered
+stream of frames to each peer.
+
+Small calls to a peer share one connection (`calls.py`). Every other exchange is a separate HTTP
+request. This package knows no application protocol: a method is a name, and a body is bytes.
+Movers, the processes that copy large ranges of files, use the same port (`peerdisco/machine.py`).
 """
 
 from peerdisco.node.peers.calls import NotServed

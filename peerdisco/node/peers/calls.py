@@ -1,10 +1,11 @@
-"""Calls to peers, over one long-lived stream to each, and a node's calls to itself.
+"""Multiplexes calls to each peer over one WebSocket, and serves a node's calls to itself.
 
-An HTTP request for each small call would cost ten times as much as the call itself. So calls are
-frames on a WebSocket that the caller opens, and their responses return on it in any order. The
-stream is opened with the first call, closed when idle, and abandoned when a response is overdue and
-nothing else arrives either: after a partition a new connection is quicker than waiting for the old
-one. Long bodies use separate requests (see `service.py`), so that they delay no other call.
+A separate HTTP request would cost about ten times as much as a small call itself. Calls are
+therefore sent as frames on a WebSocket that the caller opens. Responses may return in any order,
+and are matched to requests by number. Calls with long bodies use separate HTTP requests (see
+`service.py`), so that they do not delay other calls.
+
+The stream is opened by the first call and closed when it is idle. The frames are:
 
     request   number (8 bytes) | length of method (2) | method | body
     response  number (8 bytes) | outcome (1) | body
@@ -42,7 +43,7 @@ class NotServed(ConnectionError):
 
 
 class CallOutcome(enum.IntEnum):
-    """What became of a call."""
+    """The status code in a response frame."""
 
     DONE = 0
     NOT_SERVED = 1
@@ -52,13 +53,13 @@ class CallOutcome(enum.IntEnum):
 
 
 def encode_request(number: int, method: str, body: bytes) -> bytes:
-    """The frame of a request."""
+    """Return the frame for a request."""
     name = method.encode()
     return _REQUEST.pack(number, len(name)) + name + body
 
 
 def decode_request(frame: bytes) -> tuple[int, str, bytes]:
-    """Number, method and body of a request; raises ValueError for a malformed frame."""
+    """Return a request's number, method and body. Raises ValueError for a malformed frame."""
     try:
         number, length = _REQUEST.unpack_from(frame)
     except struct.error as error:
@@ -68,12 +69,12 @@ def decode_request(frame: bytes) -> tuple[int, str, bytes]:
 
 
 def encode_response(number: int, outcome: CallOutcome, body: bytes) -> bytes:
-    """The frame of a response."""
+    """Return the frame for a response."""
     return _RESPONSE.pack(number, outcome) + body
 
 
 class _Stream:
-    """A stream to one peer, being opened or open."""
+    """The connection to one peer, which may still be opening, and its pending calls."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop
@@ -99,15 +100,16 @@ class _Stream:
             future.set_exception(ConnectionResetError("the peer failed to handle the call"))
 
     def fail(self, error: Exception) -> None:
-        """Fail the pending calls of a lost stream: their outcome is unknown."""
+        """Fail all pending calls after the stream is lost. The peer may have executed them."""
         if not self.opened.done():
             self.opened.set_exception(error)
-            self.opened.exception()  # its caller may be gone
+            # Mark the exception as retrieved. If the caller is gone, asyncio would log it.
+            self.opened.exception()
         pending, self.pending = self.pending, {}
         for future in pending.values():
             if not future.done():
                 future.set_exception(ConnectionResetError(f"connection lost: {error}"))
-                future.exception()  # its caller may be gone
+                future.exception()  # mark it as retrieved, as above
 
 
 class Calls:
@@ -121,7 +123,7 @@ class Calls:
 
     @contextlib.asynccontextmanager
     async def running(self) -> AsyncIterator[None]:
-        """Calls can be made while the block runs."""
+        """Allow calls within the block, and close all streams when it ends."""
         async with asyncio.TaskGroup() as self._tasks:
             try:
                 yield
@@ -132,7 +134,7 @@ class Calls:
                     stream.task.cancel()
 
     async def call(self, peer: str, method: str, body: bytes, timeout: float) -> bytes:
-        """Call a peer, and return its response within `timeout` s; raises like `Peers.call`."""
+        """Call a peer and return its response. Raises the same errors as `Peers.call`."""
         stream = self._streams.get(peer) or self._open(peer)
         if len(stream.pending) >= PENDING_MAX:
             raise ConnectionError(f"too many pending calls to {peer} (limit {PENDING_MAX})")
@@ -150,6 +152,8 @@ class Calls:
                 await socket.send_bytes(encode_request(number, method, body))
                 return await response
         except TimeoutError:
+            # Nothing at all has arrived since this call began, so the connection may be dead. After
+            # a partition, reconnecting is faster than waiting for TCP to recover.
             if stream.opened.done() and stream.received_at < began:
                 self._give_up(peer, stream)
             raise
@@ -192,7 +196,7 @@ class Calls:
             stream.fail(error)
 
     async def _receive(self, stream: _Stream, socket: aiohttp.ClientWebSocketResponse) -> bool:
-        """Receive one response; False when the stream has ended."""
+        """Receive one response. Return False if the stream has ended or is idle."""
         try:
             message = await socket.receive(IDLE_S)
         except TimeoutError:
@@ -204,10 +208,11 @@ class Calls:
 
 
 class OwnCalls:
-    """Serves the calls of this node to itself: no network, but the same guarantees.
+    """Serves this node's calls to itself, without the network but with the same guarantees.
 
-    A handler runs to its end even if the caller has given up, as it would on another node. One that
-    was cancelled halfway would release its locks while its commit is still in flight.
+    A handler runs to completion even if its caller times out or is cancelled, as it would on
+    another node. A handler that was cancelled halfway would release its locks while its commit was
+    still in flight.
     """
 
     def __init__(self, me: str, handlers: Handlers, failures: tuple[type[Exception], ...]) -> None:
@@ -229,7 +234,7 @@ class OwnCalls:
                     task.cancel()
 
     async def call(self, method: str, body: bytes, timeout: float) -> bytes:
-        """Run this node's own handler, waiting up to `timeout` s; raises like `Peers.call`."""
+        """Run a local handler and return its response. Raises the same errors as `Peers.call`."""
         handler = self._handlers.calls.get(method)
         if handler is None:
             raise ConnectionError(f"this node does not support {method}")
@@ -252,12 +257,14 @@ class OwnCalls:
             return response
         if isinstance(response, OSError) or not isinstance(response, self._failures):
             raise response
+        # Report an expected failure in the same way as a remote peer's failure.
         raise ConnectionResetError(f"{method}: {response}") from response
 
     async def _handle(self, method: str, handler: CallHandler, body: bytes) -> bytes | Exception:
-        """Run a handler, and return its response or its error, which must not end the task group.
+        """Run a handler, and return its response or its exception.
 
-        The error is logged here, since the caller may be gone.
+        Raising the exception would cancel the whole task group. It is logged here because the
+        caller may no longer be waiting.
         """
         try:
             return await handler(self._me, body)

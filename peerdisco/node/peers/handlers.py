@@ -1,4 +1,7 @@
-"""The handler of each method that this node serves."""
+"""The registry of handlers for requests from peers.
+
+Every handler receives the sender's node id and the request's body.
+"""
 
 from __future__ import annotations
 
@@ -10,7 +13,7 @@ PushHandler = Callable[[str, bytes, AsyncIterator[bytes]], Awaitable[bytes]]
 
 
 class Handlers:
-    """The methods that this node serves, by form of exchange."""
+    """Maps method names to handlers, separately for calls, fetches and pushes."""
 
     def __init__(self) -> None:
         self.calls: dict[str, CallHandler] = {}
@@ -22,7 +25,7 @@ class Handlers:
         self.calls[method] = handler
 
     def serve_fetch(self, method: str, handler: FetchHandler) -> None:
-        """Serve `fetch`es of a method with an async generator."""
+        """Register an async generator as the handler for a method's fetches."""
         assert method not in self.fetches, f"{method} already has a handler"
         self.fetches[method] = handler
 

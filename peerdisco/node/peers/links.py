@@ -1,8 +1,8 @@
-"""Links: one long-lived, ordered stream of frames to each peer that frames are sent to.
+"""Links are long-lived, ordered, one-way streams of frames to peers. Raft uses them.
 
-A link is a WebSocket that the sender opens, and is kept as long as it works. If it breaks and the
-peer refuses a new one, the peer's process is most likely gone, and `link_lost` reports that at
-once. Queues are bounded and drop frames: their sender (Raft) retransmits what matters.
+A link is a WebSocket that the sender opens on its first frame, and reopens when it breaks. Delivery
+is not guaranteed. Frames are dropped when a peer's queue is full, and frames in flight are lost
+when a link breaks. Raft retransmits whatever it still needs.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ HEALTHY_AFTER_S = 1.0
 """A link that lasted this long was healthy, and is reopened without a pause."""
 CONNECT_TIMEOUT_S = 3.0
 RETRIES_MAX = 20
-"""Attempts to reconnect after which a link is given up and its frames dropped."""
+"""After this many consecutive failures, a link is abandoned and its queued frames are dropped."""
 
 Connect = Callable[[str], AbstractAsyncContextManager[aiohttp.ClientWebSocketResponse]]
 
@@ -44,7 +44,7 @@ class Links:
 
     @contextlib.asynccontextmanager
     async def running(self) -> AsyncIterator[None]:
-        """Links are opened and frames are sent while the block runs."""
+        """Open links and send their frames within the block. Earlier frames wait in the queues."""
         async with asyncio.TaskGroup() as self._tasks:
             for peer in self._queues:
                 self._start(peer)
@@ -55,7 +55,7 @@ class Links:
                     task.cancel()
 
     def send(self, peer: str, frame: bytes) -> bool:
-        """Queue a frame for a peer; False when it was dropped because the queue is full."""
+        """Queue a frame for a peer. Return False if it was dropped because the queue is full."""
         queue = self._queues.get(peer)
         if queue is None:
             queue = self._queues[peer] = asyncio.Queue(QUEUED_FRAMES_MAX)
@@ -80,6 +80,8 @@ class Links:
                 async with self._connect(peer) as socket:
                     made_at = loop.time()
                     await _pump(queue, socket)
+                # A link that closes right after opening counts as a failure. Otherwise a peer that
+                # accepts and closes connections would cause a busy loop.
                 if loop.time() - made_at >= HEALTHY_AFTER_S:
                     backoff.reset()
                     failures = 0
@@ -87,6 +89,8 @@ class Links:
                     failures += 1
                 logger.debug("link_closed peer=%s", peer)
             except OSError as error:
+                # A refusal means that nothing listens on the port, so the peer's process has most
+                # likely exited. Report that now, instead of waiting for a timeout to show it.
                 if isinstance(error, ConnectionRefusedError):
                     self._link_lost(peer)
                 logger.debug("link_failed peer=%s error=%r", peer, error)
@@ -98,7 +102,7 @@ class Links:
 
 
 async def _pump(queue: asyncio.Queue[bytes], socket: aiohttp.ClientWebSocketResponse) -> None:
-    """Send queued frames until the socket closes. What is in flight then may be lost."""
+    """Send queued frames until the socket closes. Frames in flight at that time may be lost."""
 
     async def send() -> None:
         try:
@@ -107,6 +111,7 @@ async def _pump(queue: asyncio.Queue[bytes], socket: aiohttp.ClientWebSocketResp
         except (ConnectionError, aiohttp.ClientError):
             await socket.close()
 
+    # The peer sends no frames, but reading is how we answer its pings and notice a close.
     async def watch() -> None:
         with contextlib.suppress(ConnectionError):  # the peer closed before our pong was sent
             while not socket.closed:

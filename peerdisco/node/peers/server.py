@@ -1,4 +1,4 @@
-"""The accepting side of peer HTTP."""
+"""The HTTP server that authenticates peers and dispatches their requests to handlers."""
 
 from __future__ import annotations
 
@@ -20,15 +20,16 @@ from peerdisco_webui.http.wire import slices
 logger = logging.getLogger(__name__)
 
 BODY_BYTES_MAX = 64 * 1024 * 1024
-"""Longest body of a `call`, and of a link's frame."""
+"""The maximum size of a call's body, and of a frame on a link."""
 
 ARGUMENT_BYTES_MAX = 4 * 1024 * 1024
-"""Longest argument that precedes a pushed stream."""
+"""The maximum size of the body that precedes the stream in a push."""
 
 PIECE_BYTES = 1 << 20
 LINK_HEARTBEAT_S = 10.0
 CALLS_HEARTBEAT_S = 90.0
-"""Idle streams are pinged after this. Callers close theirs sooner, so only orphans get a ping."""
+"""An idle call stream is pinged after this time. Callers close idle streams sooner, so only streams
+whose caller has vanished are pinged."""
 H = TypeVar("H")
 SENDER = web.RequestKey("sender", str)
 
@@ -43,10 +44,10 @@ def peer_app(
     open_routes: web.RouteTableDef,
     failures: tuple[type[Exception], ...],
 ) -> web.Application:
-    """The application behind the peer port.
+    """Create the web application for the peer port.
 
-    `open_routes` are the only ones that an unauthenticated caller may reach. `failures` are the
-    exceptions of handlers that are not bugs.
+    Unauthenticated callers can reach only `open_routes`. `failures` lists the exception types that
+    handlers are expected to raise, and that do not indicate a bug.
     """
     public = {route.path for route in open_routes if isinstance(route, web.RouteDef)}
 
@@ -124,7 +125,7 @@ class _Server:
         return await self._respond(request, handler(request[SENDER], argument, _pieces(request)))
 
     async def _respond(self, request: web.Request, response: Awaitable[bytes]) -> web.Response:
-        """The handler's response; 503 if a disk or a third node failed, which is not a bug."""
+        """Return the handler's response, or 503 for an expected failure such as a disk error."""
         try:
             return web.Response(body=await response)
         except self._failures as error:
@@ -182,13 +183,14 @@ class _Server:
         receive: Callable[[bytes], None],
         socket: web.WebSocketResponse,
     ) -> web.StreamResponse:
-        """Receive frames until the stream ends or delivers a malformed one."""
+        """Pass each frame to `receive`, until the stream ends or a frame is malformed."""
         try:
             await socket.prepare(request)
         except ConnectionError as error:  # the peer left during the handshake
             logger.debug("stream_refused error=%r", error)
             return web.Response(status=503)
         self._streams.append(request)
+        # If shutdown began during the handshake, `close_streams` has missed this stream.
         if self._is_stopping:
             _hang_up(request)
         try:
@@ -212,7 +214,7 @@ class _Server:
 
 
 async def _hand_over(movers: Movers, request: web.Request) -> web.Response:
-    """Leave a connection to a mover; see `peerdisco/host/movers/connections.py`."""
+    """Hand a connection over to a mover; see `peerdisco/host/movers/connections.py`."""
     transport = request.transport
     # A TLS connection that is closing has a transport, but no socket any more.
     if transport is None or (socket := transport.get_extra_info("socket")) is None:
@@ -221,7 +223,7 @@ async def _hand_over(movers: Movers, request: web.Request) -> web.Response:
         movers.serve(request[SENDER], socket.fileno())
     except OSError as error:
         raise web.HTTPServiceUnavailable(text=str(error)) from None
-    # No await from here on: the next bytes that arrive are the mover's.
+    # Do not await from here on. The event loop would read bytes that are meant for the mover.
     transport.write(b"HTTP/1.1 101 Switching Protocols\r\n\r\n")
     transport.abort()
     return web.Response()
@@ -244,7 +246,7 @@ def _find(handlers: dict[str, H], request: web.Request) -> H:
 
 
 async def _pieces(request: web.Request) -> AsyncIterator[bytes]:
-    """The rest of a request's body; raises ConnectionResetError when it was cut short."""
+    """Yield the rest of a request's body. Raises ConnectionResetError if it is truncated."""
     try:
         async for piece in request.content.iter_chunked(PIECE_BYTES):
             yield piece

@@ -1,4 +1,4 @@
-"""`Peers`: the calling side of peer HTTP, and both sides put together."""
+"""`Peers` sends requests to other nodes, and runs the server that receives their requests."""
 
 from __future__ import annotations
 
@@ -32,24 +32,26 @@ from peerdisco_webui.http.wire import slices
 logger = logging.getLogger(__name__)
 
 FETCHES_PER_PEER_MAX = 64
-"""Fetches from one peer beyond this number wait. Calls, links and pushes have other connections."""
+"""The maximum number of concurrent fetches from one peer; further fetches wait. Calls, links and
+pushes use a separate connection pool, so fetches cannot starve them."""
 KEEP_ALIVE_S = 60.0
 STREAMED_BODY_BYTES_MAX = 256 << 10
-"""Longer bodies do not share the stream of calls, since they would delay those behind them."""
+"""A call with a longer body is sent as its own HTTP request, so that it delays no other calls."""
 CLOSE_TIMEOUT_S = 1.0
 """How long closing a stream waits for the peer's close frame."""
 READ_AHEAD_BYTES = 512 << 10
-"""The read buffer of a stream; the library's 64 KiB would pause the socket all the time."""
+"""The size of a stream's read buffer. With aiohttp's 64 KiB, the socket would pause constantly."""
 SHUTDOWN_TIMEOUT_S = 1.0
 UNUSED_HEADERS = ("Accept", "Accept-Encoding", "Content-Type", "User-Agent")
 """Headers that aiohttp would add to each request, and that no peer reads."""
 
 
 class Peers:
-    """Exchanges with other nodes over TCP.
+    """Sends requests to other nodes, and serves their requests.
 
-    Errors of `call`, `fetch` and `push` are OSErrors. ConnectionError means that the peer did not
-    accept the request; after TimeoutError and ConnectionResetError the outcome is unknown.
+    `call`, `fetch` and `push` raise subclasses of OSError. After TimeoutError or
+    ConnectionResetError, the peer may or may not have executed the request. Any other
+    ConnectionError means that the peer did not accept the request.
     """
 
     def __init__(
@@ -63,7 +65,7 @@ class Peers:
         failures: tuple[type[Exception], ...] = (OSError,),
         movers: Callable[[PeerPort], Movers] = lambda _: NoMovers(),
     ) -> None:
-        """`failures` are the exceptions of handlers that are not bugs, such as a disk's."""
+        """`failures` lists the exceptions that handlers may raise without it being a bug."""
         self.me = me
         self._failures = failures
         self.security = security
@@ -91,7 +93,7 @@ class Peers:
     async def listening(
         self, hosts: str | None, port: int, open_routes: web.RouteTableDef
     ) -> AsyncIterator[None]:
-        """Accept and call peers while the block runs; on all interfaces if `hosts` is None."""
+        """Serve and allow requests within the block. If `hosts` is None, use all interfaces."""
         app = peer_app(
             self._handlers, self._on_frame, self.movers, self.security, open_routes, self._failures
         )
@@ -119,7 +121,7 @@ class Peers:
             await runner.cleanup()
 
     async def call(self, peer: str, method: str, body: bytes, *, timeout: float) -> bytes:
-        """Send a body, get a body, within `timeout` seconds."""
+        """Send a request to a peer, and return its response within `timeout` seconds."""
         if peer == self.me:
             return await self._own_calls.call(method, body, timeout)
         if len(body) > STREAMED_BODY_BYTES_MAX:
@@ -130,7 +132,7 @@ class Peers:
     async def call_address(
         self, address: Address, method: str, body: bytes, *, timeout: float
     ) -> bytes:
-        """Like `call`, to whichever node of this cluster listens at an address."""
+        """Like `call`, but accept any node of this cluster that listens at the address."""
         return await self._call(
             _base(address, self._context is not None), ANY_NODE, method, body, timeout
         )
@@ -139,7 +141,10 @@ class Peers:
     async def fetch(
         self, peer: str, method: str, body: bytes, *, timeout: float
     ) -> AsyncIterator[AsyncIterator[bytes]]:
-        """Send a body, get a stream; fails after `timeout` seconds without a byte."""
+        """Send a request, and yield its response as a stream of pieces.
+
+        A fetch from another node fails if no bytes arrive for `timeout` seconds.
+        """
         if peer == self.me:
             async with contextlib.aclosing(self._handlers.fetches[method](self.me, body)) as own:  # type: ignore[type-var]  # handlers are async generators
                 yield own
@@ -163,9 +168,10 @@ class Peers:
         timeout: float,
         size: int | None = None,
     ) -> bytes:
-        """Send a body and a stream, get a body; fails after `timeout` s without progress.
+        """Send `body` followed by the stream `source`, and return the peer's response.
 
-        With a `size` the stream is sent without chunk framing, which would copy every piece.
+        A push to another node fails after `timeout` seconds without progress. Pass the stream's
+        `size` if it is known. That avoids chunked encoding, which copies every piece.
         """
         if peer == self.me:
             return await self._handlers.pushes[method](self.me, body, source)
@@ -242,7 +248,7 @@ class Peers:
                     compress=0,
                 ) as socket,
             ):
-                until_made.reschedule(None)  # a stream lasts as long as it works
+                until_made.reschedule(None)  # the timeout applies only to connecting
                 yield socket
 
     def _target(self, peer: str) -> tuple[str, str]:
@@ -253,7 +259,7 @@ class Peers:
 
 
 def _new_session(connections_per_peer_max: int = 0) -> aiohttp.ClientSession:
-    """Create a pool of connections to peers; a limit of 0 means none."""
+    """Create a connection pool for requests to peers. A limit of 0 means unlimited."""
     return aiohttp.ClientSession(
         connector=aiohttp.TCPConnector(
             limit=0, limit_per_host=connections_per_peer_max, keepalive_timeout=KEEP_ALIVE_S
@@ -271,7 +277,7 @@ def _base(address: Address, secure: bool) -> str:
 
 def _refuse_failure(response: aiohttp.ClientResponse) -> None:
     if response.status >= 500:
-        # The handler was started: how far it got is unknown.
+        # The handler may have had effects, so raise the error that means "outcome unknown".
         raise ConnectionResetError(f"{response.url.path}: the peer returned HTTP {response.status}")
     if response.status != 200:
         raise ConnectionError(f"{response.url.path}: the peer returned HTTP {response.status}")
