@@ -1,1 +1,1 @@
-"""Who may use a node: its tokens, the users of its machine, and the hosts it may deploy to."""
+"""Access control for a node's client port, and the cluster's stores of tokens and secrets."""

@@ -1,7 +1,8 @@
-"""Access to a node's client port: tokens, and users of its machine.
+"""Decides who may use a node's client port: holders of tokens, and users of the same machine.
 
-A token is an expiry time signed by the cluster, so every node accepts it unless it is in
-`token_list.py` as revoked. What it allows is the purpose for which it was signed.
+A token contains a *grant*, which is an expiry time and a nonce signed with the cluster's secret.
+Any node can therefore verify a token, and only needs `token_list.py` to learn of revocations. The
+purpose for which the grant was signed determines what the token allows.
 """
 
 from __future__ import annotations
@@ -43,7 +44,8 @@ from peerdisco_webui import Access, OwnUser, Policy, any_client
 
 PURPOSE = "api"
 READ_PURPOSE = "api/read"
-"""The purpose that read-only tokens are signed for. Earlier releases refuse it."""
+"""The purpose that read-only tokens are signed for. Earlier releases do not know this purpose, so
+they reject such tokens instead of granting full access."""
 ACCESS = {PURPOSE: Access.ADMIN, READ_PURPOSE: Access.READ}
 CLIENT_GRANT_LIFE_S = 30 * 86400.0
 SPARE_ADDRESSES_MAX = 2
@@ -63,18 +65,19 @@ class ClientAccess:
 
     @property
     def is_open(self) -> bool:
-        """Whether nobody who reaches the client port needs a token."""
+        """Whether everyone who can reach the client port may use it without a token."""
         config = self._config
         return is_loopback(config.http_host) and config.local_users is not LocalUsers.OWN
 
     def policy(self) -> Policy:
+        """Return the access policy of the client port. Only a loopback port trusts local users."""
         if not is_loopback(self._config.http_host):
             return Policy(self._verify, lambda _: False, self.confirmed, self._name_of)
         trusts = any_client if self.is_open else OwnUser(self._machine.from_own_user)
         return Policy(self._verify, trusts, self.confirmed, self._name_of)
 
     def public_policy(self) -> Policy:
-        """The access policy of a port on a trusted network."""
+        """Return the access policy for a port on a trusted network, where no token is needed."""
         return Policy(self._verify, any_client, self.confirmed, self._name_of)
 
     @property
@@ -94,7 +97,7 @@ class ClientAccess:
         return grant, entry
 
     def identify(self, token: str) -> TokenEntry | None:
-        """Decode a client or join token into a list entry; None if this cluster did not sign it."""
+        """Return the list entry for a client or join token, or None if it is not this cluster's."""
         for purpose in (*ACCESS, JOIN_PURPOSE):
             if grant := read_grant(self._secret, purpose, grant_in(token)):
                 return TokenEntry(
@@ -109,9 +112,11 @@ class ClientAccess:
     def client_string(
         self, address: Address, grant: str = "", others: Sequence[Member] = ()
     ) -> str:
-        """Build a value for PEERDISCO; without `grant`, a fresh one is issued if one is needed.
+        """Build a value for the PEERDISCO environment variable.
 
-        A node cut off from the majority refuses strict grants, so their strings name `others` too.
+        If `grant` is empty and the port needs a token, a new grant is issued. A node that is cut
+        off from the majority refuses strict grants, so a string with a strict grant also lists the
+        addresses of some `others`.
         """
         if self.is_open and not grant:
             return format_address(address)
@@ -124,10 +129,11 @@ class ClientAccess:
         return str(Token(CLIENT_PREFIX, authority, grant, (address, *spares)))
 
     async def confirmed(self, token: str) -> str:
-        """Check a token against the revocation list; return its grant, or "" if it is invalid.
+        """Check a token against the revocation list. Return its grant, or "" if it is invalid.
 
-        Raises Unauthorized if it was revoked, or is strict and has expired: it must not count as no
-        token, which gives a trusted local user full access. Raises Unconfirmed.
+        Raises Unauthorized if the token was revoked, or is strict and has expired. Such a token
+        must not be treated as absent, because a trusted local user without a token has full access.
+        Raises Unconfirmed if the token is strict and the list cannot be read.
         """
         grant, _ = self._read(token)
         if grant is None:
@@ -163,7 +169,7 @@ class ClientAccess:
 
 
 def _open_ports(members: Sequence[Member]) -> list[Address]:
-    """The non-loopback client ports of the members that support revoking tokens."""
+    """Return the non-loopback client addresses of the members that support token revocation."""
     facts = [facts_of(one.metadata.get(FACTS_KEY)) for one in members]
     found = []
     for one in facts:
@@ -173,10 +179,11 @@ def _open_ports(members: Sequence[Member]) -> list[Address]:
 
 
 async def local_users(disk: Disk, setting: bool | None) -> LocalUsers:
-    """The users of this machine that need no token: from the setting, else the data directory.
+    """Return which users of this machine need no token, from the setting or the data directory.
 
-    Releases that wrote no `local-users` file admitted every user. Their data directories keep that
-    until it is configured. Call this before anything else is written to the directory.
+    Earlier releases admitted every local user, and wrote no `local-users` file. Their data
+    directories keep that behaviour until the setting is given. Call this before anything else is
+    written to the directory, because an existing node key is what identifies an old directory.
     """
     if await disk.size(LOCAL_USERS_PATH) is None:
         was_used = await disk.size(KEY_PATH) is not None
@@ -199,7 +206,7 @@ def is_left_open(config: NodeConfig) -> bool:
 
 
 def left_open(living: Sequence[Member]) -> tuple[str, ...]:
-    """A warning that names the nodes that still admit all local users; empty if there are none."""
+    """Return a warning about nodes that admit all local users since an upgrade, or () if none."""
     names = [name_of(one) for one in living if facts_of(one.metadata.get(FACTS_KEY)).left_open]
     if not names:
         return ()
@@ -212,7 +219,7 @@ def left_open(living: Sequence[Member]) -> tuple[str, ...]:
 
 
 def open_to_network(living: Sequence[Member]) -> tuple[str, ...]:
-    """A warning that names the nodes that serve remote Disco clients; empty if none does."""
+    """Return a warning about nodes that serve remote Disco clients, or () if there are none."""
     facts = {name_of(one): facts_of(one.metadata.get(FACTS_KEY)) for one in living}
     names = [name for name, fact in facts.items() if fact.trusts_network]
     if not names:

@@ -1,7 +1,8 @@
-"""`SecretStore`: the values that jobs receive by `secrets=`, in one replicated register.
+"""Stores the secrets that jobs request with `secrets=`, all in one replicated register.
 
-Each value is encrypted with a key that is derived from the cluster secret, and that is in no
-register. Backups copy only tags, so they contain no secrets. Next: `runner/job_variables.py`.
+Each value is encrypted with a key derived from the cluster secret. That key is not stored in any
+register. Backups copy only tags, so they contain no secrets. `runner/job_variables.py` passes the
+values to a job's processes.
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ NONCE_BYTES = 12
 SHOWN_NAME_MAX = 24
 STORE_BYTES_MAX = 512 << 10
 CHANGES_MAX = 32
-"""How often a change is tried while other nodes change the register."""
+"""How many times a compare-and-set is tried while other nodes are changing the register."""
 
 
 class _Entry(Message, frozen=True, array_like=True):
@@ -35,7 +36,7 @@ class _Entry(Message, frozen=True, array_like=True):
 
 
 class SecretStore:
-    """The secrets of the cluster, from any node. Its methods raise StorageError."""
+    """Reads and changes the cluster's secrets from any node. Its methods raise StorageError."""
 
     def __init__(
         self,
@@ -52,11 +53,12 @@ class SecretStore:
 
     async def set(self, name: str, value: str, user: str) -> None:
         nonce = self._entropy(NONCE_BYTES)
+        # The name is authenticated with the value, so a value cannot be moved to another name.
         encrypted = self._cipher.encrypt(nonce, value.encode(), name.encode())
         await self._change(name, _Entry(nonce, encrypted, self._wall_time(), user))
 
     async def remove(self, name: str) -> bool:
-        """Remove a secret, and return whether it has existed."""
+        """Remove a secret, and return True if it existed."""
         return await self._change(name, None)
 
     async def list(self) -> tuple[SecretView, ...]:
@@ -72,12 +74,16 @@ class SecretStore:
         )
 
     async def values(self, secrets: Variables) -> Variables:
-        """Replace the name of each variable's secret by its value. Raises MissingSecret."""
+        """Convert (variable, secret name) pairs to (variable, value) pairs.
+
+        Raises MissingSecret if a secret does not exist or cannot be decrypted.
+        """
         _, entries = await self._read()
         found = []
         for variable, name in secrets:
             if name not in entries:
-                # A long name in a mapping may be the key itself, passed by mistake.
+                # A long name may be the secret's value, passed by mistake. Keep it out of the error
+                # message.
                 is_shown = name == variable or len(name) <= SHOWN_NAME_MAX
                 shown = name if is_shown else f"{name[:6]}..."
                 raise MissingSecret(
@@ -103,6 +109,7 @@ class SecretStore:
         return (found.version, decode(found.value, dict[str, _Entry])) if found else (0, {})
 
     async def _change(self, name: str, entry: _Entry | None) -> bool:
+        """Set a secret's entry, or remove it if `entry` is None. Return True if it existed."""
         async with self._changing:
             for _ in range(CHANGES_MAX):
                 version, entries = await self._read()

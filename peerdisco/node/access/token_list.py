@@ -1,7 +1,11 @@
-"""The cluster's list of tokens and their revocations: one register, and this node's copy of it.
+"""The cluster's list of issued and revoked tokens, and this node's cached copy of that list.
 
-A node reads the register only while tokens are presented to it, so an idle one sends nothing.
-Whether a token is genuine, and what it allows, is in the token: see `security/tokens.py`.
+The list is stored in one replicated register. A node refreshes its copy only while clients present
+tokens, so an idle node sends no requests. The list is not needed to verify a token's signature or
+permissions; see `security/tokens.py`.
+
+If the register cannot be read, a *strict* token is refused once the copy is older than `TRUSTED_S`.
+Any other token is accepted unless this node already knows that it was revoked.
 """
 
 from __future__ import annotations
@@ -21,9 +25,10 @@ KEY = "tokens"
 REVOKED_PATH = "revoked-tokens"
 
 REFRESH_AFTER_S = 2.0
-"""When this node's copy of the list is older than this, a request renews it in the background."""
+"""If the cached list is older than this, a request triggers a refresh in the background."""
 WAIT_AFTER_S = 4.0
-"""A request waits for a new copy of the list beyond this age, so revoking takes at most 5 s."""
+"""If the cached list is older than this, a request waits for the refresh. A revocation therefore
+takes effect within 5 s, as long as the register can be read."""
 TRUSTED_S = 60.0
 """While the register cannot be read, a copy of up to this age still admits strict tokens."""
 WAIT_S = 2.0
@@ -32,12 +37,13 @@ RETRY_AFTER_S = 0.5
 CHANGE_TIMEOUT_S = 10.0
 
 ENTRIES_MAX = 2000
-"""The maximum of strict and revoked tokens together; beyond it no strict one is created."""
+"""No strict token can be created once the list contains this many strict or revoked tokens."""
 REVOCATIONS_MAX = 2 * ENTRIES_MAX
 PLAIN_MAX = 100
 """How many non-strict tokens of each kind stay listed; scripts may create one for each request."""
 CLOCKS_DIFFER_S = 86400.0
-"""A revocation outlives its token by this time, for nodes whose clocks are behind."""
+"""A revocation is kept this long after its token expires, because a node whose clock is behind
+would still accept the token."""
 
 _FAILURES = (StorageError, OSError, BadMessage)  # a timeout is an OSError
 
@@ -64,7 +70,7 @@ class _Stored(Message, frozen=True, array_like=True):
 
 
 class Unconfirmed(OSError):
-    """The token list is out of reach; another node, or a later try, may succeed."""
+    """The token list cannot be reached. Another node, or a later retry, may succeed."""
 
 
 class ListFull(Exception):
@@ -80,7 +86,7 @@ class TokenList:
         self._wall_time = wall_time
         self._now = asyncio.get_running_loop().time
         self._revoked: dict[str, TokenEntry] = {}
-        """Revoked tokens stay until they expire, so a late response cannot undo a revocation."""
+        """Entries stay until they expire, so that a stale read cannot undo a revocation."""
         self._names: dict[str, str] = {}
         """The names of the strict tokens that were last seen in the list, by their ids."""
         self._is_loaded = False
@@ -91,11 +97,16 @@ class TokenList:
         self._changing = asyncio.Lock()
 
     async def check(self, grant: Grant) -> None:
-        """Raises BadToken for a revoked grant, Unconfirmed for a strict one that may be revoked."""
+        """Check that a grant has not been revoked, refreshing the cached list if necessary.
+
+        Raises BadToken if it was revoked. Raises Unconfirmed if the grant is strict and the cached
+        list is too old to be trusted.
+        """
         age_s = self._now() - self._confirmed_at
-        is_new = grant.is_strict and grant.id not in self._names  # made at another node
+        is_new = grant.is_strict and grant.id not in self._names  # issued by another node
         if (is_new or age_s > REFRESH_AFTER_S) and grant.id not in self._revoked:
             self._want()
+            # Do not wait while reads are failing, or an outage would delay every request.
             if (is_new or age_s > WAIT_AFTER_S) and not self._is_failing:
                 await self._wait()
         if grant.id in self._revoked:
@@ -112,16 +123,20 @@ class TokenList:
         return grant.id not in self._revoked and (is_trusted or not grant.is_strict)
 
     def name_of(self, grant: Grant) -> str:
-        """The name of a grant that was checked; empty if it has none, or was revoked."""
+        """Return the name of a checked grant, or "" if it has no name or was revoked."""
         return "" if grant.id in self._revoked else self._names.get(grant.id, "")
 
     async def entries(self) -> list[TokenEntry]:
-        """The tokens that have not expired, also revoked ones. Raises Unconfirmed."""
+        """Return the unexpired tokens, including revoked ones. Raises Unconfirmed."""
         entries = await self._change(lambda entries: entries, CHANGE_TIMEOUT_S)
         return [one for one in entries if one.expires_at >= self._wall_time()]
 
     async def add(self, entry: TokenEntry) -> None:
-        """List a token. Only for a strict one does a failure raise: Unconfirmed or ListFull."""
+        """Add a token to the list.
+
+        For a strict token, a failure raises Unconfirmed or ListFull. For any other token, listing
+        is best effort and failures are ignored.
+        """
         if entry.strict:
             await self._change(lambda entries: _with(entries, entry), CHANGE_TIMEOUT_S)
         elif not self._is_failing:
@@ -136,7 +151,10 @@ class TokenList:
         await self._change(lambda entries: _with(entries, entry), CHANGE_TIMEOUT_S)
 
     async def run(self) -> None:
-        """Refresh the cached list on demand. After a failure, retry: requests do not wait then."""
+        """Refresh the cached list whenever a request asks for it, until cancelled.
+
+        A failed read is retried in the background, and requests do not wait for those retries.
+        """
         while True:
             await self._wanted.wait()
             try:
@@ -167,6 +185,7 @@ class TokenList:
     async def _change(
         self, change: Callable[[list[TokenEntry]], list[TokenEntry]], timeout_s: float
     ) -> list[TokenEntry]:
+        """Apply `change` to the list with compare-and-set, and return the resulting list."""
         try:
             async with asyncio.timeout(timeout_s), self._changing:
                 while True:
@@ -191,6 +210,7 @@ class TokenList:
         stored = decode(found.value, _Stored) if found else _Stored()
         entries = [one for one in stored.entries if self._is_kept(one)]
         await self._remember(entries)
+        # Date the copy from the start of the read, which may miss revocations made after that.
         self._confirmed_at = max(self._confirmed_at, began_at)
         return (found.version if found else 0), entries
 
@@ -206,6 +226,7 @@ class TokenList:
         self._is_loaded = True
 
     async def _remember(self, entries: list[TokenEntry]) -> None:
+        """Update the cached names and revocations, and save any new revocations to disk."""
         self._names = {one.id: one.name for one in entries if one.strict}
         new = {one.id: one for one in entries if one.revoked and one.id not in self._revoked}
         if new:
