@@ -1,1 +1,1 @@
-"""The outputs of finished tasks, kept in DDFS for later jobs. Start with `entries.py`."""
+"""Keeps the outputs of finished tasks in DDFS for later jobs. Start reading in `entries.py`."""

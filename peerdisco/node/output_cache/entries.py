@@ -1,13 +1,15 @@
-"""`EntryTags`: the stored outputs of tasks, in one tag for each stage.
+"""Stores the outputs of finished tasks as cache entries, in one DDFS tag per stage.
 
-A tag names the blobs of its entries, so garbage collection keeps them. It also *owns* them: purging
-a job leaves them, and removing an entry deletes them at once unless another owner has them too. So
-whoever stores a blob for an entry gives the tag's name as its owner.
+A tag references the blobs of its entries, so garbage collection keeps them. The tag also *owns*
+those blobs. They therefore survive a purge of the job that wrote them, and removing an entry
+deletes them at once unless they have another owner. Code that stores a blob for an entry must pass
+the tag's name as the owner.
 
-Writers only append (`rows.py`). Expired entries are never returned, and leave the tag when it is
-rewritten: by the sweep (`sweeper.py`), or by a reader who finds it mostly waste.
+Writers only append to a tag (see `rows.py`). Expired entries are never returned, but they stay in
+the tag until it is rewritten. The periodic sweep (`sweeper.py`) rewrites tags, and so does a reader
+that finds a tag to consist mostly of obsolete rows.
 
-A node has one `EntryTags`, which coordination gets as `Ports.entries`.
+Each node has one `EntryTags`, which coordination receives as `Ports.entries`.
 """
 
 from __future__ import annotations
@@ -50,22 +52,23 @@ from peerdisco_dht.tags.tags import ids_in
 ROWS_MAX = 250_000
 """A tag with this many rows takes no more entries."""
 TAG_CHARACTERS_MAX = 256 << 20
-"""A tag refuses an entry if it would be larger than this with all its rows of that entry's size."""
+"""The size limit of a tag. The size is estimated as the row count times the new row's size."""
 ROW_CHARACTERS_MAX = 1 << 20
 WASTE_CHARACTERS_MIN = 64 << 10
-"""The least waste for which a reader rewrites a tag that is mostly waste."""
+"""A reader rewrites a tag only if obsolete rows exceed both this size and half of the tag."""
 REWRITES_MAX = 8
 JOBS_MAX = 64
-"""How many of the latest names of jobs a tag remembers."""
+"""How many job names a tag remembers."""
 NAMES_PER_PAGE = 1000
 IDLE_S = 86400.0
-"""An empty tag stays this long, since a task may still run for it."""
+"""An empty cache tag is kept at least this long, because a running task may still add to it."""
 TOKEN_REGISTER = "reuse/token"  # noqa: S105 - a name
 TOKEN_BYTES = 16
 
-STAGE = "stage"  # the attribute of a tag that has the name of its stage
+STAGE = "stage"  # the tag attribute that holds the stage's name
 JOB = "job:"
-"""The prefix of a tag's attribute for each job that uses it, which says how long entries stay."""
+"""A tag has an attribute with this prefix for each job that uses it. The attribute's value is the
+number of seconds for which that job wants entries to be kept."""
 
 
 class NotCached(StorageError):
@@ -74,7 +77,7 @@ class NotCached(StorageError):
 
 @dataclass(frozen=True, slots=True)
 class Heading:
-    """What a tag says about its entries.
+    """The metadata of a tag, which can be read without loading its entries.
 
     Attributes:
         jobs: The plain names of the jobs that use a cache, or the full name of a failed job.
@@ -96,7 +99,7 @@ class Heading:
 
 @dataclass(frozen=True, slots=True)
 class TagContents:
-    """One version of a tag; `live` has its unexpired entries, newest first."""
+    """A snapshot of a tag. `live` lists its unexpired entries, newest first."""
 
     tag: Tag
     table: Table
@@ -118,9 +121,10 @@ class EntryTags:
     # For jobs.
 
     async def open(self, spec: JobSpec, stage: int) -> str:
-        """Create the tag of a cached stage, unless a quota forbids it. It must precede `add`.
+        """Create the tag of a cached stage, unless a quota forbids it. Call this before `add`.
 
-        Returns a sentence on why the tasks of the last job of this name are not found, or "".
+        Returns a sentence that explains why the outputs of the previous job with this name cannot
+        be reused, or "" if there is nothing to explain.
         """
         assert spec.reuse is not None
         tag = cache_tag(spec, stage)
@@ -139,7 +143,7 @@ class EntryTags:
         return await note_run(self._storage.registers, spec, stage, is_empty=is_empty)
 
     async def read(self, tag: str) -> dict[bytes, StoredTask]:
-        """The entries that are neither expired nor damaged, by key; none without the tag."""
+        """Return the unexpired, undamaged entries by key. A missing tag has no entries."""
         if (contents := await self.contents(tag)) is None:
             return {}
         found: dict[bytes, StoredTask] = {}
@@ -154,7 +158,7 @@ class EntryTags:
         return found
 
     async def add(self, tag: str, entries: Sequence[StoredTask]) -> None:
-        """Add entries to a cache that is open. Results that are only in their logs become blobs.
+        """Add entries to an opened cache. Results held only in a job's log are stored as blobs.
 
         Raises NotCached if the tag is gone or full, or a quota is exceeded.
         """
@@ -163,6 +167,7 @@ class EntryTags:
         try:
             found, rows = await self._admit(tag, new)
         except NotCached:
+            # The blobs were stored with the tag as their owner, but no entry will refer to them.
             await self._release(tag, ids_in(url for one in new for url in one.blobs))
             raise
         caller = await self._caller(tag, found.owner)
@@ -178,9 +183,10 @@ class EntryTags:
             await self._tags.append(tag, rows, caller=await self._caller(tag, found.owner))
 
     async def keep(self, spec: JobSpec, stage: int, entries: Sequence[StoredTask]) -> None:
-        """Write what a stage of a failed job has finished, for `spec.resumable_s` from now.
+        """Save the finished tasks of a failed job's stage, so that the job can be resumed.
 
-        The tag counts against quotas, but is never refused: its bytes are stored already.
+        They are kept for `spec.resumable_s` from now. The tag counts against quotas, but a quota
+        never refuses it, because its bytes are already stored.
         """
         tag, now = resume_tag(spec.name, stage), self._wall_time()
         if rows := await _fitting(
@@ -191,7 +197,7 @@ class EntryTags:
             await self._describe(tag, None, spec, stage, spec.name, spec.resumable_s)
 
     async def drop(self, tag: str, *, if_version: int | None = None) -> list[EncodedEntry]:
-        """Delete a tag and the blobs that only it has; return the live entries that it had."""
+        """Delete a tag and the blobs that have no other owner. Return its unexpired entries."""
         contents, caller = None, await self._caller(tag)
         with suppress(Unavailable):  # a tag that has lost a segment must be removable too
             if (contents := await self.contents(tag)) is None:
@@ -205,7 +211,7 @@ class EntryTags:
     # For users and the sweep.
 
     async def names(self, prefix: str = REUSE_TAG) -> tuple[list[str], bool]:
-        """The tags that hold entries, and whether those are all."""
+        """Return the names of the tags that hold entries, and whether the list is complete."""
         names: list[str] = []
         after: str | None = ""
         is_whole = True
@@ -216,12 +222,12 @@ class EntryTags:
         return names, is_whole
 
     async def heading(self, tag: str) -> Heading | None:
-        """What a tag is for, without reading its entries; None if there is none."""
+        """Return a tag's metadata without reading its entries, or None if it does not exist."""
         found = await self._head(tag)
         return Heading.of(found) if found else None
 
     async def contents(self, tag: str) -> TagContents | None:
-        """The heading and the entries of a tag; None if there is no such tag."""
+        """Read a tag with all its entries. Return None if it does not exist."""
         try:
             found = await self._tags.get(tag, caller=await self._caller(tag))
         except NoSuchTag:
@@ -233,7 +239,7 @@ class EntryTags:
         return TagContents(found, table, [one for one in table.entries.values() if one.at > since])
 
     async def remove(self, tag: str, keys: Collection[bytes]) -> list[EncodedEntry]:
-        """Remove entries and the blobs that only they have; return the removed entries."""
+        """Remove entries and the blobs that nothing else needs. Return the removed entries."""
         for _ in range(REWRITES_MAX):
             contents = await self.contents(tag)
             removed = [one for one in contents.live if one.key in keys] if contents else []
@@ -247,9 +253,10 @@ class EntryTags:
         raise Unavailable("a running job keeps adding to this cache; retry when it has ended")
 
     async def expire(self, tag: str) -> tuple[float, float] | None:
-        """Remove what has expired or was replaced. Raises Conflict if the tag changes meanwhile.
+        """Remove a tag's expired and superseded entries, or the whole tag if it has expired.
 
-        Returns when its next entry expires and how long entries stay; None if the tag is gone.
+        Returns the time at which the next entry expires and the lifetime of entries in seconds, or
+        None if the tag no longer exists. Raises Conflict if the tag is changed concurrently.
         """
         if (head := await self._head(tag)) is None:
             return None
@@ -269,7 +276,10 @@ class EntryTags:
     async def _describe(
         self, tag: str, found: Tag | None, spec: JobSpec, stage: int, job: str, keep_s: float
     ) -> None:
-        """Set a tag's attributes. The job's is always written, which marks the tag as used."""
+        """Record the job and the stage in a tag's attributes.
+
+        The job's attribute is written even if it is unchanged, because that marks the tag as used.
+        """
         caller = await self._caller(tag, spec.owner)
         known = Heading.of(found) if found else None
         await self._tags.set_attribute(tag, JOB + job, repr(keep_s), caller=caller)
@@ -311,7 +321,10 @@ class EntryTags:
         await self._release(contents.tag.name, list(blobs))
 
     async def _release(self, tag: str, blobs: Sequence[str]) -> None:
-        """Release blobs. An entry that is added meanwhile with one of them becomes a miss."""
+        """Give up the tag's ownership of blobs.
+
+        If an entry that uses one of them is added concurrently, that entry becomes a cache miss.
+        """
         with suppress(StorageError):  # garbage collection deletes the rest
             await each(blobs, lambda blob: self._storage.blobs.delete(blob, owner=tag))
 
@@ -322,7 +335,7 @@ class EntryTags:
             return None
 
     async def _caller(self, tag: str, owner: str = "") -> Caller:
-        """The caller for a tag. Protected tags need a token that no client can read."""
+        """Return credentials for a tag. Protected tags need a token that clients cannot read."""
         if not tag.startswith(PROTECTED_CACHE_TAG):
             return Caller(name=owner)
         if not self._token:
@@ -332,7 +345,7 @@ class EntryTags:
 
 
 async def _fitting(entries: Sequence[EncodedEntry], rows_before: int) -> list[Row]:
-    """The rows of those entries that are within the limits of a tag."""
+    """Return the rows of the entries that fit into a tag that has `rows_before` rows."""
     rows: list[Row] = []
     async for entry in in_steps(entries):
         count, size = rows_before + len(rows) + 1, characters(row := entry.row)

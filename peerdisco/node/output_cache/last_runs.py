@@ -1,6 +1,7 @@
-"""Which part of a stage's recipe has changed since the last job of the same name and owner.
+"""Explains cache misses by comparing a stage with the previous job of the same name and owner.
 
-One small register for each name and stage remembers the parts. It outlives the entries.
+A stage's *recipe* is its fingerprint, which consists of named parts. One small register for each
+owner, job name and stage stores the latest recipe. The register outlives the cache entries.
 """
 
 from __future__ import annotations
@@ -17,7 +18,10 @@ PARTS_NAMED_MAX = 8
 
 
 class LastRun(Message, frozen=True, array_like=True):
-    """The last job of a name. It keeps `change`, since its next coordinator may ask again."""
+    """The latest job with a given name.
+
+    `change` is stored so that a new coordinator gets the same explanation after a failover.
+    """
 
     job: str
     recipe: Recipe
@@ -25,9 +29,9 @@ class LastRun(Message, frozen=True, array_like=True):
 
 
 async def note_run(registers: Registers, spec: JobSpec, stage: int, *, is_empty: bool) -> str:
-    """Record a job as the last of its name, and return what has changed. Raises Unavailable.
+    """Record a job as the latest of its name, and return why it will miss the cache, or "".
 
-    `is_empty` is whether the stage's cache has no entries.
+    `is_empty` tells whether the stage's cache has no entries. Raises Unavailable.
     """
     assert spec.reuse is not None
     recipe, stage_name = spec.reuse.recipes[stage], spec.stages[stage].name
@@ -46,7 +50,7 @@ async def note_run(registers: Registers, spec: JobSpec, stage: int, *, is_empty:
                     f"Stage {stage_name} is as in job {last.job}, but nothing of it is cached: "
                     "its outputs have expired, were dropped, or were never stored"
                 )
-    # Of two jobs that begin together, either may count as the last.
+    # A lost compare-and-set is not retried. If two jobs start together, either may be the latest.
     run = encode(LastRun(spec.name, recipe, change))
     await registers.compare_and_set(key, found.version if found else 0, run)
     return change

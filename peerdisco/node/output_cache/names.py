@@ -1,4 +1,4 @@
-"""The names of the tags that hold entries, and of jobs without their unique part. Pure."""
+"""Builds the names of the tags that hold cached outputs and the outputs of failed jobs. Pure."""
 
 from __future__ import annotations
 
@@ -10,18 +10,17 @@ from peerdisco_common.urls import REUSE_TAG
 
 CACHE_TAG = REUSE_TAG + "cache:"
 PROTECTED_CACHE_TAG = CACHE_TAG + "protected:"
-"""Begins the caches of jobs that read protected tags. Only nodes may read these caches."""
+"""The prefix for caches of jobs that read protected tags. Only nodes may read these caches."""
 RESUME_TAG = REUSE_TAG + "resume:"
 HASH_BYTES = 16
 CUTS = "cuts"
-"""The attribute of a first stage's cache that says how a resuming job cut files and keys.
-
-That job cuts as the failed one did; later jobs must do the same to find its tasks.
-"""
+"""The attribute of a first stage's cache that records how a resuming job split files and keys. A
+resuming job splits them as the failed job did. Later jobs must do the same, or their tasks would
+not match the cached ones."""
 
 
 def cache_tag(spec: JobSpec, stage: int) -> str:
-    """The tag of a cached stage: the same for all jobs of an owner that have its recipe."""
+    """Return a stage's cache tag. Jobs with the same owner and stage recipe share the tag."""
     assert spec.reuse is not None
     is_last = stage == len(spec.stages) - 1
     name = hashed(spec.owner, spec.reuse.recipes[stage].key, stage, is_last)
@@ -29,7 +28,7 @@ def cache_tag(spec: JobSpec, stage: int) -> str:
 
 
 def cuts_text(spec: JobSpec) -> str:
-    """The value of `CUTS` for a job."""
+    """Encode a job's label count and cuts as a value for the `CUTS` attribute."""
     assert spec.reuse is not None
     return encode((spec.reuse.labels, spec.cuts)).hex()
 
@@ -40,12 +39,12 @@ def labels_and_cuts(text: str) -> tuple[int, tuple[Cut, ...]]:
 
 
 def resume_tag(job: str, stage: int) -> str:
-    """The tag of what a stage had finished when its job failed or was killed."""
+    """Return the tag for the tasks that a stage had finished when its job failed or was killed."""
     return f"{RESUME_TAG}{job}:{stage}"
 
 
 def plain_name(job: str) -> str:
-    """The name that the user gave to a job."""
+    """Return the name that the user gave to a job, without its unique suffix."""
     return job.partition("@")[0]
 
 

@@ -1,11 +1,12 @@
-"""How entries and their uses are written in a tag. Pure.
+"""The format in which a tag stores cache entries and the times of their use. Pure.
 
-A *row* is one entry of the tag, and rows are only appended, newest first:
+A tag is an append-only list of *rows*, which is read newest first. There are two kinds of row:
 
     ("stored:AT:SIZE:KEY:DATA", "blob:...", ...)    an entry, and the blobs that it keeps
-    ("used:AT:KEYS",)                               a job has taken these entries
+    ("used:AT:KEYS",)                               a job has reused these entries
 
-`Table` folds the rows into one for each key. Only DATA is costly to decode, and it has a checksum.
+`Table` reduces the rows to the newest entry for each key. Only DATA is costly to decode, so it is
+decoded on demand. DATA is compressed with zlib, whose checksum detects damage.
 """
 
 from __future__ import annotations
@@ -26,7 +27,7 @@ from peerdisco_common.urls import BLOB
 STORED = "stored"
 USED = "used"
 USED_KEY_BYTES = 8
-"""A row of uses has only this prefix of each key: a collision just lets an entry stay longer."""
+"""A "used" row stores only this many bytes of each key. A collision merely delays an expiry."""
 USES_PER_ROW_MAX = 16_384
 DECODED_BYTES_MAX = 16 << 20
 """An entry that decompresses to more than this counts as a miss."""
@@ -36,7 +37,7 @@ Row = tuple[str, ...]
 
 @dataclass(slots=True)
 class EncodedEntry:
-    """A `StoredTask` that is not decoded.
+    """A `StoredTask` in encoded form, with the fields that are needed without decoding it.
 
     Attributes:
         at: Wall time of the entry's last use.
@@ -65,7 +66,7 @@ class EncodedEntry:
         return f"{STORED}:{self.at!r}:{self.size}:{self.key.hex()}:{self.data}", *self.blobs
 
     def stored(self) -> StoredTask | None:
-        """Decode the entry; None if it is damaged."""
+        """Decode the entry. Return None if it is damaged."""
         with suppress(ValueError, zlib.error):
             stream = zlib.decompressobj()
             data = stream.decompress(b64decode(self.data), DECODED_BYTES_MAX)
@@ -75,7 +76,7 @@ class EncodedEntry:
 
 
 class Table:
-    """The newest entry of each key, with its last use.
+    """Collects the newest entry for each key, and the time of its last use, from a tag's rows.
 
     Attributes:
         characters: The size of all rows.
@@ -89,7 +90,7 @@ class Table:
         self._uses: dict[bytes, float] = {}
 
     def take(self, row: Sequence[str]) -> None:
-        """Add the next older row. A damaged one is skipped."""
+        """Add a row. Rows must be added newest first. A damaged row is skipped."""
         self.characters += characters(row)
         with suppress(ValueError):
             match row[0].split(":") if row else ():
@@ -109,7 +110,7 @@ class Table:
 
 
 def use_rows(keys: Iterable[bytes], at: float) -> list[Row]:
-    """The rows which say that entries were used."""
+    """Return the rows that record a use of these entries at time `at`."""
     short = [_short(key) for key in keys]
     return [
         (f"{USED}:{at!r}:{_text(b''.join(short[start : start + USES_PER_ROW_MAX]))}",)
@@ -118,7 +119,7 @@ def use_rows(keys: Iterable[bytes], at: float) -> list[Row]:
 
 
 def characters(row: Sequence[str]) -> int:
-    """The size of a row."""
+    """Return the total length of a row's strings."""
     return sum(map(len, row))
 
 

@@ -1,7 +1,8 @@
-"""`Sweeper`: removes expired entries, also of jobs that never come back.
+"""Removes expired cache entries periodically, including those of jobs that never run again.
 
-Only the node that starts garbage collections sweeps, and it reads a tag only when one of its
-entries is due. So an idle cluster just lists the tags. Two nodes that both sweep do no harm.
+Only the node that starts garbage collections sweeps. It reads a tag only when an entry is due to
+expire, or once a day, so most sweeps of an idle cluster just list the tags. It is harmless if two
+nodes sweep at the same time.
 """
 
 from __future__ import annotations
@@ -19,7 +20,8 @@ logger = logging.getLogger(__name__)
 UNREAD_S_MAX = 86400.0
 """A tag is read at least this often, since a job may have shortened how long its entries stay."""
 REWRITES_PER_LIFE_MAX = 8
-"""A tag whose entries expire one by one is rewritten only this often within their lifetime."""
+"""Limits how often a tag is rewritten within one lifetime of its entries. Without the limit, a tag
+whose entries expire one by one would be rewritten in every sweep."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,7 +41,7 @@ class ReuseConfig:
 
 
 class Sweeper:
-    """Sweeps the tags of entries while `is_first` holds."""
+    """Sweeps the cache's tags at intervals, whenever `is_first` returns True."""
 
     def __init__(
         self,
@@ -64,12 +66,13 @@ class Sweeper:
                 logger.info("event=entries_not_listed error=%s", error)
 
     async def sweep(self) -> None:
-        """Remove what has expired from all tags that are due. Raises StorageError."""
+        """Remove the expired entries from all tags that are due. Raises StorageError."""
         names, _ = await self._entries.names()
         self._due = {tag: self._due[tag] for tag in names if tag in self._due}
         for tag in names:
             now = self._wall_time()
-            # A due time that is too far ahead means a clock jump.
+            # Skip a tag that is not due yet. A due time more than UNREAD_S_MAX ahead means that the
+            # clock has jumped back, so it is ignored.
             if now < self._due.get(tag, now) <= now + UNREAD_S_MAX:
                 continue
             try:
