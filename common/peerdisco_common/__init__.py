@@ -1,1 +1,4 @@
-"""What every other package may import. It imports none of them, and holds no cluster state."""
+"""Utilities and REST messages that every other package may import.
+
+This package imports none of the others, and holds no cluster state.
+"""

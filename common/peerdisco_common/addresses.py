@@ -18,9 +18,9 @@ def format_address(address: Address) -> str:
 
 
 def dns_name(host: str) -> str:
-    """The ASCII form of a host for DNS, certificates and HTTP; empty if it is invalid.
+    """Return the ASCII form of a host for DNS, certificates and HTTP, or "" if it is invalid.
 
-    For a host such as `a..b` the resolver would raise a bare UnicodeError.
+    Check hosts with this first. For a host such as `a..b`, the resolver raises a bare UnicodeError.
     """
     try:
         if host.isascii():
@@ -33,7 +33,7 @@ def dns_name(host: str) -> str:
 
 
 def is_loopback(host: str) -> bool:
-    """Whether only this machine can reach the host; the only name that counts is `localhost`."""
+    """Return True for a loopback address or `localhost`. Other names are not resolved."""
     try:
         return ipaddress.ip_address(host).is_loopback
     except ValueError:

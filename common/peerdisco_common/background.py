@@ -1,4 +1,4 @@
-"""Child tasks that live exactly as long as a block."""
+"""Helpers for structured concurrency: child tasks that never outlive the block that owns them."""
 
 from __future__ import annotations
 
@@ -11,17 +11,18 @@ A = TypeVar("A")
 B = TypeVar("B")
 AT_ONCE_MAX = 16
 Work = Callable[[], Coroutine[None, None, A]]
-"""A callable that makes a coroutine; a bare one would stay unawaited if cancelled early."""
+"""A function that creates a coroutine. A coroutine passed directly would never be awaited if its
+task were cancelled before it started, and Python would warn about that."""
 Spawn = Callable[[Coroutine[None, None, None]], "asyncio.Future[None]"]
-"""Starts a child task; one that is started while the block is ending is cancelled at once."""
+"""Starts a child task. If its task group is already shutting down, returns a cancelled future."""
 
 
 @asynccontextmanager
 async def background() -> AsyncIterator[Spawn]:
-    """Yields a function that starts a child task; all that still run at the end are cancelled.
+    """Yield a function that starts child tasks. Tasks still running at the end are cancelled.
 
-    An error of a child ends the block, as in every TaskGroup; the block's own errors leave in an
-    ExceptionGroup.
+    As in any TaskGroup, an exception in a child ends the block, and exceptions are wrapped in an
+    ExceptionGroup, including those that the block itself raises.
     """
     running: dict[asyncio.Task[None], None] = {}
     async with asyncio.TaskGroup() as group:
@@ -29,7 +30,7 @@ async def background() -> AsyncIterator[Spawn]:
         def spawn(work: Coroutine[None, None, None]) -> asyncio.Future[None]:
             try:
                 task = group.create_task(work)
-            except RuntimeError:  # The group is shutting down: calls still arrive meanwhile.
+            except RuntimeError:  # requests may still arrive while the group shuts down
                 work.close()
                 refused: asyncio.Future[None] = asyncio.get_running_loop().create_future()
                 refused.cancel()
@@ -48,7 +49,7 @@ async def background() -> AsyncIterator[Spawn]:
 async def both(first: Work[A], second: Work[B]) -> tuple[A, B]:
     """Run two async functions concurrently, and return both results.
 
-    The first error is raised as it is, and cancels the other function.
+    The first exception cancels the other function, and is raised without an ExceptionGroup.
     """
     one, two = await _together([first, second])
     return cast("A", one), cast("B", two)
@@ -57,14 +58,15 @@ async def both(first: Work[A], second: Work[B]) -> tuple[A, B]:
 async def each(
     items: Sequence[A], work: Callable[[A], Coroutine[None, None, None]], at_once: int = AT_ONCE_MAX
 ) -> None:
-    """Do some work for each item, a few at a time: a slow one does not delay the others.
+    """Await `work(item)` for every item, running up to `at_once` calls concurrently.
 
-    The first error is raised as it is, and cancels the rest.
+    The first exception cancels the remaining work, and is raised without an ExceptionGroup.
     """
     if not items:
         return
     waiting = iter(items)
 
+    # All runners share one iterator, so a slow item does not hold up the items after it.
     async def some() -> None:
         for item in waiting:
             await work(item)
@@ -77,8 +79,8 @@ async def _together(works: Sequence[Work[object]]) -> list[object]:
     errors: list[Exception] = []
 
     async def run(work: Work[object]) -> object:
-        # Keep the error from the TaskGroup. A group that is cancelled while a child fails raises
-        # only the failure, so a caller that retries would never end.
+        # Hide the error from the TaskGroup. A group that is cancelled while a child fails raises
+        # only the failure. The cancellation would be lost, and a retrying caller would never end.
         try:
             return await work()
         except Exception as error:
@@ -120,7 +122,7 @@ async def set_within(event: asyncio.Event, timeout_s: float) -> None:
 
 
 class Bell:
-    """Wakes all tasks that wait for it; unlike an Event it does not stay set."""
+    """Wakes all tasks that are waiting for it. Unlike an Event, it does not stay set."""
 
     def __init__(self) -> None:
         self._event = asyncio.Event()
@@ -130,7 +132,7 @@ class Bell:
         event.set()
 
     async def wait(self, timeout: float) -> bool:
-        """Wait for the next `ring`, at most `timeout` seconds; False if none came."""
+        """Wait for the next `ring`. Return False if `timeout` seconds pass first."""
         event = self._event
         try:
             async with asyncio.timeout(timeout):

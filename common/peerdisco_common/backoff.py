@@ -4,7 +4,7 @@ from __future__ import annotations
 
 
 class Backoff:
-    """Pauses that double from a first one up to a maximum."""
+    """A sequence of delays that starts at `first_s` and doubles up to `maximum_s`."""
 
     def __init__(self, first_s: float, maximum_s: float) -> None:
         self._first_s = first_s

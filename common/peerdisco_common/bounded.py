@@ -1,4 +1,4 @@
-"""A dict with a maximum size, for caches and for memories of recent events. Pure."""
+"""A dict with a maximum size, for caches and for records of recent events. Pure."""
 
 from __future__ import annotations
 
@@ -10,10 +10,10 @@ V = TypeVar("V")
 
 
 class BoundedDict(OrderedDict[K, V]):
-    """Evicts its oldest entry when a new one would exceed the maximum.
+    """A dict that evicts its oldest entry when a new one would exceed `maximum` entries.
 
-    An entry ages from its first insertion. Callers of `use` and `put` get a least-recently-used
-    cache instead.
+    With ordinary indexing, entries are evicted in the order of their first insertion. Access them
+    with `use` and `put` to get a least-recently-used cache instead.
     """
 
     def __init__(self, maximum: int) -> None:
@@ -29,13 +29,13 @@ class BoundedDict(OrderedDict[K, V]):
         return type(self), (self.maximum,), None, None, iter(self.items())
 
     def use(self, key: K) -> V | None:
-        """Return a key's value and make it the newest entry; None if the key is missing."""
+        """Return a key's value and mark it as the newest entry. Return None for a missing key."""
         if key not in self:
             return None
         self.move_to_end(key)
         return self[key]
 
     def put(self, key: K, value: V) -> None:
-        """Store a value as the newest entry, also if its key is known."""
+        """Store a value as the newest entry, even if the key already exists."""
         self.pop(key, None)
         self[key] = value

@@ -1,7 +1,8 @@
-"""The format of messages on the wire and on disk: frozen Structs as CBOR arrays.
+"""Encodes messages for the network and the disk. A message is a frozen Struct, sent as CBOR.
 
-Fields are appended with a default and never reordered. `encode` and `decode` are the only way in
-and out, and the only error is `BadMessage`.
+A message is encoded as an array, so its fields are identified by position. To stay compatible with
+other releases, add new fields only at the end, give them a default, and never reorder fields.
+Decoding invalid data always raises `BadMessage`.
 """
 
 from __future__ import annotations
@@ -15,20 +16,20 @@ T = TypeVar("T")
 
 
 class BadMessage(ValueError):
-    """Bytes do not decode to the expected message. Nothing was changed."""
+    """The bytes are not a valid encoding of the expected message."""
 
 
 class Message(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=False):
-    """Base of every message; unknown trailing fields of a newer version are ignored."""
+    """The base class of messages. Extra trailing fields from a newer release are ignored."""
 
 
 def encode(message: object) -> bytes:
-    """The CBOR bytes of a message."""
+    """Encode a message as CBOR."""
     return cbor2.dumps(msgspec.to_builtins(message, builtin_types=(bytes,)))
 
 
 def array_head(items: int) -> bytes:
-    """What precedes the encoded items of a list, or fields of a message, to encode it in pieces."""
+    """Return the CBOR header of an array, so that a list or message can be encoded in pieces."""
     length = cbor2.dumps(items)
     return bytes([length[0] | 0x80]) + length[1:]  # major type 4 instead of 0 (RFC 8949, 3.1)
 

@@ -9,7 +9,10 @@ import ssl
 
 
 def reason_of(error: BaseException) -> str:
-    """The operating system's message if there is one, also for errors that aiohttp wraps."""
+    """Describe a connection error, preferring the operating system's own message.
+
+    Errors that aiohttp has wrapped are unwrapped first.
+    """
     cause = getattr(error, "os_error", error)
     if isinstance(cause, ssl.SSLCertVerificationError):
         return f"the certificate there is not accepted: {cause.verify_message.rstrip('.')}"

@@ -1,4 +1,4 @@
-"""Times, nodes and jobs as text, in the same words in the terminal and on the pages."""
+"""Formats times, nodes and jobs, so that the terminal and the web UI use the same words."""
 
 from __future__ import annotations
 
@@ -20,18 +20,19 @@ def few(names: Sequence[str]) -> str:
 
 
 def memory(member: MemberView) -> str:
-    """A node's reserved and total memory, in the unit of a job's `memory`: `2/15.6G`."""
+    """Format a node's reserved and total memory like a job's `memory` option: `2/15.6G`."""
     if not member.memory_bytes:
         return UNKNOWN
     unit, name = (1 << 30, "G") if member.memory_bytes >= 1 << 30 else (1 << 20, "M")
     taken = round(member.memory_taken_bytes / unit, 1)
+    # A small reservation must not be rounded down to look like none.
     if member.memory_taken_bytes:
         taken = max(taken, 0.1)
     return f"{taken:g}/{round(member.memory_bytes / unit, 1):g}{name}"
 
 
 def gpus(member: MemberView) -> str:
-    """A node's taken and total GPUs: `1.25/2`."""
+    """Format a node's reserved and total GPUs: `1.25/2`."""
     return f"{round(sum(member.gpus_taken), 3):g}/{member.gpus}" if member.gpus else UNKNOWN
 
 
@@ -41,7 +42,7 @@ def release(node: MemberView | ClusterFacts) -> str:
 
 
 def pause(member: MemberView) -> str:
-    """Why a node gets no tasks: `paused by an operator`, or `paused: new fan`."""
+    """Describe why a node is paused: `paused by an operator`, or `paused: new fan`."""
     return member.paused if member.paused.startswith("paused ") else f"paused: {member.paused}"
 
 
@@ -53,7 +54,7 @@ def moment(at: float) -> str:
 
 
 def resume_hint(job: JobView, now: float, *, in_shell: bool = False) -> str:
-    """The line that says how to resume a job; empty if it has left nothing to take over."""
+    """Return a sentence that explains how to resume a job, or "" if it cannot be resumed."""
     if job.resumable_until <= now or job.resume_obstacle:
         return ""
     how = f'resume="{job.name}" (--resume in a shell)'
@@ -64,7 +65,7 @@ def resume_hint(job: JobView, now: float, *, in_shell: bool = False) -> str:
 
 
 def standing_out(stages: Iterable[tuple[int, StageTimes]]) -> list[tuple[int, SlowTaskView]]:
-    """The tasks that stand out most, with the numbers of their stages; running ones first."""
+    """Return the worst stragglers as (stage number, task): running ones first, then longest."""
     found = {
         (number, task.task): task
         for number, stage in stages
@@ -75,7 +76,7 @@ def standing_out(stages: Iterable[tuple[int, StageTimes]]) -> list[tuple[int, Sl
 
 
 def skew(task: SlowTaskView) -> str:
-    """Why a task stands out: `took 8.3 s on node-b, 21 times the median`."""
+    """Describe a straggler: `took 8.3 s on node-b, 21 times the median`."""
     verb = "has been running for" if task.running else "took"
     words = f"{verb} {brief_span(task.duration_s)} on {task.node}"
     if task.duration_s >= 2 * task.median_s > 0:
@@ -86,7 +87,7 @@ def skew(task: SlowTaskView) -> str:
 
 
 def listed_name(job: JobSummary) -> str:
-    """The name of a job, with the function of a map, or the target or sources of a query."""
+    """Return a job's name, followed by a map's function or a query's target or sources."""
     about = job.function or job.subject
     return f"{job.name} ({about})" if about else job.name
 
@@ -97,14 +98,17 @@ def failed_items(job: JobSummary) -> int:
 
 
 def outcome(job: JobSummary) -> str:
-    """The word that people see for a job's state: `running`, `done`, `failed` or `killed`."""
+    """Return a job's state as users see it: `running`, `done`, `failed` or `killed`."""
     if job.state is JobState.DEAD:
         return "killed" if job.outcome is Outcome.KILLED else "failed"
     return "done" if job.state is JobState.READY else "running"
 
 
 def job_state(job: JobSummary, *, is_terminal: bool = True) -> str:
-    """Name a job's state as the pages do; for a pipe, return the raw state that scripts parse."""
+    """Return a job's state in the web UI's words, or the raw state for a pipe.
+
+    Scripts parse the raw state, so it is used when `is_terminal` is false.
+    """
     if not is_terminal:
         return job.state.value
     is_unclear = job.state is JobState.DEAD and job.outcome is None  # earlier releases send none
@@ -112,7 +116,7 @@ def job_state(job: JobSummary, *, is_terminal: bool = True) -> str:
 
 
 def with_failures(state: str, job: JobSummary) -> str:
-    """Add what the results lack to the state of a job that is done: `done, 3 failed`."""
+    """Append a finished job's bad records or failed items to its state: `done, 3 failed`."""
     if job.state is JobState.READY and job.bad_records:
         return f"{state}, {bad_record_tally(job)}"
     if job.state is not JobState.READY or not (failed := failed_items(job)):
@@ -121,26 +125,26 @@ def with_failures(state: str, job: JobSummary) -> str:
 
 
 def bad_record_tally(job: JobSummary) -> str:
-    """The records that a job has skipped: `1,200 bad records`."""
+    """Format the number of records that a job has skipped: `1,200 bad records`."""
     return f"{many(job.bad_records)} bad record{'s' * (job.bad_records != 1)}"
 
 
 def item_tally(job: JobSummary) -> str:
-    """The progress of a job over items: `1,200 of 2,000 items done, 3 of them failed`."""
+    """Format the progress of a job over items: `1,200 of 2,000 items done, 3 of them failed`."""
     words = f"{many(job.items_done)} of {many(job.items)} item{'s' * (job.items != 1)} done"
     failed = failed_items(job)
     return f"{words}, {many(failed)} of them failed" if failed else words
 
 
 def rate(per_s: float) -> str:
-    """A rate in the first unit in which it is 1 or more: `8.3/s`, `30/min`."""
+    """Format a rate in the shortest time unit in which it is at least 1: `8.3/s`, `30/min`."""
     units = (("s", per_s), ("min", per_s * 60), ("h", per_s * 3600))
     unit, value = next((one for one in units if one[1] >= 1), units[-1 if per_s else 0])
     return f"{value:,.{0 if value >= 10 else 1}f}/{unit}"
 
 
 def call_facts(calls: CallsView, job: JobSummary) -> dict[str, str]:
-    """What is shown of a function's calls with limits, by the words that follow each figure."""
+    """Return the statistics of a function's limited calls, as a map from label to value."""
     facts = {"made": many(calls.made), "remembered": many(calls.remembered - calls.equal)}
     if calls.equal:
         facts["equal to another item"] = many(calls.equal)
@@ -158,12 +162,12 @@ def call_facts(calls: CallsView, job: JobSummary) -> dict[str, str]:
 
 
 def call_tally(calls: CallsView, job: JobSummary) -> str:
-    """Such as `1,200 made, 30 remembered, 0 failed, 200 in flight, 8.3/s now, 3 min 2 s left`."""
+    """Format the call statistics as one line: `1,200 made, 30 remembered, 0 failed`."""
     return ", ".join(f"{figure} {words}" for words, figure in call_facts(calls, job).items())
 
 
 def call_limits(calls: CallsView) -> str:
-    """Such as `200 at once, 8.3/s, 50,000 in all, remembered in labels`."""
+    """Format the call limits: `200 at once, 8.3/s, 50,000 in all, remembered in labels`."""
     limits = (
         calls.concurrency and f"{many(calls.concurrency)} at once",
         calls.max_rate and rate(calls.max_rate),
@@ -174,5 +178,5 @@ def call_limits(calls: CallsView) -> str:
 
 
 def many(count: int) -> str:
-    """A number with thousands separators: `50,000`."""
+    """Format a number with thousands separators: `50,000`."""
     return f"{count:,}"

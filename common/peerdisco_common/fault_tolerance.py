@@ -1,9 +1,12 @@
-"""Which failures the cluster can survive, in one line. A pure function of what a node knows.
+"""Computes how many node failures the cluster can survive, and describes that for users.
 
-A change is acknowledged by a majority of the replicas of its key, and by at least two nodes if
-there are two. In the worst case all lost nodes are replicas of the same key, so with R replicas of
-each register the cluster survives the loss of (R - 1) // 2 nodes. A blob needs only one copy, and
-has enough for that. The number is lower while data still has to be copied.
+The result, a `Verdict`, is a pure function of what one node knows about the cluster.
+
+A change is acknowledged once a majority of its key's replicas have stored it, and at least two
+nodes if there are two. In the worst case, all failed nodes are replicas of the same key. With R
+replicas of each register, the cluster therefore survives (R - 1) // 2 failures. A blob needs only
+one surviving copy, and has enough copies for that many failures. The number is lower while data
+still has to be copied.
 """
 
 from __future__ import annotations
@@ -29,11 +32,11 @@ from peerdisco_common.units import span
 NODES_FOR_SAFETY = 3
 TAGS_SHOWN_MAX = 3
 READ_ONLY = "read-only"
-"""The `space` of a member that takes no data."""
+"""The value of `MemberView.space` for a node that accepts no new data."""
 
 
 def judge(facts: ClusterFacts, members: Sequence[MemberView]) -> Verdict:
-    """The verdict on a cluster, as the responding node sees it."""
+    """Return the cluster's fault tolerance, as seen by the node that supplied the facts."""
     permanent = [member for member in members if not member.ephemeral]
     verdict = replace(_of_permanent(facts, permanent), caution=_caution(facts.name, permanent))
     if count := sum(member.ephemeral and member.state is MemberState.ALIVE for member in members):
@@ -43,7 +46,11 @@ def judge(facts: ClusterFacts, members: Sequence[MemberView]) -> Verdict:
 
 
 def _caution(name: str, members: Sequence[MemberView]) -> str:
-    """A warning if this node sees no majority: a split network looks like dead nodes."""
+    """Return a warning if this node cannot see a majority of the nodes, or else "".
+
+    From the minority side, a network partition looks the same as dead nodes. An operator who
+    believed that could remove nodes that are still running.
+    """
     states = [member.state for member in members if member.state is not MemberState.LEFT]
     alive = states.count(MemberState.ALIVE)
     if 2 * alive > len(states) or not states:
@@ -56,6 +63,7 @@ def _caution(name: str, members: Sequence[MemberView]) -> str:
 
 
 def _of_permanent(facts: ClusterFacts, members: Sequence[MemberView]) -> Verdict:
+    """Return the verdict for the members that are not ephemeral."""
     alive = [member for member in members if member.state is MemberState.ALIVE]
     stores = [member for member in members if member.storage] or alive
     silent = [
@@ -84,6 +92,8 @@ def _base_verdict(
     stores: Sequence[MemberView],
     silent: Sequence[MemberView],
 ) -> Verdict:
+    # `margin` is how many more nodes may fail. Nodes that do not respond have already used up part
+    # of it, and pending repairs may lower it further. Below 0, some data is unavailable.
     usual = (min(max(facts.replicas, facts.register_replicas), len(stores)) - 1) // 2 - len(silent)
     margin = min([usual, *(lack.can_lose for lack in facts.lacking)])
     count = plural(len(alive), "node") + " alive"
@@ -96,6 +106,7 @@ def _base_verdict(
             margin = max(margin, 0)
         suspects = [member for member in silent if member.state is MemberState.SUSPECT]
         survives_deaths = facts.zones is not None and facts.zones.survives_deaths
+        # A suspected node may only be slow. Do not report an outage that depends on suspects.
         if margin < 0 and suspects and (survives_deaths or usual + len(suspects) >= 0):
             return _in_doubt(count, silent, suspects)
         return _degraded(count, silent, margin, facts.lacking)
@@ -121,7 +132,10 @@ def _base_verdict(
 
 
 def _with_single_copies(verdict: Verdict, tags: Sequence[str]) -> Verdict:
-    """Exempt tags with one copy from the guarantee. Their owners chose that: it is no warning."""
+    """Name the tags that have only one copy as exceptions to the guarantee.
+
+    Their owners chose that, so the verdict's level does not change.
+    """
     names = _tag_names(tags)
     if verdict.can_lose:
         but = f"except in tags that asked for one copy: {names}"
@@ -145,7 +159,7 @@ def _tag_names(tags: Sequence[str]) -> str:
 
 
 def _with_zones(verdict: Verdict, zones: ZoneFacts, silent: Sequence[MemberView]) -> Verdict:
-    """Say whether a whole zone may be lost."""
+    """Add to the verdict whether the cluster can survive the loss of a whole zone."""
     if silent or not verdict.can_lose:
         return _adding(verdict, "For now it cannot lose a whole zone.")
     if zones.obstacle:
@@ -214,7 +228,7 @@ def _stuck(count: str, groups: Sequence[str]) -> Verdict:
 
 
 def _incomplete(count: str, awaited: Sequence[str]) -> Verdict:
-    """The verdict while nodes are missing that alone have the latest state of some tags."""
+    """Return the verdict for when only missing nodes hold the latest state of some tags."""
     return Verdict(
         level=Level.DANGER,
         headline=f"{count}; some tags are unavailable without {few(awaited)}",
@@ -225,7 +239,7 @@ def _incomplete(count: str, awaited: Sequence[str]) -> Verdict:
 
 
 def _unsettled(count: str, lacks: Sequence[Lack]) -> Verdict:
-    """The verdict while there are enough nodes, but some data still has to be copied."""
+    """Return the verdict for when there are enough nodes, but data still has to be copied."""
     return Verdict(
         level=Level.WARNING,
         headline=f"{count}; cannot lose a node yet: {_describe(lacks[:1])}",
@@ -235,14 +249,14 @@ def _unsettled(count: str, lacks: Sequence[Lack]) -> Verdict:
 
 
 def _describe(lacks: Sequence[Lack]) -> str:
-    """The pending work, with its remaining time where that is known."""
+    """Describe the pending repairs, with their remaining time if it is known."""
     return "; ".join(
         lack.what + (f" (about {span(lack.seconds)})" if lack.seconds > 0 else "") for lack in lacks
     )
 
 
 def _in_doubt(count: str, silent: Sequence[MemberView], suspects: Sequence[MemberView]) -> Verdict:
-    """The verdict while availability depends on nodes that may only be slow."""
+    """Return the verdict for when availability depends on nodes that may only be slow."""
     names = few([member.name or member.id[:8] for member in silent])
     slow = few([member.name or member.id[:8] for member in suspects])
     return Verdict(
@@ -301,7 +315,7 @@ def _small(count: str, stores: Sequence[MemberView], facts: ClusterFacts) -> Ver
 
 
 def summarize(facts: ClusterFacts, members: Sequence[MemberView]) -> ClusterView:
-    """Counts and verdict of the cluster as a node sees it."""
+    """Return the cluster's verdict, together with its counts of nodes and slots."""
     states = [one.state for one in members if one.state is MemberState.ALIVE or not one.ephemeral]
     working = [member for member in members if member.state is MemberState.ALIVE]
     return ClusterView(

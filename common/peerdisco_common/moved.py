@@ -1,6 +1,7 @@
 """Keeps modules importable under the names that they had in earlier releases.
 
-This is for modules with a class or a type that a public call takes or returns.
+This is needed for modules that define a type which the public API accepts or returns, because
+users' programs may import the type from there.
 """
 
 from __future__ import annotations

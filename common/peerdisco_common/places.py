@@ -1,10 +1,13 @@
-"""A place in a file, for messages. Pure."""
+"""Describes a position in a file, for error messages. Pure."""
 
 from __future__ import annotations
 
 
 def file_place(file: str, line: int, row: int, rows: int = 1) -> str:
-    """`line 3,900 of a.csv`, `rows 1 to 50 of b.parquet`, or only the file if both are 0."""
+    """Return a position such as `line 3,900 of a.csv` or `rows 1 to 50 of b.parquet`.
+
+    If both `line` and `row` are 0, return only the file's name.
+    """
     if line:
         where = f"line {line:,}"
     elif row:

@@ -1,4 +1,4 @@
-"""A number with its noun, for messages. Pure."""
+"""Formats a count with the singular or plural of a noun. Pure."""
 
 from __future__ import annotations
 

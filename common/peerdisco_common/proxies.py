@@ -1,4 +1,4 @@
-"""The URLs of inputs on the web: their encoding, and the proxy that `web.py` chooses for them."""
+"""Parses the URLs of web inputs for aiohttp, and finds their proxy by the rules in `web.py`."""
 
 from __future__ import annotations
 
@@ -21,7 +21,10 @@ def parsed(url: str) -> URL:
 
 
 def proxy_for(url: URL) -> URL | None:
-    """The proxy for a URL; None for a direct connection. Raises OSError for an unsupported one."""
+    """Return the proxy for a URL, or None for a direct connection.
+
+    Raises OSError if the environment names a proxy that is not an HTTP or HTTPS URL.
+    """
     if not (text := choose_proxy(str(url), getproxies_environment())):
         return None
     try:
@@ -35,7 +38,7 @@ def proxy_for(url: URL) -> URL | None:
 
 
 def via_proxy(proxy: URL | None) -> str:
-    """The words that an error message ends with to name the proxy; empty without one."""
+    """Return a suffix for error messages that names the proxy, or "" if there is none."""
     return f" via the proxy {redacted(proxy)}" if proxy else ""
 
 

@@ -1,4 +1,4 @@
-"""`RangeFile`: makes a seekable file of anything that can be read in ranges."""
+"""Presents anything that can be read in byte ranges as a seekable file."""
 
 from __future__ import annotations
 
@@ -15,7 +15,10 @@ ReadAt = Callable[[int, int], bytes]
 
 
 class NegativePosition(OSError, ValueError):
-    """A seek to before the start. Readers expect an OSError of files, a ValueError of BytesIO."""
+    """A seek went before the start of the file.
+
+    Real files raise OSError for this and BytesIO raises ValueError, so readers may expect either.
+    """
 
 
 class RangeFile(io.RawIOBase):
@@ -55,7 +58,7 @@ class RangeFile(io.RawIOBase):
 
 
 def reading_at(file: IO[bytes]) -> ReadAt:
-    """The function that reads ranges of a seekable file."""
+    """Return a `ReadAt` function for a seekable file."""
 
     def read_at(offset: int, size: int) -> bytes:
         file.seek(offset)

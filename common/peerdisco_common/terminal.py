@@ -1,4 +1,4 @@
-"""Untrusted text on its way to a terminal or a log.
+"""Escapes untrusted text before it is written to a terminal or a log.
 
 Output of jobs and names of owners, nodes and tags may contain anything. Characters that would
 control a terminal, or look like a new line, are replaced by their escape sequences. Data that
@@ -38,7 +38,7 @@ def escape_separators(text: str) -> str:
 
 
 def for_stream(text: str, stream: TextIO) -> str:
-    """Text as it is to be written: escaped for a terminal, exact for anything else."""
+    """Return the text escaped if the stream is a terminal, and unchanged otherwise."""
     return escape_text(text) if stream.isatty() else text
 
 
@@ -47,10 +47,10 @@ def _escape_sequence(found: re.Match[str]) -> str:
 
 
 class EscapingStream:
-    """A terminal stream that escapes control characters.
+    """Wraps a terminal stream, and escapes the control characters that are written to it.
 
-    rich draws with control characters of its own, so it gets the terminal itself; what it is given
-    to draw must be escaped already.
+    The rich library draws with control characters, so it bypasses the wrapper through
+    `rich_proxied_file`. Text that is passed to rich must therefore be escaped already.
     """
 
     def __init__(self, terminal: TextIO) -> None:

@@ -1,6 +1,6 @@
-"""Sizes and durations: read from text such as `512M` and `1h30m`, and written as text. Pure.
+"""Parses and formats sizes and durations, such as `512M` and `1h30m`. Pure.
 
-Sizes that a user types are in powers of 1024. Lists and pages show sizes in powers of 1000.
+Sizes that a user types are in powers of 1024. Listings and the web UI show sizes in powers of 1000.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ def parse_size(text: str) -> int | None:
 
 
 def format_size(size: int) -> str:
-    """Bytes in powers of 1024, to be compared with a size that a user typed: `1.5 GB`."""
+    """Format bytes in powers of 1024, for comparison with a size that a user typed: `1.5 GB`."""
     for name, unit in reversed(SIZE_UNITS.items()):
         if size >= unit:
             return f"{size / unit:.{0 if size >= 10 * unit else 1}f} {name}B"
@@ -30,7 +30,7 @@ def format_size(size: int) -> str:
 
 
 def size(count: int) -> str:
-    """Bytes in powers of 1000: `1.4 MB`; a negative count is unknown."""
+    """Format bytes in powers of 1000: `1.4 MB`. A negative count is shown as unknown."""
     if count < 0:
         return UNKNOWN
     if count < 1000:
@@ -58,7 +58,7 @@ def duration(text: str | float) -> float:
 
 
 def span(seconds: float) -> str:
-    """A duration: `0.4 s`, `12 s`, `3 min 20 s`, `5 h 2 min`, `3 d 4 h`."""
+    """Format a duration: `0.4 s`, `12 s`, `3 min 20 s`, `5 h 2 min`, `3 d 4 h`."""
     seconds = max(seconds, 0.0)
     if seconds < 9.95:
         return f"{seconds:.1f} s"

@@ -9,7 +9,7 @@
 | `job://DIGEST@NODE/JOB/STAGE/TASK/LABEL` | one version of a kept output, wherever it is now |
 | `segment://NODE/PATH` | a kept output on one node; only tasks of its job see these |
 | `disco://HOST/...`, `dir://HOST/...` | Disco's names of a file, and of an index of outputs |
-| `text:TEXT` | nothing: it holds an entry of a tag that is no URL, which Disco allows |
+| `text:TEXT` | a tag entry that is plain text instead of a URL, which Disco allows |
 
 Any other scheme is opened by fsspec or by a function of the job.
 """
@@ -54,7 +54,7 @@ DISCO_RESULTS_TAG = JOB_TAG + "results:"
 
 REUSE_TAG = "disco:job-reuse:"
 """The prefix of the tags with outputs that are cached, or kept for resuming a job. It must sort
-between `INPUT_TAG` and `JOB_TAG`, the range that pages skip.
+between `INPUT_TAG` and `JOB_TAG`, because the web UI skips that range of names.
 """
 RUN_TAG = "disco:job-run:"
 """The prefix of the tags with the journals and the output of runs. It sorts like `REUSE_TAG`."""
@@ -66,32 +66,32 @@ _URL = re.compile(r"[a-z][a-z0-9+.\-]*:.")
 
 
 def is_internal_tag(tag: str) -> bool:
-    """Whether jobs manage a tag by themselves."""
+    """Return True if peerdisco itself manages the tag for jobs, runs or schedules."""
     prefixes = (JOB_TAG, RESULTS_TAG, INPUT_TAG, PINNED_INPUTS_TAG, CLEANED_TAG, REUSE_TAG, RUN_TAG)
     return tag.startswith((*prefixes, SCHEDULE_TAG))
 
 
 def lists_code(tag: str) -> bool:
-    """Whether a tag may list a job's pack, its items or its wheels."""
+    """Return True if the tag may refer to a job's pack, items or wheels."""
     is_beside = tag.startswith((OOB_TAG, DISCO_RESULTS_TAG))
     prefixes = (JOB_TAG, INPUT_TAG, PINNED_INPUTS_TAG, RUN_TAG, SCHEDULE_TAG)
     return tag.startswith(prefixes) and not is_beside
 
 
 def has_scheme(text: str) -> bool:
-    """Whether a name is a URL, and not a path or the bare name of a tag."""
+    """Return True if the string is a URL, rather than a path or a bare tag name."""
     return text.startswith(BLOB + "b3-") or _SCHEME.match(text) is not None
 
 
 def is_foreign(text: str) -> bool:
-    """Whether a name is a URL that a library or a function of the job has to open."""
+    """Return True for a URL that nodes cannot read, so a library or the job must open it."""
     return _SCHEME.match(text) is not None and not text.startswith(READ_BY_NODES)
 
 
 def split_chain(url: str) -> tuple[str, str, str]:
-    """Split `URL::ARCHIVE` into three parts; without an archive, the last two are empty.
+    """Split `URL::ARCHIVE` like `str.partition`. Without an archive, the last two are empty.
 
-    In the name of an object or of a local file, `::` is a part of that name.
+    URLs of object stores and local files are never split, because their names may contain `::`.
     """
     is_whole = url.partition("://")[0] in (*OBJECT_STORES, "file")
     return (url, "", "") if is_whole else url.partition("::")
@@ -118,12 +118,12 @@ def tag_name(url: str) -> str:
 
 
 def raw_url(text: str) -> str:
-    """The URL that carries a text."""
+    """Return a `raw://` URL that contains the string."""
     return RAW + quote(text, safe="")
 
 
 def raw_text(url: str) -> str:
-    """The text that a `raw://` URL carries."""
+    """Return the string that a `raw://` URL contains."""
     return unquote(url.removeprefix(RAW))
 
 
@@ -133,10 +133,10 @@ def file_path(url: str) -> str:
 
 
 def split_token(url: str) -> tuple[str, str | None]:
-    """A URL without the token of a tag, and that token; None if it has none.
+    """Return a tag's URL without its token, and the token, which is None if there is none.
 
-    Every user of a cluster can read every job, so no token may enter one: whoever makes a job's
-    pack reads the tag with it.
+    Every user of a cluster can read every job, so tokens must not be stored in jobs. The code that
+    builds a job's pack uses the token to read the tag instead.
     """
     if not url.startswith(TAG):
         return url, None
@@ -148,7 +148,8 @@ def split_token(url: str) -> tuple[str, str | None]:
 
 
 def wrap_text(text: str) -> str:
-    """Any text as a URL that a tag can hold; a URL stays as it is."""
+    """Convert any string to a URL that a tag can hold. A URL is returned unchanged."""
+    # A string that starts with `text:` is wrapped too, or `unwrap_text` would strip its prefix.
     return text if _URL.match(text) and not text.startswith(TEXT) else TEXT + text
 
 

@@ -25,14 +25,20 @@ Tls = Callable[[str], SSLContext]
 def open_web(
     request: Request | str, timeout_s: float, proxies: Mapping[str, str], tls: Tls | None = None
 ) -> HTTPResponse:
-    """Send a request; `tls` makes the context for a URL. Raises what `urlopen` raises."""
+    """Send a request, and return the response. Raises the same errors as `urlopen`.
+
+    `tls` returns the TLS context for a URL.
+    """
     opener = urllib.request.build_opener(urllib.request.ProxyHandler({}), _Route(proxies, tls))
     # Send a copy: using a proxy modifies the request, which a retry would then send without TLS.
     return cast("HTTPResponse", opener.open(copy(request), timeout=timeout_s))
 
 
 def choose_proxy(url: str, proxies: Mapping[str, str]) -> str:
-    """The proxy for a URL, or "" for none. `proxies` has the variables without `_proxy`."""
+    """Return the proxy for a URL, or "" for a direct connection.
+
+    `proxies` maps the names of the environment variables, without `_proxy`, to their values.
+    """
     parts, exempt = urlsplit(url), proxies.get("no", "")
     if not (proxy := proxies.get(parts.scheme) or proxies.get("all")):
         return ""

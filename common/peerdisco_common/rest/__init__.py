@@ -1,1 +1,4 @@
-"""What clients share with the REST API: messages, errors and URLs. Loads no web server."""
+"""The messages, errors and URLs that the REST API shares with its clients.
+
+Importing this package does not load a web server.
+"""

@@ -1,4 +1,4 @@
-"""The messages about what nodes do and did: one node, charts, the feed, and the views of others.
+"""The REST messages about node activity: tasks, logs, charts, events and membership views.
 
 This module is pure.
 """
@@ -28,7 +28,7 @@ class RunningTask(View, frozen=True, kw_only=True):
 
 
 class EnvironmentView(View, frozen=True, kw_only=True):
-    """An environment that a job has brought, and that is warm or being prepared.
+    """A job's Python environment on a node, either ready for use or still being prepared.
 
     Attributes:
         name: The name of the environment's folder, which begins with the version of Python.
@@ -40,7 +40,7 @@ class EnvironmentView(View, frozen=True, kw_only=True):
 
 
 class NodeActivity(View, frozen=True, kw_only=True):
-    """What a node says about itself.
+    """A node's report of its own resource usage, tasks and jobs.
 
     Attributes:
         cpus_used: Cores that the daemon and its tasks have used over the last seconds.
@@ -124,7 +124,7 @@ class History(View, frozen=True, kw_only=True):
     Attributes:
         until: The end of the last step that was asked for; 0 while the nodes are being asked.
         points: Oldest first. A step of which no node has a sample has no point.
-        missing: The names of the nodes whose latest samples are lacking.
+        missing: The names of the nodes whose latest samples are missing.
     """
 
     step_s: float

@@ -12,10 +12,10 @@ class BadRecordView(View, frozen=True, kw_only=True):
     Attributes:
         file: The name of its input; empty if it came from an earlier stage.
         line: Its line in the file, from 1; 0 if unknown.
-        row: Without a line, its number among the rows or entries of the input, from 1; or 0.
+        row: Its row or entry number in the input, from 1, if it has no line; 0 if unknown.
         count: The number of rows, if a function has raised for a whole batch.
-        text: The beginning of its line, or of the `repr` of what the function got.
-        error: One line.
+        text: The beginning of its line, or of the `repr` of the function's input.
+        error: The error message, as one line.
     """
 
     file: str
@@ -29,7 +29,7 @@ class BadRecordView(View, frozen=True, kw_only=True):
 
     @property
     def place(self) -> str:
-        """Where it is, such as `line 3,900 of a.csv`."""
+        """The record's position, such as `line 3,900 of a.csv`."""
         in_file = file_place(self.file, self.line, self.row, self.count)
         return in_file or f"{self.stage} task {self.task}"
 
@@ -38,8 +38,8 @@ class BadRecordList(View, frozen=True, kw_only=True):
     """The response to `GET /api/v1/jobs/{name}/bad-records`.
 
     Attributes:
-        records: The first ones of the finished tasks, in the order of the stages and inputs.
-        total: The number of all, in which each row of a batch counts.
+        records: The first bad records of the finished tasks, ordered by stage and input.
+        total: The number of all bad records, counting every row of a failed batch.
     """
 
     records: tuple[BadRecordView, ...] = ()

@@ -86,13 +86,13 @@ def as_disco(tag: TagView) -> dict[str, object]:
 
 
 def tag_id(tag: TagView) -> str:
-    """Disco's id of a tag's version: it changes with every change of the tag, and only then."""
+    """Return Disco's id for a tag's version. The id changes exactly when the tag does."""
     seconds = int(tag.modified)
     return f"{tag.name}${seconds // 10**6:x}-{seconds % 10**6:x}-{tag.version:x}"
 
 
 def stamp(now: float) -> str:
-    """The timestamp at the end of a blob's name."""
+    """Format a time as the timestamp that ends a blob's name in Disco."""
     seconds, micros = int(now), int(now * 10**6) % 10**6
     return f"{seconds // 10**6:x}-{seconds % 10**6:x}-{micros:x}"
 

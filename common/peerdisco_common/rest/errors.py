@@ -33,14 +33,14 @@ class BadRequest(ApiError):
 
 
 class Unauthorized(ApiError):
-    """No valid token came with the request."""
+    """The request has no valid token."""
 
     status = 401
     title = "Authentication required"
 
 
 class TagTokenNeeded(ApiError):
-    """The tag has a token, and it did not come with the request."""
+    """The tag is protected by a token, which the request did not include."""
 
     status = 401
     title = "Tag token required"

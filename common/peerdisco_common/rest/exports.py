@@ -35,7 +35,7 @@ class TableView(View, frozen=True, kw_only=True):
 
     Attributes:
         schema: The name and the Arrow type of each column, up to 1,000.
-        partitions: Those that contain rows, highest values first, up to 1,000.
+        partitions: Up to 1,000 non-empty partitions, those with the highest values first.
     """
 
     schema: tuple[tuple[str, str], ...]
@@ -51,7 +51,7 @@ class Preview(View, frozen=True, kw_only=True):
     Attributes:
         columns: The names of a table's columns.
         rows: The table's rows. Each cell is null or text, which ends with `…` if it was cut.
-        numeric: For each column whether it has numbers and nothing else.
+        numeric: For each column, whether it contains only numbers.
         text: The first lines of a text.
         has_more: Whether further rows or lines follow.
         more_columns: How many columns are left out.

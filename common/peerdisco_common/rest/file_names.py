@@ -1,4 +1,4 @@
-"""File names in the entries of tags: of whole files and of chunks. Pure.
+"""Records the names of files in the entries of tags, both for whole files and for chunks. Pure.
 
 An entry has one of Disco's URLs (`disco_urls.py`) after the blob's own. Disco's names allow few
 characters, so the real file name takes the place of Disco's volume:
@@ -76,7 +76,7 @@ class FileName:
 
 @dataclass(frozen=True, slots=True)
 class StoredFile:
-    """The entries of a tag that make one file: a blob, or chunks in their order.
+    """The entries of a tag that form one file: a single blob, or its chunks in order.
 
     Attributes:
         name: The file's name; None if the entry has none. Its `part` has numbers only if some of
@@ -88,16 +88,17 @@ class StoredFile:
 
     @property
     def content_name(self) -> str:
-        """The name of the file's content: for chunks, without the suffix of a compression."""
+        """The file's name. For chunks, a compression suffix such as `.gz` is removed."""
         if self.name is None or self.name.part is None:
             return self.name.name if self.name else ""
         return f"{self.name.part}{_COMPRESSION.sub('', self.name.name)}"
 
 
 def stored_files(entries: Iterable[Sequence[str]]) -> Iterator[StoredFile]:
-    """The files in the entries of a tag, in order. Several may have the same name.
+    """Group a tag's entries into files, in order. Several files may have the same name.
 
-    Chunks are one file only as long as each continues the one before it, so a gap is never hidden.
+    Chunks are grouped only while each starts where the previous one ended, so that a missing chunk
+    is never hidden.
     """
     run: list[Sequence[str]] = []
     whole: FileName | None = None
@@ -120,7 +121,7 @@ def file_id(file: StoredFile) -> str:
 
 
 def _joined(before: FileName | None, after: FileName | None) -> FileName | None:
-    """The name of two chunks together, if the second continues the first."""
+    """Return the combined name of two chunks, or None unless the second continues the first."""
     if before is None or after is None or before.part is None or after.part is None:
         return None
     one, two = before.part, after.part
@@ -183,12 +184,12 @@ def chunk_url(blob: str, name: str, part: Part) -> str:
 
 
 def safe_name(name: str) -> str:
-    """A name with an underscore for each character that Disco does not allow."""
+    """Replace each character that Disco does not allow in names with an underscore."""
     return _REPLACED.sub("_", name)
 
 
 def disco_name(name: str) -> str:
-    """A name as Disco's clients see it."""
+    """Return a name as Disco's clients see it: with safe characters, and cut to their limit."""
     return safe_name(name)[:DISCO_NAME_MAX]
 
 

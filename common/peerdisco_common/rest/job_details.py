@@ -8,7 +8,7 @@ from peerdisco_common.rest.messages import View
 
 
 class Failing(enum.StrEnum):
-    """What went wrong: an attempt failed, it was lost, or an item has no value."""
+    """The kind of failure: a failed attempt, a lost attempt, or an item without a value."""
 
     ATTEMPT = "attempt"
     LOST = "lost"
@@ -22,7 +22,7 @@ class ErrorExample(View, frozen=True, kw_only=True):
         number: The number of the task or the item.
         input: What was being read, when known.
         record: The number of the failing record in the input, from 0; -1 when unknown.
-        place: Its place in its file, such as `line 3,900 of a.csv`, when known.
+        place: The record's position in its file, such as `line 3,900 of a.csv`, when known.
     """
 
     number: int

@@ -40,7 +40,7 @@ STATE_FILTERS = {
 
 
 def is_owner(wanted: str, owner: str) -> bool:
-    """Whether a filter selects an owner: it is empty, the user, or all of `user@host`."""
+    """Return True if the filter `wanted` is empty, or equals the owner's user or `user@host`."""
     return wanted in ("", owner, owner.partition("@")[0])
 
 
@@ -52,7 +52,7 @@ class StageView(View, frozen=True, kw_only=True):
         waiting: Tasks that wait for a free slot.
         pending: Tasks whose inputs are not there yet.
         failed: Attempts of this stage that failed; not a number of tasks.
-        reused: How many of the done tasks were taken from a resumed job or the cache.
+        reused: How many of the done tasks were reused from a resumed job or the cache.
         failed_tasks: How many of the pending tasks of an ended job have failed.
         skipped: How many of the done tasks have failed, as `max_failed_inputs` allows.
         records_in: Records that the done tasks have read. Records and bytes are 0 if unknown.
@@ -60,8 +60,8 @@ class StageView(View, frozen=True, kw_only=True):
         estimate_expires_at: When `ends_at` becomes void unless another task has ended.
         counters: The sums of the stage's counters. Like `description`, empty in lists of jobs.
         timing: The sum of the done tasks that were not reused; null if there are none.
-        decided: What was decided by the sizes of the stage's outputs, once it was complete.
-        repeated: Whether the stage ran once more, with what its tasks had found out.
+        decided: The planning decisions made from the completed stage's output sizes.
+        repeated: Whether the stage ran a second time, using what its tasks had discovered.
         step_counts: For a query, the raw figures behind the `plan` of the job's description.
     """
 
@@ -190,22 +190,22 @@ class JobSummary(View, frozen=True, kw_only=True):
 
 
 class CallsView(View, frozen=True, kw_only=True):
-    """The calls of a function with limits. A limit of 0 is none.
+    """Statistics and limits of a function's limited calls. A limit of 0 means unlimited.
 
     Attributes:
-        step: Tells the functions of a job apart.
+        step: Distinguishes the functions of one job.
         made: Calls that have begun, retries included. A lost node's last ones may be missing.
         remembered: Items that got their value without a call of their own.
         failed: Items that have ended with an exception.
         refused: Items for which a server has responded with 429 or 503 at least once.
         rate: Calls per second, over the last ten seconds.
-        slowed_to: The rate to which refusals have lowered the job's; else 0.
+        slowed_to: The job's reduced call rate after the server throttled it; otherwise 0.
         left_s: The time that the calls still need; null while that is unknown.
         spent: How much of `max_calls` is used or reserved, also by jobs that this one resumes.
-        server_message: The status and the words of a recent refusal.
+        server_message: The status and message of a recent throttled response.
         paused_s: How much longer a server has paused all calls.
         answered: Items whose call has returned a value.
-        equal: Those of `remembered` that are known to repeat another item of this job.
+        equal: How many `remembered` items are known to duplicate another item of this job.
     """
 
     step: int = 0
@@ -248,8 +248,8 @@ class JobView(JobSummary, frozen=True, kw_only=True):
         wire: The wire version of the nodes that run the job; 0 if it is below 3 and unknown.
         resumable_until: When the finished tasks of a job that failed or was killed expire; 0 if it
             has left none.
-        resume_obstacle: Why no job can take over those tasks any more, as after an upgrade.
-        resumes: The earlier job whose finished tasks this job takes over.
+        resume_obstacle: Why those tasks can no longer be reused, for example after an upgrade.
+        resumes: The earlier job whose finished tasks this job reuses.
         cache_changes: Sentences on what has changed in its cache keys since the last job of its
             name; null without a cache.
         preparing: While no task runs, the latest progress line of a node that builds the job's
@@ -295,7 +295,7 @@ class JobView(JobSummary, frozen=True, kw_only=True):
 
 
 class ResumableStages(View, frozen=True, kw_only=True):
-    """The response to `GET /api/v1/jobs/{name}/resumable`: the stages with tasks to take over."""
+    """The response to `GET /api/v1/jobs/{name}/resumable`: the stages with reusable tasks."""
 
     stages: tuple[str, ...]
 
@@ -313,7 +313,7 @@ class NewItems(View, frozen=True, kw_only=True):
     """The request of `POST /api/v1/jobs/{name}/items`.
 
     Attributes:
-        first: The number of the first item, by which the job knows a repeated request.
+        first: The number of the first item, which lets the job detect a repeated request.
         close: Whether these are the job's last items.
     """
 
@@ -348,7 +348,7 @@ class Said(View, frozen=True, kw_only=True):
 
 
 class DoneBatches(View, frozen=True, kw_only=True):
-    """The response to `GET /api/v1/jobs/{name}/batches`, in the order of their ends.
+    """The response to `GET /api/v1/jobs/{name}/batches`, in order of completion.
 
     Attributes:
         items: The number of items in the job.
@@ -378,8 +378,8 @@ class JobPage(View, frozen=True, kw_only=True):
     Attributes:
         next: Pass as `after` for the next page; empty at the end.
         incomplete: Jobs may be missing, because not all nodes responded.
-        lacks_only_details: Although it is `incomplete`, no job is missing. One is shown as active,
-            without its details, as while it is being submitted.
+        lacks_only_details: The page is `incomplete`, but no job is missing. Some job is shown as
+            active without its details, for example because it is still being submitted.
         unsearched: With `state` or `owner`: the page ended early, perhaps empty, and the node has
             yet to read this number of jobs. Follow `next`, or ask again in a moment.
     """

@@ -1,6 +1,6 @@
 """The JSON messages of the REST API: every body under `/api/v1` is one of these Structs. Pure.
 
-The pages are rendered from the same values, so the API offers everything that they show. Clients
+The web UI is rendered from the same values, so the API offers everything that it shows. Clients
 ignore unknown fields: append fields with a default, and never rename or remove one.
 Times are seconds since the epoch, sizes are bytes, and -1 means unknown.
 """
@@ -16,7 +16,7 @@ from peerdisco_common.urls import blob_url
 PROOF_HEADER = "X-Peerdisco-Tag-Token"
 """A token of the tag that a request is about, percent-encoded; it may be empty."""
 RUN_HEADER = "X-Peerdisco-Run"
-"""The header in which the requests of a run state `CLUSTER/ATTEMPT/RUN`."""
+"""The header that identifies the run which sent a request, as `CLUSTER/ATTEMPT/RUN`."""
 USER_HEADER = "X-Peerdisco-User"
 """The caller as `user@host`, percent-encoded: the owner of a new tag, and the author of changes."""
 OPERATION_HEADER = "X-Peerdisco-Operation"
@@ -24,7 +24,7 @@ OPERATION_HEADER = "X-Peerdisco-Operation"
 UPLOAD_HEADER = "X-Peerdisco-Upload"
 """The client's id for an upload, with which it resumes after a broken connection."""
 RELAY_HEADER = "X-Peerdisco-Relay"
-"""Says that the client begins TLS anew after a 101; see `peerdisco/node/api/storage/relays.py`."""
+"""Asks for a new TLS handshake after a 101 response; see `peerdisco/node/api/storage/relays.py`."""
 RELAY_PATH = "/api/v1/relay"
 
 
@@ -67,7 +67,7 @@ class MemberView(View, frozen=True, kw_only=True):
         drain: `draining`, or `drained` when it holds nothing and can be stopped; else empty.
         removed: Whether it was removed from the layout, and still runs.
         since: When the responding node learned of `state`; 0 if that was before it joined.
-        url: The URL of its pages, without a path; empty when unknown.
+        url: The URL of its web UI, without a path; empty when unknown.
         zone: The failure domain of the node; empty if it has none.
         build: A hash of its code, as `peerdisco version` prints it; empty before 0.4.0.
         memory_used_bytes: The resident memory of the node and its tasks at its last sample; 0 if
@@ -125,7 +125,7 @@ class SlotsRequest(View, frozen=True, kw_only=True):
 
 
 class Lack(View, frozen=True, kw_only=True):
-    """Pending work that must finish before a node can safely be lost.
+    """Pending work that must finish before the cluster can safely lose a node.
 
     Attributes:
         can_lose: How many nodes may be lost meanwhile without losing anything.

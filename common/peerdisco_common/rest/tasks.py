@@ -22,7 +22,8 @@ class TaskState(enum.StrEnum):
 class AttemptState(enum.StrEnum):
     """The state of an attempt.
 
-    It is `lost` with its node or its inputs, and `stopped` if another one won or the job ended.
+    An attempt is `lost` if its node or its inputs were lost. It is `stopped` if another attempt
+    finished first or the job ended.
     """
 
     RUNNING = "running"
@@ -60,7 +61,7 @@ class AttemptRecord(View, frozen=True, kw_only=True):
         attempt: The number of the attempt within the job.
         finished_at: 0 while it runs.
         reason: Why it failed, was lost or was stopped.
-        backup: Whether it is a second copy of a slow attempt.
+        backup: Whether it is a speculative second copy of a slow attempt.
     """
 
     attempt: int
@@ -88,7 +89,7 @@ class TaskView(View, frozen=True, kw_only=True):
         outputs: Number of its outputs; those of all stages but the last stay on the node.
         labels: The first and last label that it reads, in a job with automatic partitions.
         scanned: The number of the job's input that it reads, if its stage is not the first.
-        share: Its number among the tasks that all read its labels, and how many these are.
+        share: For a split partition, the task's number among its readers, and their count.
         made_by: For a reused task, the job that made its outputs.
     """
 
@@ -238,7 +239,7 @@ class BuildView(View, frozen=True, kw_only=True):
 
 
 class Cause(enum.StrEnum):
-    """What may bound a job."""
+    """A bottleneck that may limit a job's speed."""
 
     FEW_TASKS = "few_tasks"
     HEAVY_KEY = "heavy_key"
@@ -249,7 +250,7 @@ class Cause(enum.StrEnum):
 
 
 class Diagnosis(View, frozen=True, kw_only=True):
-    """What bounds a job, with a sentence that also says what would help."""
+    """A job's bottleneck, with a sentence that describes it and suggests a remedy."""
 
     cause: Cause
     text: str
@@ -264,8 +265,8 @@ class JobTimeline(View, frozen=True, kw_only=True):
         coordinators: Each coordinator, with the time at which it took over.
         slow: The tasks that stand out most, at most five.
         diagnosis: Null unless the figures are clear.
-        waiting: A sentence if tasks mostly wait for something outside. It is no `Cause`, since
-            clients of 0.4.0 refuse those that they do not know.
+        waiting: A sentence if tasks mostly wait for something external. This is not a `Cause`,
+            because clients of 0.4.0 reject values of `Cause` that they do not know.
     """
 
     at: float
@@ -279,7 +280,7 @@ class JobTimeline(View, frozen=True, kw_only=True):
 
 
 class StackView(View, frozen=True, kw_only=True):
-    """Where a running attempt is; `text` has its threads' stacks, or says why there are none."""
+    """The stack traces of a running attempt. If there are none, `text` explains why."""
 
     stage: int
     task: int

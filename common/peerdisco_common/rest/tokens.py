@@ -1,4 +1,4 @@
-"""The JSON messages about tokens of the cluster. Only the response to a creation has a secret.
+"""The REST messages about tokens. A token's secret is returned only when the token is created.
 
 This module is pure.
 """
@@ -39,7 +39,7 @@ class TokenView(View, frozen=True, kw_only=True):
     Attributes:
         strict: Whether a node refuses the token while it cannot learn about revocations.
         created_at: -1 for a token that was not listed before it was revoked.
-        creator: Who the creating client said it was.
+        creator: The creator's name, as the client stated it.
         parent: The id of the token with which it was created; empty for none.
     """
 

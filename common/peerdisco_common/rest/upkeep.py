@@ -1,7 +1,8 @@
 """The JSON messages of the REST API about the maintenance of the storage. Pure.
 
-Garbage collection, the layout and lookups. The rules of `messages.py` hold: clients ignore fields
-that they do not know, fields are appended with a default, sizes are bytes, times are seconds.
+They cover garbage collection, the layout, lookups, repair, scrubbing and quotas. As in
+`messages.py`, clients ignore unknown fields, new fields are appended with a default, sizes are in
+bytes, and times are in seconds.
 """
 
 from __future__ import annotations
