@@ -1,10 +1,18 @@
-"""`Coordinator`: drives a job while this node leads its group.
+"""`Coordinator`: runs a job while this node leads the job's Raft group.
 
-It passes incoming calls to its `CoordinatorCore`, commits what the core decides, and responds once
-what the response promises is committed. What arrives during a commit goes into the next one. It
-also resolves the job's inputs, sends offers and maintains the group's voters (`voters.py`). It ends
-when it has archived the ended job (`finalizer.py`), or when another node leads: its successor
-starts from the log.
+This is the asyncio driver of `CoordinatorCore`. Read `scheduling/core.py` first, which explains the
+coordinator's turn with an example.
+
+Request handlers pass their request to the core, wake the main loop and wait. The loop (`_turns`)
+asks the core for its decisions, commits them, and then releases the waiting handlers. Requests that
+arrive during a commit share the next commit, so batches grow with the load.
+
+There are two copies of the job's state. The core's draft includes uncommitted events, and is used
+to make decisions. The replica contains only committed events, and is what clients see.
+
+Background tasks resolve the job's inputs, maintain the group's voters (`voters.py`) and archive the
+job after it has ended (`finalizer.py`). The coordinator stops when the job is archived, a commit
+fails, or this node loses the leadership. Its successor continues from the log.
 """
 
 from __future__ import annotations
@@ -75,25 +83,25 @@ logger = logging.getLogger(__name__)
 
 FIRST_TERM = 1
 PACED_TASKS = 10_000
-"""The status of a job with more tasks is sent proportionally less often: it costs more."""
+"""Above this many tasks, status updates become proportionally rarer, because each costs more."""
 PACED_ATTEMPTS = 20
-"""With more running attempts, those that wait for inputs get them proportionally less often."""
+"""Attempts that wait for inputs are updated once per `status_pace_s` if this many attempts run."""
 OWN_STEPS_MAX = 50
-"""How many steps of the event loop a new job waits for this node to request work."""
+"""The number of event loop iterations for which a new job waits for this node's own heartbeat."""
 FAILED = float("-inf")
-"""What `_turn` returns after a failed commit, which may still take effect."""
+"""The value that `_turn` returns after a failed commit. The commit may still take effect."""
 
 
 class Deposed(Exception):
-    """This node does not lead the job any more, or cannot respond yet; the message says why.
+    """This node no longer coordinates the job, or cannot respond yet. A message may say why.
 
-    The request may have taken effect.
+    The request may have taken effect nevertheless.
     """
 
 
 @dataclass(slots=True)
 class _Pending:
-    """A heartbeat that waits for its response."""
+    """A heartbeat whose handler is waiting for a turn to produce the response."""
 
     session: str
     number: int
@@ -101,9 +109,12 @@ class _Pending:
 
 
 class Coordinator:
-    """Leads one job. Its methods can be called at once, and raise Deposed when it has ended.
+    """Coordinates one job until the job is archived or this node is deposed.
 
-    `is_first` says that this node has not led the group since it joined or reopened it.
+    Request handlers may be called before `run` has started. They wait until the coordinator is
+    ready, and raise Deposed if it has stopped.
+
+    Pass `is_first=True` if this node has not led the group since it joined or reopened the group.
     """
 
     def __init__(
@@ -141,14 +152,15 @@ class Coordinator:
         self._call_service: CallService | None = None
         self._summing: asyncio.Future[None] | None = None
         self._summed: tuple[int, int] | None = None
-        """The number and the `changes` of the stage whose outputs are being summed."""
+        """The number and the `changes` counter of the stage whose output sizes are being summed."""
 
-    # Calls.
+    # Request handlers.
 
     async def start(self, request: Start) -> Nothing:
-        """Accept the job; returns when that is committed.
+        """Accept the job, and return once its submission is committed. This may be repeated.
 
-        Raises Deposed, also when the job was abandoned before: the job record will say so.
+        Raises Deposed. That includes the case that the job ended before its specification arrived,
+        which the caller can find out from the job record.
         """
         core = await self._ready()
         if core.ended and not core.submitted:
@@ -156,6 +168,8 @@ class Coordinator:
         if not core.submitted:
             spec, wall = request.spec, self._ports.wall_time()
             core.start(spec, request.pack, wall, wire=self._wire, logged_pack=request.logged_pack)
+            # A short list without tags or splits needs no lookups. Recording it now lets the first
+            # turn assign tasks.
             is_short = len(spec.inputs) <= PIECE_INPUTS and not spec.splits
             if is_short and not any(map(names_tag, spec.inputs)):
                 self._lister.list_some(core, named_inputs(spec), is_last=True)
@@ -166,9 +180,10 @@ class Coordinator:
         return NOTHING
 
     async def _offer_own(self, core: CoordinatorCore) -> None:
-        """Offer a new job to this node first: its assignments are committed together with the job.
+        """Offer a new job to this node first, and wait briefly for its heartbeat.
 
-        So a small job needs no other node, and can run ahead of its log (`scheduling/batching.py`).
+        The first assignments can then be committed together with the submission. A small job needs
+        no other node, and can run ahead of its log (`scheduling/batching.py`).
         """
         me = self._ports.me
         await self._offer(me, self._group.voters, core)
@@ -183,16 +198,17 @@ class Coordinator:
             await asyncio.sleep(0)
 
     async def logged_pack(self) -> bytes:
-        """The job pack; empty unless it is in the log. Raises Deposed."""
+        """Return the job pack if it is stored in the log, or else empty bytes. Raises Deposed."""
         return (await self._ready()).logged_pack
 
     async def kill(self, cause: str = "") -> Nothing:
-        """End the job as killed; returns when it is no longer active. Raises Deposed.
+        """Kill the job, and return once clients no longer see it as active. Raises Deposed.
 
-        A job that has ended stays as it is, but its kept outputs are released.
+        A job that has already ended keeps its phase, but the outputs that it retains are released.
         """
         self._finalizer.released.set()
         core = await self._ready()
+        # The job is moving its output files into place. A kill now could leave half of them moved.
         if core.delays_kill(self._ports.wall_time()):
             deadline = asyncio.get_running_loop().time() + self._config.settle_s
             await self._until(lambda: core.ended, deadline)
@@ -212,7 +228,7 @@ class Coordinator:
         return NOTHING
 
     async def kept(self) -> Nothing:
-        """Return when the finished tasks of a job that has ended are written. Raises Deposed."""
+        """Wait until the ended job's finished tasks are saved for resuming. Raises Deposed."""
         deadline = asyncio.get_running_loop().time() + self._config.settle_s
         await self._until(lambda: self._finalizer.has_kept, deadline)
         if not self._finalizer.has_kept:
@@ -220,7 +236,10 @@ class Coordinator:
         return NOTHING
 
     async def heartbeat(self, node: str, request: Heartbeat) -> HeartbeatResponse:
-        """Process a node's reports and assign work to it. Raises Deposed."""
+        """Queue a node's heartbeat, and return the response of the next turn. Raises Deposed.
+
+        A heartbeat that a newer one from the same node has superseded receives an empty response.
+        """
         core = await self._ready()
         if not core.heartbeat(node, request, asyncio.get_running_loop().time()):
             return HeartbeatResponse()
@@ -235,12 +254,13 @@ class Coordinator:
         return await response
 
     async def outputs(self, request: OutputsRequest) -> KeptOutputs:
-        """The outputs that a stage keeps; lost ones are recomputed. Raises Deposed."""
+        """Return a stage's readable outputs, and have lost ones recomputed. Raises Deposed."""
         core = await self._ready()
         wanted = request.tasks if request.recomputes else ()
         if core.outputs_wanted(request.stage, wanted, request.lost) or request.lost:
             await self._committed()
         state = self._replica.state
+        # The URLs of results that travelled in the log only work once their blobs are stored.
         if state.logged_results and state.is_final(request.stage):
             is_readable = await self._finalizer.are_stored()
             if not is_readable:
@@ -248,17 +268,24 @@ class Coordinator:
         return state.kept_outputs(request.stage, request.tasks)
 
     async def bundle(self, request: BundleRequest) -> BundleContents:
-        """Return a bundle's contents, even from the draft: its id is a hash. Raises Deposed."""
+        """Return the contents of a bundle. Raises Deposed.
+
+        Reading from the uncommitted draft is safe here, because a bundle's id is a hash of its
+        contents.
+        """
         return (await self._ready()).bundle(request.stage, request.bundle)
 
     async def side_results(self, request: SideResultsRequest) -> SideResultUrls:
-        """Find the committed side results that a task asks for. Raises Deposed."""
+        """Look up the committed side results that a task requests. Raises Deposed."""
         await self._ready()
         await self._confirm()
         return SideResultUrls(look_up(self._replica.state, request.stage, request.key))
 
     async def more_inputs(self, node: str, request: InputsRequest) -> MoreInputs:
-        """Wait for more inputs of an attempt on a node, and return them. Raises Deposed."""
+        """Wait for further inputs for an attempt of a concurrent stage. Raises Deposed.
+
+        If none arrive in time, the response may tell the attempt to give up its slot.
+        """
         core = await self._ready()
         state, now = self._replica.state, asyncio.get_running_loop().time()
         wait_s = self._config.inputs_wait_s
@@ -272,30 +299,34 @@ class Coordinator:
         found = state.more_inputs(request)
         if found.missing != request.missing:
             return found
+        # Nothing new has arrived. The missing producers may be waiting for this very slot, in which
+        # case the attempt must yield it to avoid a deadlock.
         is_needed = core.needs_slot(node, request.stage, asyncio.get_running_loop().time())
         return msgspec.structs.replace(found, must_yield=found.must_yield or is_needed)
 
     async def exchange_calls(self, asked: CallsAsked) -> CallResponse:
-        """Respond to an attempt that makes calls with limits. Raises Deposed."""
+        """Pass an attempt's request to the service that enforces call limits. Raises Deposed."""
         await self._ready()
         if self._call_service is None:
             return CallResponse()
         return CallResponse(await self._call_service.exchange(asked.attempt, asked.request))
 
     async def add_items(self, request: AddItems) -> DoneBatches:
-        """Offer items to the job; the response says how many it has then. Raises Deposed."""
+        """Append items to an open job, and report how many it has afterwards. Raises Deposed."""
         core = await self._ready()
         core.add_items(request, self._ports.wall_time())
         await self._committed()
         state = self._replica.state
+        # The items were not added here. Before reporting that, rule out that a newer leader has
+        # accepted them.
         if state.items is None or state.items.total <= request.first:
-            await self._confirm()  # a newer leader may have taken the items
+            await self._confirm()
         return self._done_batches(
             DoneRequest(request.job, len(state.items.done) if state.items else 0)
         )
 
     async def done_batches(self, request: DoneRequest) -> DoneBatches:
-        """Wait for newly finished batches or the timeout, and return them. Raises Deposed."""
+        """Return newly finished batches, waiting up to the request's timeout. Raises Deposed."""
 
         def has_news() -> bool:
             state = self._replica.state
@@ -332,7 +363,7 @@ class Coordinator:
         return msgspec.structs.replace(page, warnings=(*page.warnings, *lacks))
 
     async def status(self, request: StatusRequest) -> JobStatus:
-        """Return the committed status once it is newer than the request's, or at its timeout.
+        """Return the committed status once it is newer than `request.since`, or at the timeout.
 
         Raises Deposed.
         """
@@ -351,27 +382,33 @@ class Coordinator:
         pace_s = self._config.status_pace_s * max(1.0, tasks / PACED_TASKS)
         pace = asyncio.get_running_loop().time() + pace_s
         await self._until(self._has_visibly_ended, min(pace, deadline))
+        # A deposed leader may not know it yet, and would report a stale status. A job that has
+        # visibly ended cannot change, so it needs no confirmation.
         if not self._replica.state.ended or self._finalizer.is_saving:
             await self._confirm()
         return self.watch.status(self.view(), self._replica.state)
 
     async def _confirm(self) -> None:
-        """Make sure that no newer leader has committed more. Raises Deposed."""
+        """Confirm with a majority that this node still leads, for a linearizable read.
+
+        Raises Deposed.
+        """
         try:
             await self._group.read_index(timeout=self._config.settle_s)
         except RAFT_ERRORS:
             raise Deposed from None
 
     def _has_visibly_ended(self) -> bool:
-        """Whether clients may see that the job has ended."""
+        """Return True if clients may see the job as ended. Any results must be readable first."""
         state = self._replica.state
         is_kept = state.is_kept and not self._may_replace_results()
         return is_kept or (state.ended and not self._finalizer.is_saving)
 
     def _may_replace_results(self) -> bool:
-        """Whether temporary results of an older release lack a part, so that the job may restart.
+        """Return True if the job's temporary results are incomplete and from an older release.
 
-        The job does not count as ready meanwhile: the URLs of these results would be of no use.
+        Such a job may restart on this release, which changes the URLs of its results. It is not
+        shown as ready in the meantime, because clients could not use the old URLs.
         """
         state = self._replica.state
         return state.keeps_results and not state.complete and state.wire < self._config.wire
@@ -384,7 +421,7 @@ class Coordinator:
         )
 
     async def _until(self, condition: Callable[[], bool], deadline: float) -> None:
-        """Return when the condition on the replica holds, at the deadline, or when deposed."""
+        """Wait until `condition` is true, the deadline passes, or this node is deposed."""
         loop = asyncio.get_running_loop()
         while not condition() and not self._over.is_set():
             remaining = deadline - loop.time()
@@ -392,7 +429,7 @@ class Coordinator:
                 return
 
     def view(self) -> JobStatus:
-        """The committed status now; a job is ready when its results can be found."""
+        """Return the committed status. The job appears ready only once its results are readable."""
         status = self._finalizer.shown(self._committed_status())
         if self._may_replace_results():
             return msgspec.structs.replace(status, status=JobPhase.ACTIVE, ended=0.0, results=())
@@ -404,11 +441,15 @@ class Coordinator:
 
     @property
     def has_begun(self) -> bool:
-        """Whether the group has accepted this node as the coordinator."""
+        """True once this node has caught up with the log and can make decisions for the job."""
         return self._core is not None
 
     def may_concern(self, node: str) -> bool:
-        """Whether a node may know of the job. Only the first leader can rule that out."""
+        """Return True if `node` may know of the job.
+
+        Only the group's first leader can rule that out, because later leaders do not know which
+        nodes their predecessors contacted.
+        """
         return not self._is_new or self._core is None or self._core.knows(node)
 
     # Notifications.
@@ -417,20 +458,20 @@ class Coordinator:
         self._changed.ring()
 
     def members_changed(self) -> None:
-        """Take a turn after a node has joined, been suspected, died or left."""
+        """Schedule a turn, because a node has joined, become suspect, died or left."""
         self._fitness_until = float("-inf")
         self._work.set()
 
     def depose(self) -> None:
-        """Stop coordinating, since the group has another leader or none."""
+        """Stop coordinating, because this node no longer leads the group."""
         self._over.set()
         self._work.set()
         self._changed.ring()
 
-    # The loop.
+    # The main loop.
 
     async def run(self) -> bool:
-        """Lead the job. True when it is archived and its job record says so, False when deposed."""
+        """Coordinate the job. Return True once it is archived, or False if this node is deposed."""
         try:
             async with background() as spawn:
                 return await self._lead(spawn)
@@ -438,8 +479,9 @@ class Coordinator:
             self._release()
 
     async def _lead(self, spawn: Spawn) -> bool:
-        """Coordinate until the job is archived; False when another node leads now."""
-        # Before the leader of the first term, no node can have proposed anything.
+        """Catch up with the log, start the background tasks, and run turns. See `run`."""
+        # Nothing can have been proposed before the first term. Its leader can therefore skip
+        # `_begin`, which saves every new job a commit.
         is_new = self._is_new = self._is_first and self._group.term == FIRST_TERM
         # Upkeep starts first: until missing voters have joined, there may be no majority to commit.
         upkeep = VoterUpkeep(
@@ -470,11 +512,11 @@ class Coordinator:
         return await self._turns(core, partial(self._close, pins, stored), spawn)
 
     async def _begin(self) -> bool:
-        """Commit that this node coordinates now; False when that failed.
+        """Commit a `CoordinatorElected` event as a barrier, and return False if that fails.
 
         The log may end with events whose commit timed out for an earlier coordinator, on this node
-        or another. Once this entry is applied, so are those, and no other node adds any: a draft
-        that is made now is complete.
+        or another. Once the barrier is applied, those events are applied too, and no other node can
+        add any. A draft that is created afterwards therefore misses nothing.
         """
         entry = command([self._elected()])
         try:
@@ -490,12 +532,18 @@ class Coordinator:
     async def _turns(
         self, core: CoordinatorCore, close: Callable[[], Coroutine[None, None, None]], spawn: Spawn
     ) -> bool:
-        """Run turns until the end. Calls are still served while an ended job is archived."""
+        """Run turns until the job is archived (True) or this coordinator must stop (False).
+
+        Turns continue while an ended job is being archived, so that requests are still answered.
+        """
         closing: asyncio.Future[None] | None = None
         while not self._over.is_set():
+            # Do expensive preparation in small steps, so that a turn does not block the event loop.
             if core.prepare():
                 await asyncio.sleep(0)
                 continue
+            # Clear the flag before the turn, so that a request that arrives during the commit
+            # triggers another turn.
             self._work.clear()
             again_at = await self._turn(core, spawn)
             if again_at == FAILED:
@@ -508,7 +556,12 @@ class Coordinator:
         return self._closed
 
     async def _turn(self, core: CoordinatorCore, spawn: Spawn) -> float | None:
-        """Decide, offer, commit, respond; return when the next turn is due, or FAILED."""
+        """Run one turn: decide, send offers, commit, and respond to the heartbeats.
+
+        Returns the time at which the next turn is due, None if there is no deadline, or FAILED.
+        """
+        # Callers that start waiting after this point may have recorded events that this turn does
+        # not include, so they must wait for the next turn.
         commits, self._commits = self._commits, []
         now = asyncio.get_running_loop().time()
         alive, wall = self._ports.members.alive(), self._ports.wall_time()
@@ -528,6 +581,8 @@ class Coordinator:
             self._commits.extend(commits)
             return FAILED
         self.watch.turn(self._replica.state, alive, self._fitness, wall)
+        # While a new job runs ahead of its log, it is not committed yet. Acknowledging it would
+        # promise the client a job that a crash could still erase.
         if turn.is_ahead:
             self._commits.extend(commits)
         else:
@@ -539,7 +594,7 @@ class Coordinator:
         return turn.again_at
 
     def _sum(self, core: CoordinatorCore, spawn: Spawn) -> None:
-        """Start summing the outputs of a stage that needs it; cancel a sum that is outdated."""
+        """Start summing a stage's output sizes if the core needs them, and cancel a stale sum."""
 
         async def ask(number: int, stage: StageState, changes: int) -> None:
             summing = Summing(self._ports, self._config)
@@ -559,7 +614,7 @@ class Coordinator:
                 self._summing = spawn(ask(wanted[0], stage, stage.changes))
 
     async def _offer(self, node: str, voters: tuple[str, ...], core: CoordinatorCore) -> None:
-        """Offer work to a node, or request a missing heartbeat. Lost offers are repeated."""
+        """Invite a node to send a heartbeat. If the offer is lost, a later turn repeats it."""
         me = self._ports.me
         is_nested = core.spec is not None and core.spec.options.is_nested
         offer = Offer(
@@ -575,11 +630,15 @@ class Coordinator:
         await calls.notify(self._ports.rpc, node, calls.OFFER, offer, self._config.call_timeout_s)
 
     async def _report_fault(self, node: str) -> None:
-        """Report a fault to a node. The call may be lost: a node pauses itself only after many."""
+        """Tell a node that it failed a task which then succeeded elsewhere.
+
+        The message is not retried, because a node only pauses itself after many such reports.
+        """
         fault = Fault(self._job)
         await calls.notify(self._ports.rpc, node, calls.FAULT, fault, self._config.call_timeout_s)
 
     async def _commit(self, turn: Turn) -> bool:
+        """Commit a turn's events. Return False if it is unknown whether they were committed."""
         try:
             for entry in self._replica.entries(turn.events) if turn.events else ():
                 await self._group.propose(entry, timeout=self._config.commit_timeout_s)
@@ -618,6 +677,8 @@ class Coordinator:
 
     def _respond(self, response: DueResponse) -> None:
         pending = self._pending.get(response.node)
+        # A newer heartbeat may have arrived during the commit. It must not receive the response to
+        # an older one, and is answered by a later turn.
         if pending is None or (pending.session, pending.number) != (
             response.session,
             response.number,
@@ -628,7 +689,7 @@ class Coordinator:
             pending.response.set_result(response.response)
 
     async def _ready(self) -> CoordinatorCore:
-        """Wait until the log is known to be applied, and return the core. Raises Deposed."""
+        """Wait until this node has caught up with the log, and return the core. Raises Deposed."""
         while self._core is None and not self._over.is_set():
             await self._changed.wait(self._config.commit_timeout_s)
         if self._core is None or self._over.is_set():
@@ -636,7 +697,7 @@ class Coordinator:
         return self._core
 
     async def _committed(self) -> None:
-        """Return when everything that the core has recorded so far is committed. Raises Deposed."""
+        """Wake the main loop, and wait until its next turn has committed. Raises Deposed."""
         committed: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._commits.append(committed)
         self._work.set()
@@ -647,7 +708,7 @@ class Coordinator:
         await self._committed()
 
     def _release(self) -> None:
-        """Fail all calls that wait for this coordinator."""
+        """Raise Deposed in all handlers that are waiting for a commit or a heartbeat response."""
         self.depose()
         for commit in self._commits:
             if not commit.done():
@@ -661,7 +722,7 @@ class Coordinator:
     # Inputs.
 
     async def _list_inputs(self, core: CoordinatorCore) -> None:
-        """Resolve and list the job's inputs, as soon as the job is known."""
+        """Wait for the job's specification, then resolve its inputs and record them in the log."""
         while (spec := core.wants_inputs) is None:
             if core.submitted:
                 return
@@ -671,7 +732,7 @@ class Coordinator:
             self._dead(core, error)
 
     async def _reuse(self, core: CoordinatorCore, stored: StoredOutputs, spawn: Spawn) -> None:
-        """Read the stored outputs and results that the job may reuse, as soon as it is known."""
+        """Wait for the job's specification, then start its call service and load reusable work."""
         while core.spec is None:
             await self._changed.wait(self._config.upkeep_interval_s)
         if core.spec.calls and not core.ended:
@@ -692,12 +753,12 @@ class Coordinator:
         self._work.set()
 
     async def _end_abandoned(self, core: CoordinatorCore) -> None:
-        """End a job whose submitting node died before it had sent the job."""
+        """Fail the job if its specification never arrives, as when the submitting node died."""
         await asyncio.sleep(self._config.abandoned_s)
         if not core.submitted:
             self._dead(core, abandoned())
 
-    # The end.
+    # Archiving.
 
     async def _close(self, pins: InputPins, stored: StoredOutputs) -> None:
         async with background() as spawn:

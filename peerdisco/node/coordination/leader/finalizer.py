@@ -1,14 +1,14 @@
-"""`Finalizer`: stores the results that are in a job's log, and archives the job in DDFS.
+"""`Finalizer`: makes a job's results readable, and archives the job in DDFS.
 
-Small results travel in the job's log, and become blobs while they are committed. A status says
-that a job is ready only when its results can be read, by their URLs and under their tag. Every step
-may be repeated by a later coordinator.
+Small results travel in the job's log, and are stored as blobs in parallel with their commit.
+Clients see a job as ready only when its results can be read, both by URL and through their tag.
+Every step is idempotent, because a later coordinator may repeat it.
 
-If the results cannot be stored, the coordinator that ended the job commits that no client has seen
-it ready (`ResultsWithheld`). From then on any coordinator may end it as killed.
+If the results cannot be stored, the coordinator that ended the job commits `ResultsWithheld`, which
+records that no client has seen the job ready. After that, any coordinator may kill the job.
 
-The finished tasks of a job that has failed or was killed are written first (`finished_work.py`).
-Clients see its end before that, so a job that resumes it waits for `has_kept`.
+For a job that failed or was killed, the finished tasks are saved first (`finished_work.py`).
+Clients see the end of the job before that, so a job that resumes it must wait for `has_kept`.
 """
 
 from __future__ import annotations
@@ -52,16 +52,18 @@ from peerdisco_dht import OverQuota, StorageFull
 logger = logging.getLogger(__name__)
 
 PERMANENT_ERRORS = (ValueError, PermissionError, OverQuota, StorageFull)
-"""Errors that a retry does not fix, so a purge must not wait for them to end."""
+"""Errors that retrying does not fix. They are not retried, so that they cannot delay a purge."""
 
 
 class Finalizer:
-    """Finalizes one job. `on_saved` is called when more of its results can be read.
+    """Stores one job's results and archives the job.
+
+    `on_saved` is called whenever more results become readable, or `has_kept` becomes True.
 
     Attributes:
-        released: Set when the job is killed or purged, so that its kept outputs can be deleted.
-        stall_reason: Why the results are not stored yet, once that has failed.
-        has_kept: Whether the job's finished tasks are written, or never will be.
+        released: Set when the job is killed or purged, so that retained outputs can be deleted.
+        stall_reason: Why the results are not stored yet. It is empty until an attempt has failed.
+        has_kept: True once the job's finished tasks are saved, or saving them has been given up.
     """
 
     def __init__(
@@ -92,7 +94,7 @@ class Finalizer:
 
     @property
     def is_saving(self) -> bool:
-        """Whether the job is ready, but its results cannot be read yet."""
+        """True if the log says that the job is ready, but clients may not be told so yet."""
         state = self._replica.state
         if state.phase is not JobPhase.READY or self._has_saved:
             return False
@@ -106,17 +108,24 @@ class Finalizer:
 
     @cached_property
     def _may_be_killed(self) -> bool:
-        """Whether the job may have been killed as lost before it was ready; computed once."""
+        """True if the job may have been killed as lost while its group was cut off.
+
+        The job record must then be checked before the job is shown as ready. The value is cached,
+        so that a job that was shown as ready does not become doubtful later.
+        """
         is_doubtful = asyncio.get_running_loop().time() >= self._doubtful_at
         return is_doubtful and not self._replica.state.temporary.ready_at
 
     @property
     def is_unknown(self) -> bool:
-        """Whether an earlier coordinator may have shown the job as ready, and this one cannot."""
+        """True if an earlier coordinator may have shown the job as ready, but this one cannot yet.
+
+        No status can be reported then, because "active" could contradict what a client has seen.
+        """
         return self._was_ready and self.is_saving
 
     def shown(self, status: JobStatus) -> JobStatus:
-        """The committed status as clients may see it."""
+        """Return the status for clients, in which the job stays active until it is saved."""
         if not self.is_saving or self._replica.state.is_withheld:
             return status
         shown = before_ready(status)
@@ -124,36 +133,39 @@ class Finalizer:
         return replace(shown, events=(*shown.events, warning)) if self.stall_reason else shown
 
     def take_over(self, spawn: Spawn) -> None:
-        """Continue what earlier coordinators have begun."""
+        """Resume storing the results that earlier coordinators left in the log."""
         state = self._replica.state
         self._was_ready = self.is_saving and not state.is_withheld
-        if state.keeps_stages or not state.ended:  # an ended job may be purged; `close` checks
+        # An ended job may have been purged, so `close` checks its record before storing anything.
+        if state.keeps_stages or not state.ended:
             self.begin_to_store(state.logged_results, spawn)
 
     def begin_to_store(self, results: Iterable[bytes], spawn: Spawn) -> None:
-        """Make blobs of results in the background, with retries until the job has ended."""
+        """Store results as blobs in the background, retrying until the job has ended."""
         for data in results:
             if data not in self._begun:
                 self._begun[data] = spawn(self._keep_storing(data))
 
     async def are_stored(self) -> bool:
-        """Wait a moment for the results in the log to become blobs; return whether all are."""
+        """Wait briefly for the results in the log to be stored, and return True if all are."""
         if self._begun:
             await asyncio.wait(self._begun.values(), timeout=self._config.settle_s)
         return self._has_stored()
 
     async def kill(self, cause: str) -> None:
-        """End the job as killed if its results are withheld. Raises the failures of its group."""
+        """Kill the job if its results are withheld. Raises Raft errors if the commit fails."""
         if self._replica.state.is_withheld:
             await self._commit(JobEnded(JobPhase.KILLED, (), None, self._ports.wall_time(), cause))
 
     async def close(
         self, status: Callable[[], JobStatus], pins: InputPins, watch: Watch, *, is_new: bool
     ) -> bool:
-        """Archive the job and update the job record, with retries while DDFS is unavailable.
+        """Archive the job and update its job record, retrying while DDFS is unavailable.
 
-        `is_new` says that no earlier coordinator can have done that. Returns False when a commit
-        failed: it may still take effect, so this coordinator must not show the job any more.
+        Pass `is_new=True` if there was no earlier coordinator that could have archived the job.
+
+        Returns False if committing `ResultsWithheld` failed. The event may still take effect, so
+        this coordinator must stop reporting the job's status.
         """
         state = self._replica.state
         tasks = await archived_tasks(state, watch)
@@ -173,6 +185,7 @@ class Finalizer:
         logger.info("event=job_ended job=%s phase=%s", self._job, state.phase)
         kept_until = asyncio.get_running_loop().time() + (state.spec.keep_s if state.spec else 0)
         await self._keep_finished()
+        # The finished stages of this failed job stay readable for `keep_s`, so archiving waits.
         if state.keeps_stages:
             with suppress(TimeoutError):
                 async with asyncio.timeout_at(kept_until):
@@ -181,6 +194,8 @@ class Finalizer:
             await asyncio.wait(self._begun.values())
         while True:
             try:
+                # If the record is no longer active, the job was already archived or purged. Writing
+                # it again could bring a purged job back.
                 if (is_new and not self._may_be_killed) or await self._is_active():
                     await self._save(record())
                     await self._keep_finished()  # saving may have made the job fail
@@ -195,7 +210,7 @@ class Finalizer:
             await asyncio.sleep(self._config.archive_pause_s)
 
     async def _keep_finished(self) -> None:
-        """Write the finished tasks of a job that can be resumed. Only outages are retried."""
+        """Save the finished tasks of a resumable job. Transient errors are retried for a while."""
         state, loop = self._replica.state, asyncio.get_running_loop()
         deadline = loop.time() + self._config.give_up_s
         while state.resumable_until and not self.has_kept:
@@ -212,7 +227,7 @@ class Finalizer:
             self._on_saved()
 
     async def _save(self, record: ArchivedJob) -> None:
-        """Make the results readable."""
+        """Store the results and write their tags. A permanent output tag error fails the job."""
         state = self._replica.state
         if not self.is_saving:
             return
@@ -220,7 +235,9 @@ class Finalizer:
         if self._writes_tag and (error := await replace_output_tag(state, self._ports)):
             now = self._ports.wall_time()
             await self._commit(
-                ResultsWithheld(error.message, now), JobEnded(JobPhase.DEAD, (), error, now)
+                # The log already says READY. Only `ResultsWithheld` lets another end follow.
+                ResultsWithheld(error.message, now),
+                JobEnded(JobPhase.DEAD, (), error, now),
             )
             return
         if record.status.saved:
@@ -233,6 +250,7 @@ class Finalizer:
         self._on_saved()
 
     async def _leave(self, record: ArchivedJob, pins: InputPins) -> None:
+        """Write the archive, unpin the job's inputs, and mark its job record as done."""
         status = record.status
         if status.saved and status.status is JobPhase.KILLED and self._replica.state.complete:
             # The write of withheld results may have taken effect during or after the kill.
@@ -246,7 +264,10 @@ class Finalizer:
             await self._archive.delete(self._job)
 
     async def _withhold(self) -> bool:
-        """Commit that no client has seen the job ready, if that is so; False when that failed."""
+        """Commit `ResultsWithheld` if no client can have seen the job ready.
+
+        Returns False only if the commit failed.
+        """
         state = self._replica.state
         is_unseen = self.is_saving and not self.is_unknown and not state.temporary.ready_at
         # The job's output may be in place despite an error, so such a job must not be killed.
@@ -275,7 +296,8 @@ class Finalizer:
 
     async def _store(self, data: bytes) -> None:
         if data not in self._stored:
-            # The blob is vital: its node had free space, and the job cannot end without it.
+            # Mark the blob as vital, because the job cannot end without it, and the task's node had
+            # free space when it produced the result.
             await self._ports.blobs.put_bytes(data, owner=self._job, vital=True)
             self._stored[data] = None
             self._on_saved()
@@ -284,6 +306,6 @@ class Finalizer:
         return all(data in self._stored for data in self._replica.state.logged_results)
 
     async def _is_active(self) -> bool:
-        """Whether the job record is active. Otherwise the job is archived, and maybe purged."""
+        """Return True if the job record is active, or False if the job was archived or purged."""
         record = await self._job_records.read(self._job)
         return record is not None and record.state is RecordState.ACTIVE

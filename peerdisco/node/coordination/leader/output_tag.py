@@ -1,4 +1,4 @@
-"""Puts the parts that the tasks of a job have written into the tag of its output."""
+"""Publishes the output files that a job's tasks have written, by updating the output tag."""
 
 from __future__ import annotations
 
@@ -19,17 +19,21 @@ from peerdisco_dht.errors import BadName, Conflict, Denied, Limit, NoSuchBlob, N
 
 PATHS_BYTES_MAX = 64 << 20
 RACES_MAX = 8
-"""How often a write tries at once to change a tag that others change; then it pauses."""
+"""How many compare-and-swap attempts a write makes on a contended tag before it raises Conflict."""
 
 Entries = Sequence[Sequence[str]]
 
 
 async def replace_output_tag(state: JobState, ports: Ports) -> TaskError | None:
-    """Change the tag in one step; return a permanent error, if any. Raises storage errors.
+    """Update the output tag atomically. Return None, or the error if it can never succeed.
 
-    Every coordinator of the job sends the same operation, which the tag applies or refuses once. So
-    a repetition does not undo what others have written since. So do all jobs that resume one
-    append or rewrite, which its parts alone would not prevent once they are replaced.
+    Every coordinator of the job uses the same operation id, and the tag applies or refuses each id
+    only once. A repetition after a failover therefore cannot undo what others have written since.
+
+    All jobs that resume the same append or rewrite also share an id. Checking for their files in
+    the tag would not be enough, because another job may have replaced those files.
+
+    Raises storage errors, after which the caller should retry.
     """
     spec = state.spec
     assert spec is not None
@@ -49,7 +53,9 @@ async def replace_output_tag(state: JobState, ports: Ports) -> TaskError | None:
         paths = decode(await ports.blobs.read(listing, limit_bytes=PATHS_BYTES_MAX), list[str])
         write = Write(spec.name, spec.output_change)
         if write.applies_once and write.change.earlier:
-            with suppress(Denied, Limit):  # perhaps only remembered from an earlier job
+            # The tag may only be repeating the refusal that it remembers for the earlier job's id.
+            # In that case, try again below with this job's own id.
+            with suppress(Denied, Limit):
                 await _change(ports.tags, spec, write, paths, entries, write.first_job)
                 return None
         await _change(ports.tags, spec, write, paths, entries, spec.name)
@@ -66,7 +72,11 @@ async def _change(
     entries: Callable[[Sequence[str]], Entries],
     session: str,
 ) -> None:
-    """Replace the version of the tag that was read, so that no other write is lost or misfits."""
+    """Apply `write` to the tag by compare-and-swap, and retry if the tag changes meanwhile.
+
+    The version check ensures that no concurrent write is lost, and that the write was validated
+    against the entries that it actually replaces.
+    """
     name = tag_name(spec.output)
     for _ in range(RACES_MAX):
         version, present = await tags.entries(name)
@@ -77,7 +87,9 @@ async def _change(
             if await _has_written(tags, name, spec.name):
                 return  # an earlier coordinator has written it, before another job replaced it
             raise
-        if not version:  # the tag would remember for good that a write of version 0 has lost
+        # Create the tag first. If a write that expects version 0 lost a race, the tag would
+        # remember that refusal permanently.
+        if not version:
             await tags.append(name, (), caller=Caller(name=spec.owner))
             continue
         kept = [one for one, path in zip(present, names, strict=True) if path not in removed]

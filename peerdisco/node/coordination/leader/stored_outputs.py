@@ -1,7 +1,8 @@
-"""`StoredOutputs`: reads the stored outputs that a job may take, for its coordinator.
+"""`StoredOutputs`: loads the outputs of earlier jobs that a job may reuse.
 
-A cache that cannot be read in time is a miss. A job that resumes another one fails instead, since
-its user expects hours of work not to be repeated. Next: `scheduling/reuse.py`.
+If the cache cannot be read in time, that counts as a cache miss. If the outputs of a job that is
+being resumed cannot be read, the new job fails instead, because its user does not expect hours of
+work to be repeated. `scheduling/reuse.py` matches the loaded entries to tasks.
 """
 
 from __future__ import annotations
@@ -30,7 +31,7 @@ T = TypeVar("T")
 
 
 class StoredOutputs:
-    """Reads and renews the entries that one coordinator's job may reuse."""
+    """Loads the cache and resume entries for one job, and renews the entries that it used."""
 
     def __init__(self, core: CoordinatorCore, ports: Ports, config: CoordinationConfig) -> None:
         self._core = core
@@ -39,7 +40,10 @@ class StoredOutputs:
         self._entries = ports.entries
 
     async def read(self, spec: JobSpec, reuse: Reuse, *, is_open: bool) -> None:
-        """Read the entries for the core. With `is_open`, the cache was opened before."""
+        """Load the reusable entries and pass them to the core.
+
+        Pass `is_open=True` if an earlier coordinator has already opened the cache for this job.
+        """
         core, stages = self._core, range(reuse.resumed_stages if reuse.resumes else 0)
         try:
             resumed = [await self._read(resume_tag(reuse.resumes, stage)) for stage in stages]
@@ -66,7 +70,7 @@ class StoredOutputs:
         core.reusable.found(cached, resumed)
 
     async def renew(self) -> None:
-        """Extend the life of the entries that were used. A failure only lets them expire sooner."""
+        """Postpone the expiry of the entries that were used. Storage errors are ignored."""
 
         async def renew(tag: str) -> None:
             with suppress(*STORAGE_ERRORS):
@@ -78,7 +82,7 @@ class StoredOutputs:
         return await self._retrying(partial(self._entries.read, tag))
 
     async def _retrying(self, operation: Callable[[], Awaitable[T]]) -> T:
-        """Retry a read of the storage; raise its last error once `resolve_timeout_s` is over."""
+        """Retry a storage operation for up to `resolve_timeout_s`, then raise its last error."""
         loop, backoff = asyncio.get_running_loop(), self._config.backoff()
         deadline = loop.time() + self._config.resolve_timeout_s
         while True:
@@ -92,7 +96,10 @@ class StoredOutputs:
 
 
 async def _partitioned_into(entries: Iterable[StoredTask]) -> int:
-    """The one number that these tasks have passed to `partitioned_output`; else 0."""
+    """Return the count that these tasks passed to `partitioned_output`.
+
+    Returns 0 if none of them called it, or if they disagree.
+    """
     found = 0
     async for one in in_steps(entries):
         with suppress(BadMessage):  # the node that gets a bad stamp treats it as a miss

@@ -1,7 +1,7 @@
-"""`Summing`: asks the nodes how much a stage has written under each label.
+"""`Summing`: collects from the nodes how much a stage has written under each label.
 
-The log does not list the outputs of a large stage, so the tasks of the next follow from these sums
-(`OutputsSummed`). Each node is asked once.
+The log does not list the individual outputs of a large stage. The next stage's tasks are derived
+from these totals instead, which are committed as `OutputsSummed`. Each node sums its own outputs.
 """
 
 from __future__ import annotations
@@ -22,24 +22,24 @@ logger = logging.getLogger(__name__)
 
 
 class Summing:
-    """One round of asking all nodes for the sums of a stage's outputs.
+    """One round of collecting the output sizes of a stage from the nodes that hold its outputs.
 
     Attributes:
-        lost: Tasks whose node does not have their index, or has not responded for too long.
+        lost: The tasks whose node no longer has their output index, or did not respond in time.
     """
 
     def __init__(self, ports: Ports, config: CoordinationConfig) -> None:
         self._ports = ports
         self._config = config
         self._turn = asyncio.Lock()
-        """Lets the event loop run between the responses, of which hundreds may arrive at once."""
+        """Serializes the CPU work, so that hundreds of responses cannot block the event loop."""
         self._common = Sums()
-        """The sums of all nodes with the same labels as the first node: the usual, fast case."""
+        """The totals of the nodes with the same labels as the first, which is the common case."""
         self._others: dict[int, list[int]] = {}
         self.lost: list[int] = []
 
     async def run(self, stage: StageState) -> Sums:
-        """Collect the sums of a finished stage; they are incomplete if any task is lost."""
+        """Return the totals of a finished stage. They are incomplete unless `lost` is empty."""
         held: dict[Holding, list[Placed]] = {}
         for _ in group_by_holder(stage, held):
             await asyncio.sleep(0)
@@ -55,6 +55,7 @@ class Summing:
             await asyncio.sleep(0)
         loop, backoff = asyncio.get_running_loop(), self._config.backoff()
         deadline = loop.time() + self._config.sum_timeout_s
+        # Once any task is lost, the totals will be discarded, so there is no point in retrying.
         while loop.time() < deadline and not self.lost:
             try:
                 response = await self._ports.execution.shuffle.sum(node, members)
@@ -76,6 +77,7 @@ class Summing:
         if not common.labels:
             self._common = sums
         elif sums.labels == common.labels:
+            # With identical labels, the columns can be added without a dictionary lookup per label.
             sizes, records = (
                 map(add, common.sizes, sums.sizes),
                 map(add, common.records, sums.records),
