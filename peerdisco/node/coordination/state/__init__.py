@@ -1,1 +1,4 @@
-"""What a job's group agrees on: the log, the state, and what follows from them. Pure."""
+"""A job's replicated state machine: its log events, its state, and views of that state.
+
+Start with `log_events.py`, `state.py` and `transitions/apply.py`. This package is pure.
+"""

@@ -1,10 +1,13 @@
-"""`Bundles`: the outputs of a large stage by node, so that no assignment lists them all. Pure.
+"""`Bundles`: a compact description of a large stage's outputs. This module is pure.
 
-A *bundle* is what one node holds of a stage, and its id is a hash of that. An assignment names the
-bundles and a range of labels, and each node asks once what its bundle contains. Tasks that ran
-again after the next stage had begun form bundles of their own, so a loss changes no other one.
+Listing every map output in every reduce assignment would take maps times reduces entries. Instead,
+the outputs on one node form a *bundle*, whose id is a hash of its contents. An assignment names
+only the bundles and a range of labels, and each node asks the coordinator once what its bundle
+contains. Tasks that ran again after the next stage was opened form separate bundles, so that
+recovering from a loss does not change the ids of the other bundles.
 
-Bundles are derived from the state, and are not part of it. The nodes' side is `runner/shuffle/`.
+Bundles are derived from the state, and are not replicated. `runner/shuffle/` implements the nodes'
+side.
 """
 
 from __future__ import annotations
@@ -22,19 +25,19 @@ from peerdisco.spec.bundle_messages import Bundle, BundleContents, Member
 from peerdisco_common.codec import encode
 
 OUTPUTS_LISTED_MAX = 16
-"""If a task has more outputs, and they can be bundled, the log holds only their totals."""
+"""If a task has more outputs than this and they can be bundled, the log holds only their totals."""
 TASKS_LISTED_MAX = 256
-"""The outputs of more tasks are bundled, however few each has."""
+"""A stage with more tasks than this is bundled if possible, however few outputs each task has."""
 ID_BYTES = 12
 STEP_TASKS = 8192
-"""How many tasks are grouped or hashed between two turns of the event loop."""
+"""The number of tasks that are grouped or hashed before the event loop may run again."""
 
 _version, _digest = attrgetter("finished_version"), attrgetter("digest")
 
 Placed = tuple[int, int, JobTask]
-"""A task's place in the order of its stage, its number, and the task."""
+"""A task's position in its stage's output order, its number, and the task itself."""
 Holding = tuple[str, bool]
-"""The node that holds some tasks' outputs, and whether they finished after a given version."""
+"""A bundle's key: the node that holds the outputs, and whether they come from a later rerun."""
 
 
 def _holding(task: JobTask, since: int) -> Holding:
@@ -44,7 +47,10 @@ def _holding(task: JobTask, since: int) -> Holding:
 def group_by_holder(
     stage: StageState, into: dict[Holding, list[Placed]], since: int = 0
 ) -> Iterator[None]:
-    """Group the tasks that have outputs by their `Holding`, in the stage's order, with pauses."""
+    """Add the tasks that have outputs to `into`, grouped by `Holding` and in the stage's order.
+
+    This generator yields at intervals, so that the caller can let the event loop run.
+    """
     tasks = stage.tasks
     for place, number in enumerate(stage.numbers):
         if place and not place % STEP_TASKS:
@@ -54,17 +60,19 @@ def group_by_holder(
 
 
 def members_of(tasks: list[Placed]) -> tuple[Member, ...]:
-    """Convert tasks to the form in which their node finds their outputs."""
+    """Convert tasks to the `Member` records with which their node locates their outputs."""
     return tuple(
         Member.of(place, number, task.outputs[0].url, task.digest) for place, number, task in tasks
     )
 
 
 class Bundles:
-    """The bundles of a stage, for the one after it. They can be used once `build` returns False.
+    """The bundles through which `stage` reads the outputs of `before`.
+
+    Call `build` until it returns False before using anything else.
 
     Attributes:
-        encoded: The bundles as an Assignment carries them.
+        encoded: The encoded list of bundles, as it is sent in an `Assignment`.
     """
 
     def __init__(self, before: StageState, stage: StageState) -> None:
@@ -78,7 +86,7 @@ class Bundles:
         self._steps = self._building(replace(before, tasks=self._known))
 
     def build(self) -> bool:
-        """Take a step of finding the bundles; return whether more are left."""
+        """Do one step of building the bundles, and return True if more steps remain."""
         return next(self._steps, False) is None
 
     def _building(self, before: StageState) -> Iterator[None]:
@@ -93,7 +101,7 @@ class Bundles:
         self._encode()
 
     def renew(self, before: StageState, finished: Collection[int]) -> None:
-        """Update the bundles that had or get the outputs of tasks which have run again."""
+        """Update the bundles that lose or gain outputs because the `finished` tasks ran again."""
         changed: dict[Holding, list[Placed]] = {}
         for task in (one for n in finished for one in (self._known[n], before.tasks[n])):
             if (key := _holding(task, self._since)) not in changed:
@@ -122,11 +130,11 @@ class Bundles:
         self.encoded = encode([Bundle(key[0], bundle) for key, bundle in self._ids.items()])
 
     def contents(self, bundle: str) -> BundleContents:
-        """The contents of a bundle; empty if its id is unknown."""
+        """Return the contents of a bundle. They are empty if the id is unknown."""
         return BundleContents(members_of(self._tasks.get(bundle, [])), self._starts)
 
     def held(self, bundle: str, tasks: Sequence[JobTask]) -> list[int]:
-        """The tasks in a bundle whose outputs still count, given the current ones."""
+        """Return the numbers of a bundle's tasks that have not been rerun or lost since."""
         return [
             number
             for _, number, task in self._tasks.get(bundle, ())

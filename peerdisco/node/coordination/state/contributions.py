@@ -1,8 +1,11 @@
-"""What a job's tasks have contributed, and what follows from it. Pure.
+"""Collects the contributions of a job's tasks, and derives the decisions that depend on them.
 
-Decisions are not stored: they follow from the side results that count. When these change, all later
-stages are revised (`revision.py`), and so get the scan tasks of the new decisions. See
-`peerdisco/spec/contributions.py`.
+A contribution is a named side result whose size the coordinator adds up, for example to decide
+which inputs a later stage scans. See `peerdisco/spec/contributions.py`.
+
+Decisions are not stored, but derived from the current side results. When those change, all later
+stages are revised (`revision.py`), which gives them the scan tasks for the new decisions. This
+module is pure.
 """
 
 from __future__ import annotations
@@ -17,7 +20,7 @@ from peerdisco.spec.stage_inputs import decided, scanned_by
 
 
 def contributions_before(state: JobState, stage: int) -> dict[str, Gathered]:
-    """The contributions of the stages before one, by name."""
+    """Return the contributions of all stages before `stage`, by name."""
     if not state.with_side_results:
         return {}
     if stage not in state.cached.contributions:
@@ -32,14 +35,14 @@ def contributions_before(state: JobState, stage: int) -> dict[str, Gathered]:
 
 
 def contributed_for(state: JobState, stage: int) -> tuple[Contributed, ...]:
-    """What the next attempt of a stage is told."""
+    """Return the information about contributions to include in a stage's next assignment."""
     if not state.with_side_results:
         return ()
     return told(contributions_before(state, stage), state.totals(stage).contributed)
 
 
 def scan_groups(state: JobState, stage: int) -> list[InputGroup]:
-    """The inputs of a stage's scan tasks, once the stage before is complete."""
+    """Return the input groups of a stage's scan tasks. The previous stage must be complete."""
     before = partial(contributions_before, state)
     numbers = scanned_by(state.steps, stage, state.inputs or (), before)
     ranges = group_files(numbers, state.inputs or (), state.file_groups)
@@ -47,7 +50,7 @@ def scan_groups(state: JobState, stage: int) -> list[InputGroup]:
 
 
 def decisions_of(state: JobState, stage: int) -> tuple[str, ...]:
-    """The texts of an opened stage's decisions; none until they are made."""
+    """Return descriptions of an open stage's decisions, or nothing if they are not made yet."""
     is_followed = any(not one.is_outdated for one in state.stages[stage + 1 : stage + 2])
     if not (is_followed or state.stages[stage].is_done):
         return ()

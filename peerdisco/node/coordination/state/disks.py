@@ -1,9 +1,12 @@
-"""`Disks`: the free space of a job's nodes, and which outputs are deleted when it is short. Pure.
+"""`Disks`: tracks the free space on a job's nodes, and chooses outputs to delete if it is low.
 
-Outputs before the last finished stage are only needed if later ones are lost. They are *released*:
-they count as lost, so they are recomputed on demand, and their nodes delete them once that is
-committed. A stage that a reader outside the job has asked for stays, or its outputs might be
-deleted again each time before they are read. Used by `scheduling/core.py`.
+The outputs of stages before the last complete stage are only needed if later outputs are lost. They
+can be *released*: they are marked as lost, so that they are recomputed on demand, and their nodes
+delete them once that is committed.
+
+A stage that a reader outside the job has asked for is never released. Otherwise, its outputs might
+be deleted again each time before they are read. `scheduling/core.py` uses this module, which is
+pure.
 """
 
 from __future__ import annotations
@@ -17,13 +20,13 @@ from peerdisco.node.coordination.state.state import JobState
 from peerdisco.spec.disk_space import says_no_space
 
 RELEASED_TASKS_MAX = 2000
-"""The most tasks whose outputs are released in one turn."""
+"""The maximum number of tasks whose outputs are released in one turn."""
 DELETING_S = 10.0
-"""How long nodes may take to delete released outputs, and to measure their free space again."""
+"""The time that nodes are given to delete released outputs and measure their free space again."""
 
 
 class Disks:
-    """What one coordinator knows of disks. Its successor begins anew, and may release again."""
+    """One coordinator's view of disk space. It is not replicated, so releases may be repeated."""
 
     def __init__(self, draft: JobState, config: SizeConfig) -> None:
         self._draft = draft
@@ -34,11 +37,11 @@ class Disks:
         """The latest release of each stage, unless one of its tasks has finished since."""
         self._released_at = float("-inf")
         self._was_full = False
-        """Whether an attempt has failed for lack of space since the last success."""
+        """True if an attempt has failed for lack of space since the last success."""
 
     @property
     def may_matter(self) -> bool:
-        """Whether some stage has written or will write enough to care about."""
+        """True if some stage is expected to write at least `disk_bytes_min` bytes."""
         draft, least = self._draft, self._config.disk_bytes_min
         return any(
             draft.totals(number).bytes_out * len(stage.tasks) >= least * max(1, stage.done)
@@ -46,7 +49,7 @@ class Disks:
         )
 
     def reported(self, node: str, usable_bytes: int) -> None:
-        """Note how much more a node can store; negative if it does not know."""
+        """Record a node's free space. A negative value means that it is unknown, and is ignored."""
         if usable_bytes >= 0:
             self._usable[node] = usable_bytes
 
@@ -63,7 +66,11 @@ class Disks:
             self._wanted[stage] = None
 
     def usable_bytes(self, able: Collection[str], now: float) -> int | None:
-        """The free space of these nodes, if silent ones are like the others; None if unknown."""
+        """Return the total free space of the `able` nodes, or None if it is unknown.
+
+        Nodes that have not reported are assumed to have the average of the others. Reports are not
+        trusted shortly after a release, because the nodes may still be deleting.
+        """
         known = [self._usable[node] for node in able if node in self._usable]
         if not known or now < self._released_at + DELETING_S:
             return None
@@ -72,9 +79,10 @@ class Disks:
     def release(
         self, able: Collection[str], replicas: int, now: float, wall: float
     ) -> OutputsReleased | None:
-        """The next outputs to release, if a disk is short and there are any."""
+        """Return an event that releases the next outputs, or None if none need to be released."""
         draft = self._draft
-        # While a stage recomputes outputs, those of the stage before are needed.
+        # The first incomplete stage needs the outputs of the stage before it, even if it is only
+        # recomputing lost outputs. Only stages before those two can be released.
         unfinished = (number for number, stage in enumerate(draft.stages) if not stage.complete)
         running = next(unfinished, len(draft.stages))
         stage = next(filter(self._has_outputs, range(running - 1)), None)
@@ -91,19 +99,19 @@ class Disks:
         return self._begun[stage]
 
     def _has_outputs(self, stage: int) -> bool:
-        """Whether a stage has outputs that are worth releasing, and that no reader wants."""
+        """Return True if a stage has outputs that are worth releasing and that no reader wants."""
         begun, size = self._begun.get(stage), self._draft.totals(stage).bytes_out
         if begun is not None and begun.stop >= len(self._draft.stages[stage].tasks):
             return False
         return stage not in self._wanted and size >= max(1, self._config.disk_bytes_min)
 
     def _is_short(self, stage: int, able: Collection[str], replicas: int) -> bool:
-        """Whether a node lacks the space for its share of the running stage."""
+        """Return True if a disk was full, or a node lacks room for its part of a stage's output."""
         draft, share = self._draft, 0
         if stage < len(draft.stages):
             known, copies = draft.stages[stage], replicas if draft.is_final(stage) else 1
             needed = bytes_to_come(draft, stage, replicas)
-            if not known.done:  # assume that the stage writes as much as it reads
+            if not known.done:  # Assume that the stage writes as much as it reads.
                 needed = draft.totals(stage - 1).bytes_out * copies
             share = needed // max(1, min(len(able), (len(known.tasks) - known.done) * copies))
         return self._was_full or any(self._usable.get(node, share + 1) <= share for node in able)

@@ -1,8 +1,8 @@
-"""`Forecasts`: warns early of a job that is too large for its reduce or for the disks. Pure.
+"""`Forecasts`: warns early if a job will overload a reduce task or fill the disks.
 
-The tasks of a stage that are done are taken for typical. That may be wrong, so a forecast is only a
-warning, given once. Part of `scheduling/core.py`; a new coordinator finds the earlier warnings in
-the history.
+Forecasts extrapolate from a stage's finished tasks. Those may not be typical, so a forecast is only
+a warning. Each is issued once, and a new coordinator finds the earlier ones in the job's history.
+`scheduling/core.py` uses this module, which is pure.
 """
 
 from __future__ import annotations
@@ -18,13 +18,13 @@ from peerdisco.spec.written_output import COMMIT
 from peerdisco_common.units import format_size
 
 TASKS_MIN = 3
-"""With fewer done tasks, only what they have written counts: inputs may differ much in size."""
+"""With fewer finished tasks, sizes are not extrapolated, because inputs may vary widely in size."""
 KEYS_COUNTED_MAX = 64
 KEYS_NAMED_MAX = 3
 KEY_SHARE_MIN = 0.02
-"""The least share of a key that is named as heavy; the samples cannot show rarer keys."""
+"""The smallest fraction of records for which a key is reported. Samples miss rarer keys."""
 SAMPLED_RECORDS_MIN = 100_000
-"""Keys are judged once the maps have sampled this many records, or a tenth of all."""
+"""Skew is only judged once this many records, or a tenth of all records, have been sampled."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,21 +46,24 @@ class SizeConfig:
 
 
 def expected(state: JobState, stage: int) -> tuple[int, int]:
-    """The bytes and the records that all tasks of a stage will have written."""
+    """Estimate the total bytes and records that a stage will have written when it is done."""
     known, totals = state.stages[stage], state.totals(stage)
     scale = len(known.tasks) / totals.tasks if totals.tasks >= TASKS_MIN else 1
     return int(totals.bytes_out * scale), int(totals.records_out * scale)
 
 
 def bytes_to_come(state: JobState, stage: int, replicas: int) -> int:
-    """The disk space that the unfinished tasks of a stage will take."""
+    """Estimate the disk space that a stage's unfinished tasks will need, including replicas."""
     known, totals = state.stages[stage], state.totals(stage)
     each = totals.bytes_out // max(1, totals.tasks)
     return each * (len(known.tasks) - known.done) * (replicas if state.is_final(stage) else 1)
 
 
 class Forecasts:
-    """The warnings of one job. The subject of each is its text up to the first colon."""
+    """Produces one job's forecasts.
+
+    The text before a forecast's first colon is its subject, and each subject is only reported once.
+    """
 
     def __init__(self, draft: JobState, config: SizeConfig) -> None:
         self._draft = draft
@@ -69,10 +72,10 @@ class Forecasts:
         self._subjects = dict.fromkeys(text.partition(":")[0] for text in given)
         self._keys = Counter[str]()
         self._stage = self._sampled = 0
-        """The stage whose keys are counted, and the records of its tasks so far."""
+        """The stage whose keys are being counted, and the number of records it has written."""
 
     def task_finished(self, stage: int, outcome: Finished) -> list[str]:
-        """New warnings after the success of a task."""
+        """Update the statistics with a finished task, and return any new warnings."""
         if stage > self._stage and outcome.heavy_keys:
             self._stage, self._keys = stage, Counter()
             self._sampled = self._draft.totals(stage).records_out - outcome.records_out
@@ -88,7 +91,7 @@ class Forecasts:
         return self._new((*self._single_reduce(size, records), *self._heavy_keys(size, records)))
 
     def disks(self, usable_bytes: int, replicas: int) -> list[str]:
-        """New warnings if the rest of a stage needs more than the free space of all nodes."""
+        """Return new warnings for stages whose remaining output exceeds the nodes' free space."""
         stages = range(len(self._draft.stages))
         return self._new(
             text for one in stages for text in self._disks(one, usable_bytes, replicas)
@@ -97,7 +100,8 @@ class Forecasts:
     def _disks(self, stage: int, usable_bytes: int, replicas: int) -> Iterator[str]:
         draft, known = self._draft, self._draft.stages[stage]
         needed = bytes_to_come(draft, stage, replicas)
-        # One task may be unlike the others, but the disks may be full after three.
+        # Normally, wait for several tasks, because one may be untypical. Warn earlier if the disks
+        # would be full by then.
         is_known = (
             known.done >= TASKS_MIN or TASKS_MIN * draft.totals(stage).bytes_out > usable_bytes
         )

@@ -1,7 +1,7 @@
-"""When a task or a job that keeps failing is not retried any more. Pure.
+"""The retry policy: when to give up on a failing task or job. This module is pure.
 
 Only transient failures are retried: those of machines and the network, and the exceptions that a
-job lists in `retry_on`. Any other exception of the user's code would be raised again.
+job lists in `retry_on`. Any other exception from user code is expected to happen again.
 """
 
 from __future__ import annotations
@@ -18,21 +18,28 @@ from peerdisco.spec.wire_versions import Feature, supports
 RETRIES = 5
 
 NODE_FAILURES_MAX = 16
-"""How often nodes may fail one task (disk full, no worker) before the job dies."""
+"""A task is given up after this many failures that nodes caused, such as a full disk."""
 MEMORY_FAILURES = 3
-"""On how many nodes a task may run out of memory; in a smaller cluster, how often."""
+"""A task is given up after running out of memory on this many nodes.
+
+In a smaller cluster, it must have run out of memory this many times, and on every node.
+"""
 FAULTS_MIN = 8
-"""Consecutive failures before a job counts as unable to run anywhere; a busy node rarely tries."""
+"""The minimum number of consecutive failures before a job is considered unable to run anywhere.
+
+Elapsed time alone is not enough, because a busy node may rarely start one of the job's tasks.
+"""
 
 
 class NodeFaults:
-    """The latest attempts of a job, as long as each has failed by the fault of its node.
+    """Tracks an unbroken run of attempts that failed because of their nodes.
 
-    A task's own limit would end a large job only after hours: its tasks take turns, and a node that
-    fails them asks for few. Only the coordinator knows this; its successor begins anew.
+    The per-task limit would take hours to end a large job, because its tasks take turns and a
+    failing node requests few of them. This state is not replicated, so a new coordinator starts
+    counting again.
 
     Attributes:
-        stage: The stage of the latest attempt.
+        stage: The stage of the most recent attempt.
     """
 
     def __init__(self) -> None:
@@ -55,7 +62,7 @@ class NodeFaults:
         self._last, self._last_at = outcome.error, now
 
     def verdict(self, able: Collection[str], now: float, limit_s: float) -> TaskError | None:
-        """The job's error, if all these nodes have kept failing for `limit_s` and until now."""
+        """Return the job's error if all `able` nodes have been failing for `limit_s`, or None."""
         lasted_s, failed = self._last_at - self._first_at, self._by_node
         if self._last is None or self._last_at < now or lasted_s < limit_s:
             return None
@@ -70,15 +77,15 @@ class NodeFaults:
 
 
 def is_fault_of_node(error: TaskError) -> bool:
-    """Whether the node would have failed any other task of the job, too."""
+    """Return True if the node would have failed any other task of the job in the same way."""
     return error.kind is ErrorKind.NODE and not (error.is_transient or error.out_of_memory)
 
 
 def may_fail_all(outcome: Outcome) -> bool:
-    """Whether a failure may hit all tasks, so that one task's retries should probe it first.
+    """Return True if a failure may affect all tasks, so that one task should be retried first.
 
-    Faults of nodes are judged by `NodeFaults`, and errors of the user's code may pass by
-    themselves.
+    This excludes node faults, which `NodeFaults` handles, and errors in user code, which may go
+    away by themselves.
     """
     if not isinstance(outcome, Failed):
         return False
@@ -86,29 +93,31 @@ def may_fail_all(outcome: Outcome) -> bool:
 
 
 def is_permanent(task: JobTask, error: TaskError, spec: JobSpec, wire: int) -> bool:
-    """Whether a task that just failed with this error should not be retried."""
+    """Return True if a task that has just failed with `error` should not be retried."""
     count = task.failures[error.kind]
     if error.kind is ErrorKind.NODE:
         return count >= NODE_FAILURES_MAX
-    if not supports(wire, Feature.RETRIES):  # an error that repeats counts as permanent
+    if not supports(wire, Feature.RETRIES):  # In older jobs, a repeated error is permanent.
         is_known = error.kind is ErrorKind.USER and error.message in task.user_errors
         return is_known or count >= spec.attempts_max
     if error.kind is ErrorKind.USER and not error.is_transient:
         return True
     retries = RETRIES if spec.options.retries is None else spec.options.retries
+    # Failures that nodes caused have their own limit, and do not use up the job's retries.
     return sum(task.failures.values()) - task.failures.get(ErrorKind.NODE, 0) > retries
 
 
 def is_unloadable_everywhere(task: JobTask, error: TaskError, able: Collection[str]) -> bool:
-    """Whether no node can load a task's functions, so that a job's extra retries are futile."""
+    """Return True if no node can load a task's functions, so that more retries are futile."""
     if not error.is_unloadable or task.done or task.failures.get(error.kind, 0) <= RETRIES:
         return False
     return all(node in task.failed_on for node in able)
 
 
 def lacks_too_many(failed: int, inputs: int, allowed: float, last: TaskError) -> TaskError | None:
-    """The error of a job with more failed inputs than it allows; None while there are fewer."""
-    if failed / inputs <= allowed:  # divide: in floating point, 0.29 * 100 is less than 29
+    """Return the job's error if the fraction of failed inputs exceeds `allowed`, or else None."""
+    # Divide instead of multiplying, because 0.29 * 100 is less than 29 in floating point.
+    if failed / inputs <= allowed:
         return None
     message = (
         f"{failed} of {inputs} inputs failed, and max_failed_inputs is {allowed:g}. "
@@ -120,9 +129,10 @@ def lacks_too_many(failed: int, inputs: int, allowed: float, last: TaskError) ->
 def out_of_memory(
     name: str, task: JobTask, error: TaskError, nodes: int, allowed: int
 ) -> TaskError | None:
-    """The error of a task that ran out of memory on enough of the cluster's nodes.
+    """Return the error for a task that has run out of memory on enough of the cluster's nodes.
 
-    None while another node may have more memory. `allowed` is the job's own limit, if it has one.
+    Returns None while it is worth trying again, since another node may have more memory. `allowed`
+    is the job's own memory limit in bytes, or 0.
     """
     times, tried = len(task.out_of_memory), len(dict(task.out_of_memory))
     is_tried = tried >= min(MEMORY_FAILURES, nodes) or times >= NODE_FAILURES_MAX
@@ -149,7 +159,7 @@ def out_of_memory(
 
 
 def on_newer_release() -> TaskError:
-    """How a restarted job ends if a node of an older release becomes its coordinator."""
+    """Return the error for a restarted job that a node of an older release has taken over."""
     return TaskError(
         ErrorKind.NODE,
         "the job had started again on a newer release when a node of an older one took it over; "
@@ -158,7 +168,7 @@ def on_newer_release() -> TaskError:
 
 
 def abandoned() -> TaskError:
-    """The error of a job whose functions were never received."""
+    """Return the error for a job whose coordinator never received its specification."""
     return TaskError(
         ErrorKind.NODE, "the node that accepted the job failed before the job was stored"
     )

@@ -1,8 +1,8 @@
-"""How the outputs of one stage become the tasks of the next (Disco's five groupings).
+"""Disco's five groupings, which turn the outputs of one stage into the tasks of the next.
 
-Pure functions over *parts*, the labelled outputs of a stage's tasks (`TaskOutput`). Every part goes
-to exactly one group, and the order of the groups depends only on the parts, so that all voters of a
-job compute the same tasks.
+These are pure functions over *parts*, the labelled outputs of a stage's tasks (`TaskOutput`). Every
+part belongs to exactly one group. The order of the groups depends only on the parts, so all voters
+of a job compute the same tasks without these being written to the log.
 """
 
 from __future__ import annotations
@@ -21,13 +21,13 @@ from peerdisco.spec.file_groups import group_files
 
 
 class TaskOutput(msgspec.Struct, frozen=True, gc=False):
-    """One output of one task of the stage before.
+    """One labelled output of a task in the previous stage.
 
-    There may be a million at a time, so it is a Struct that the garbage collector ignores.
+    A million of these may exist at once, so this is a Struct that the garbage collector ignores.
 
     Attributes:
-        producer: The number of the task that made the output, or of the job's input.
-        node: The node that holds the output; empty when there is no particular one.
+        producer: The number of the task that produced the output, or the number of a job input.
+        node: The node that holds the output, or empty if there is no particular node.
     """
 
     producer: int
@@ -40,11 +40,11 @@ class InputGroup:
     """The inputs of one task of the next stage.
 
     Attributes:
-        label: The common label, 0 when the grouping ignores labels.
-        node: The common node, empty when the grouping ignores nodes.
-        sources: (producer, label) of each part; none if the stage before is bundled.
-        last_label: The last label, if the group has a range of labels that begins with `label`.
-        scanned, scanned_count, share: As in `JobTask`.
+        label: The label that the inputs share, or 0 if the grouping ignores labels.
+        node: The node that the inputs share, or empty if the grouping ignores nodes.
+        sources: The (producer, label) of each part. It is empty if the previous stage is bundled.
+        last_label: The last label, if the group covers a range of labels that starts at `label`.
+        scanned, scanned_count, share: See `JobTask`.
     """
 
     label: int
@@ -107,7 +107,7 @@ def group_inputs(
 
 
 def group_bundles(step: StageSpec, before: StageState, *, auto: bool) -> list[InputGroup]:
-    """The groups of a stage that reads bundles; with `auto`, adjacent labels are joined."""
+    """Return the input groups of a stage that reads bundles. `auto` merges adjacent labels."""
     if step.grouping is Grouping.GROUP_ALL:
         return group_all((), predecessors=sum(not task.is_void for task in before.tasks))
     if auto:
@@ -149,27 +149,27 @@ def grow(
 
 
 def split(parts: Sequence[TaskOutput]) -> list[InputGroup]:
-    """One group for each part, in the order of the parts."""
+    """Return one group for each part, in the order of the parts."""
     return [InputGroup(part.label, part.node, ((part.producer, part.label),)) for part in parts]
 
 
 def group_label(parts: Sequence[TaskOutput]) -> list[InputGroup]:
-    """One group for each label, in label order."""
+    """Return one group for each label, sorted by label."""
     return _gather(parts, lambda part: (part.label, ""))
 
 
 def group_node(parts: Sequence[TaskOutput]) -> list[InputGroup]:
-    """One group for each node, in node order; its label is 0."""
+    """Return one group with the label 0 for each node, sorted by node."""
     return _gather(parts, lambda part: (0, part.node))
 
 
 def group_node_label(parts: Sequence[TaskOutput]) -> list[InputGroup]:
-    """One group for each pair of label and node, in that order."""
+    """Return one group for each combination of label and node, sorted by label and then node."""
     return _gather(parts, lambda part: (part.label, part.node))
 
 
 def group_all(parts: Sequence[TaskOutput], *, predecessors: int) -> list[InputGroup]:
-    """A single group of all parts: even of none, if the stage before had a task at all."""
+    """Return a single, possibly empty group of all parts, or none if `predecessors` is 0."""
     if predecessors == 0:
         return []
     return [InputGroup(0, "", tuple((part.producer, part.label) for part in parts))]

@@ -1,8 +1,8 @@
-"""`JobHistory`: the events of a job that users see, the latest of each kind. Pure.
+"""`JobHistory`: the most recent events of a job, as users see them. This module is pure.
 
-Events of the job itself, lines that its tasks print and warnings about its data have separate
-limits, so that a print loop cannot displace the reason why a task failed. All are numbered in one
-sequence: a missing number is an event that was omitted.
+Job events, printed lines and warnings have separate size limits, so that a task that prints in a
+loop cannot push out the reason why a task failed. All three share one sequence of numbers, in which
+a gap marks omitted events.
 """
 
 from __future__ import annotations
@@ -29,29 +29,30 @@ PRINTED_MAX = 200
 WARNINGS_MAX = 100
 """Maximum number of distinct warnings; repetitions do not count."""
 CALL_WARNINGS_MAX = 50
-"""How many warnings may come from calls, so that these do not crowd out the others."""
+"""The maximum number of warnings from user calls, so that they cannot crowd out other warnings."""
 MORE_CALL_WARNINGS = f"{CALL_WARNING}too many different warnings; the others are omitted"
 LINE = re.compile(r"\bline \d+")
 MORE_WARNINGS = "WARNING: too many different warnings; the others are omitted"
 FORECAST = "WARNING: forecast: "
-"""Begins the warnings of `forecasts.py`, which a waiting client shows at once."""
+"""The prefix of the warnings from `forecasts.py`, which a waiting client shows immediately."""
 HEAVY_KEYS_MAX = 16
 REUSED = "Tasks: "
-"""Begins the event that says how much a job has reused."""
+"""The prefix of the event that reports how many tasks a job has reused."""
 
 
 @dataclass(slots=True)
 class JobHistory:
-    """The events of a job.
+    """The bounded lists of a job's events, printed lines, warnings and errors.
 
     Attributes:
-        is_muted: Whether nothing is recorded, as in a draft, whose history is never read.
-        warnings: Warnings for the user, each once.
-        events_total: How many events there have been: the number of the last one.
-        column_orders: For each table, the first order of columns that a task has reported.
-        errors: The errors of attempts and items, which no limit of events displaces.
-        builds: When each node began to build the job's environment, and when it was done or 0.
-        heavy_keys: The most frequent keys that each stage has written, the heaviest first.
+        is_muted: True if nothing is recorded. Drafts are muted, because users never see them.
+        warnings: The warnings for the user, without duplicates.
+        events_total: The number of events so far, including omitted ones.
+        column_orders: For each table, the first column order that a task reported.
+        errors: The grouped errors of attempts and items, which outlast the events about them.
+        builds: For each node, when it started and finished building the job's environment. The
+            second time is 0 during the build.
+        heavy_keys: For each stage, the keys that it wrote most often, most frequent first.
     """
 
     events: list[Event] = field(default_factory=list)
@@ -65,7 +66,7 @@ class JobHistory:
     heavy_keys: dict[int, Counters] = field(default_factory=dict)
 
     def muted(self) -> JobHistory:
-        """A copy that records nothing."""
+        """Return a copy that ignores new events."""
         kinds = [*self.events], [*self.printed], [*self.warnings]
         orders, errors = {**self.column_orders}, self.errors
         return JobHistory(
@@ -82,7 +83,7 @@ class JobHistory:
         return tuple(merge(self.events, self.printed, self.warnings, key=attrgetter("number")))
 
     def add_event(self, at: float, node: str, message: str, *values: object) -> None:
-        """Record an event. The message is a template for the values, if there are any."""
+        """Record an event. If `values` are given, `message` is a %-format string for them."""
         if not self.is_muted:
             self._keep(self.events, at, node, message % values if values else message, EVENTS_MAX)
 
@@ -102,11 +103,11 @@ class JobHistory:
             self.events_total -= 1
 
     def omit(self, count: int) -> None:
-        """Count printed lines that are omitted."""
+        """Skip the event numbers of `count` printed lines that were dropped."""
         self.events_total += count
 
     def warn(self, at: float, warnings: Sequence[str], node: str) -> None:
-        """Record new warnings; those that differ only in the line number count as the same."""
+        """Record warnings. Duplicates are dropped, even if they name a different line number."""
         if self.is_muted or not warnings:
             return
         known = {LINE.sub("", event.message) for event in self.warnings}
@@ -123,12 +124,12 @@ class JobHistory:
             self._keep(self.warnings, at, origin, text, WARNINGS_MAX + 1)
 
     def add_forecast(self, at: float, text: str) -> None:
-        """Record a forecast, even if the limit of warnings is reached; forecasts are few."""
+        """Record a forecast. Forecasts are rare, so this works even if the warnings are full."""
         if not self.is_muted:
             self._keep(self.warnings, at, "", FORECAST + text, WARNINGS_MAX + 1)
 
     def add_check(self, event: NodeChecked) -> None:
-        """Record a node's check; the one warning about versions ignores the limit of warnings."""
+        """Record the result of a node's check. A warning is kept even if the warnings are full."""
         if not event.is_warning:
             self.add_event(event.at, event.node, event.text)
             self._note_build(event)
@@ -145,13 +146,13 @@ class JobHistory:
             self.builds[event.node] = since, event.at
 
     def add_keys(self, stage: int, keys: Counters) -> None:
-        """Add the most frequent keys of a task to those of its stage."""
+        """Merge a task's most frequent keys into the counts for its stage."""
         if keys and not self.is_muted:
             counts = Counter(dict(self.heavy_keys.get(stage, ()))) + Counter(dict(keys))
             self.heavy_keys[stage] = tuple(counts.most_common(HEAVY_KEYS_MAX))
 
     def compare_orders(self, at: float, orders: Sequence[Order], node: str) -> None:
-        """Warn if a task's tables have their columns in another order than those before."""
+        """Warn if a task saw a table's columns in a different order than earlier tasks did."""
         if not self.is_muted:
             self.warn(at, order_warnings(self.column_orders, orders), node)
 
@@ -163,7 +164,7 @@ class JobHistory:
 
 
 def urgent_in(events: Sequence[Event], *, is_active: bool) -> tuple[str, ...]:
-    """The warnings among events that clients always show."""
+    """Return the warnings among `events` that clients always show."""
     texts = [one.message for one in events]
     beginnings = (*VERSIONS_WARNINGS, *ALWAYS_SHOWN, f"WARNING: {SERVER_WARNING}")
     doubts = [text for text in texts if text.startswith(beginnings)]
@@ -178,12 +179,15 @@ def urgent_in(events: Sequence[Event], *, is_active: bool) -> tuple[str, ...]:
 
 
 def _starved_in(text: str) -> list[str]:
-    """The job without slots of which a task's client has printed a warning, or passed one on."""
+    """Return the names of the jobs that, according to a warning in `text`, cannot get a slot."""
     return re.findall(rf"job (\S+)(?:: WARNING: the job|, which) {NO_SLOT}", text)
 
 
 def preparing_in(job: JobStatus) -> str:
-    """The latest event of a node that still builds the environment, if the job waits for that."""
+    """Return a node's progress message if the job is waiting for its environment to be built.
+
+    Otherwise, return an empty string.
+    """
     last: dict[str, str] = {}
     for event in () if job.running or job.ended else reversed(job.events):
         last.setdefault(event.node, event.message)
@@ -191,12 +195,12 @@ def preparing_in(job: JobStatus) -> str:
 
 
 def forecasts_in(events: Iterable[Event]) -> tuple[str, ...]:
-    """The texts of the forecasts among events."""
+    """Return the messages of the forecasts among `events`."""
     return tuple(one.message for one in events if not one.node and one.message.startswith(FORECAST))
 
 
 def numbered(status: JobStatus) -> list[tuple[int, Event]]:
-    """The events of a job with their numbers, also those that the first release recorded."""
+    """Return (number, event) for each event, inferring numbers that the first release omitted."""
     following, found = status.events_total + 1, []
     for event in reversed(status.events):
         following = event.number or following - 1

@@ -1,7 +1,8 @@
-"""`InputList`: a job's inputs, in encoded pieces as in the log. Pure.
+"""`InputList`: a job's inputs, kept in the encoded pieces from the log. This module is pure.
 
-Voters store the pieces without decoding them, and the coordinator decodes one when it needs an
-input of it. So a million inputs take no more than their bytes in log, state and snapshots.
+Voters store the pieces without decoding them, and the coordinator decodes a piece when it needs one
+of its inputs. A million inputs therefore cost only their encoded size in the log, in memory and in
+snapshots.
 """
 
 from __future__ import annotations
@@ -15,13 +16,13 @@ from peerdisco_common.bounded import BoundedDict
 from peerdisco_common.codec import decode
 
 PIECE_INPUTS = 500
-"""Inputs in one piece at most: encoding or decoding it takes a few milliseconds."""
+"""The maximum number of inputs in a piece, so that decoding one takes only a few milliseconds."""
 DECODED_MAX = 64
-"""How many pieces of an input list stay decoded."""
+"""The number of decoded pieces that an input list caches."""
 
 
 class InputList(Sequence[Input]):
-    """Inputs by number. `pieces` holds them encoded, with the number of inputs in each."""
+    """A sequence of inputs that is decoded lazily. `pieces` holds (data, number of inputs)."""
 
     def __init__(self, pieces: Sequence[tuple[bytes, int]] = ()) -> None:
         self.pieces: list[tuple[bytes, int]] = []

@@ -1,13 +1,14 @@
-"""Outputs that a job keeps on the nodes that made them, and their URLs. Pure.
+"""URLs and messages for the outputs that a job keeps on the nodes that produced them.
 
-    job://<digest>[.<file>]@<node>/<job>/<stage>/<task>/<label>
+Such a URL has the form `job://<digest>[.<file>]@<node>/<job>/<stage>/<task>/<label>`.
 
-identifies one version of an output, wherever it is now: it always gives the same bytes, or none.
-The node is the one that held it when the URL was made: a task that reads it runs there if possible.
-Stage and task are numbers; `file` counts further files that a task has written under one label.
+It identifies one version of an output, wherever that is currently stored, so reading it returns the
+same bytes or fails. The node is only a locality hint: it held the output when the URL was created,
+and a task that reads the URL runs there if possible. Stage and task are numbers, and `file`
+distinguishes several files that a task has written under one label.
 
-Jobs below wire version 3 have no digests, and their URLs nothing before the node. Such a URL stands
-for all files of the label, in whatever version.
+Jobs below wire version 3 have no digests, so their URLs have nothing before the node. Such a URL
+refers to all files of the label, in any version. This module is pure.
 """
 
 from __future__ import annotations
@@ -24,12 +25,12 @@ from peerdisco_common.urls import JOB
 
 
 class OutputsRequest(JobRequest, frozen=True, array_like=True):
-    """Requests outputs of a stage from a coordinator.
+    """Asks a job's coordinator where the outputs of a stage are.
 
     Attributes:
-        tasks: Numbers of the tasks; empty for all.
-        lost: URLs of outputs that cannot be read any more.
-        recomputes: Whether lost outputs are recomputed. Earlier releases do so regardless.
+        tasks: The numbers of the tasks, or empty for all tasks.
+        lost: The URLs of outputs that the sender could not read.
+        recomputes: True if lost outputs should be recomputed. Earlier releases always do that.
     """
 
     stage: int
@@ -39,7 +40,7 @@ class OutputsRequest(JobRequest, frozen=True, array_like=True):
 
 
 class KeptOutput(Message, frozen=True, array_like=True):
-    """One output of a task, the node that holds it, and the digest of all outputs of the task."""
+    """One output of a task, with the node that holds it and the digest of the task's outputs."""
 
     task: int
     node: str
@@ -48,12 +49,12 @@ class KeptOutput(Message, frozen=True, array_like=True):
 
 
 class KeptOutputs(Message, frozen=True, array_like=True):
-    """The outputs that can be read now.
+    """The response to an `OutputsRequest`, which lists the outputs that can be read.
 
     Attributes:
-        complete: Whether none of the requested outputs is missing.
-        ended_by: Why the job does not recompute lost outputs; empty while it does.
-        is_unfinished: Whether any task of the stage still has to run.
+        complete: True if all requested outputs are listed.
+        ended_by: The reason why the job no longer recomputes lost outputs, or empty if it does.
+        is_unfinished: True if some task of the stage still has to run.
     """
 
     outputs: tuple[KeptOutput, ...]
@@ -63,7 +64,7 @@ class KeptOutputs(Message, frozen=True, array_like=True):
 
 
 class OutputAddress(NamedTuple):
-    """What the URL of a kept output identifies."""
+    """The fields of a `job://` URL that identify an output."""
 
     job: str
     stage: int
@@ -74,12 +75,12 @@ class OutputAddress(NamedTuple):
 
 
 def ended_by(error: TaskError | None) -> str:
-    """Why a job recomputes nothing, as a message for readers of its outputs."""
+    """Return the explanation for readers of why an ended job does not recompute its outputs."""
     return f"it has failed: {error.message}" if error else "it has ended"
 
 
 def addresses_of(job: str, stage: int, outputs: Iterable[KeptOutput]) -> Iterator[OutputAddress]:
-    """The address of each output of a stage. Without digests, files of one label share theirs."""
+    """Yield the address of each output. Without digests, the files of a label share one address."""
     files = Counter[tuple[int, int]]()
     for one in outputs:
         place = one.task, one.output.label
@@ -88,19 +89,19 @@ def addresses_of(job: str, stage: int, outputs: Iterable[KeptOutput]) -> Iterato
 
 
 def output_urls(job: str, stage: int, outputs: tuple[KeptOutput, ...]) -> Iterator[str]:
-    """The URL of each output of a stage."""
+    """Return the `job://` URL of each of a stage's outputs."""
     return map(output_url, (one.node for one in outputs), addresses_of(job, stage, outputs))
 
 
 def output_url(node: str, address: OutputAddress) -> str:
-    """The URL of an output that a node holds now."""
+    """Return the `job://` URL of an output that `node` currently holds."""
     job, stage, task, label, digest, file = address
     version = f"{digest}.{file}@" if file else f"{digest}@" if digest else ""
     return f"{JOB}{version}{node}/{job}/{stage}/{task}/{label}"
 
 
 def output_address(url: str) -> OutputAddress:
-    """Parse the URL of a kept output. Raises ValueError for any other."""
+    """Parse a `job://` URL. Raises ValueError if `url` is not one."""
     parts = url.removeprefix(JOB).split("/")
     if not url.startswith(JOB) or len(parts) != 5:
         raise ValueError(f"{url} does not name an output of a job")
@@ -110,5 +111,5 @@ def output_address(url: str) -> OutputAddress:
 
 
 def node_of(url: str) -> str:
-    """The node in the URL of a kept output, or of a segment. Raises ValueError."""
+    """Return the node id in a `job://` URL or a segment URL. Raises ValueError."""
     return urlsplit(url).netloc.rpartition("@")[2]

@@ -1,16 +1,16 @@
-"""The events in a job's replicated log. Pure.
+"""The events in a job's replicated log. This module is pure.
 
-The leader decides what happens and adds its time; `apply` only turns events into state, so that
-another version comes to the same state. Events that are committed together form an `EventBatch`,
-which is one log entry.
+The coordinator makes all decisions, and records each as an event with its own wall time in `at`.
+Voters only apply the events (`transitions/`), so they reach the same state even if they run
+different releases. Events that are committed together form an `EventBatch`, which is one log entry.
 
-A node cannot continue a job whose log has an event that it does not know. So a new kind of event
-needs a new wire version, and appears only in the logs of jobs of that version (`LinesPrinted`,
-`InputsListed` and `NodesPaused`: 2; `JobRestarted`, `ResultsWithheld`, `OutputsReleased`,
-`OutputsSummed`, `ForecastMade`, `NodesLacking`, `NodeChecked`, `RangesFixed`, `ItemsAdded` and
-`CacheOpened`: 3; `StageRepeated` and `CallsCounted`: 5).
+A node cannot continue a job whose log contains an event that it does not know. A new kind of event
+therefore needs a new wire version, and may only appear in jobs of that version or later:
 
-Next: `transitions/`, which applies them.
+- Version 2 added `LinesPrinted`, `InputsListed` and `NodesPaused`.
+- Version 3 added `JobRestarted`, `ResultsWithheld`, `OutputsReleased`, `OutputsSummed`,
+  `ForecastMade`, `NodesLacking`, `NodeChecked`, `RangesFixed`, `ItemsAdded` and `CacheOpened`.
+- Version 5 added `StageRepeated` and `CallsCounted`.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from peerdisco_common.codec import Message
 
 
 class JobPhase(enum.StrEnum):
-    """The phase of a job, in Disco's terms; all but ACTIVE are final."""
+    """The phase of a job, named as in Disco. All phases except ACTIVE are final."""
 
     ACTIVE = "active"
     READY = "ready"
@@ -33,7 +33,7 @@ class JobPhase(enum.StrEnum):
 
 
 class CoordinatorElected(Message, frozen=True, array_like=True, tag="elected"):
-    """A node began to lead the job's group in this term."""
+    """`node` became the job's coordinator in the Raft term `term`."""
 
     node: str
     term: int
@@ -41,13 +41,13 @@ class CoordinatorElected(Message, frozen=True, array_like=True, tag="elected"):
 
 
 class JobSubmitted(Message, frozen=True, array_like=True, tag="submitted"):
-    """The job was accepted.
+    """The cluster accepted the job.
 
     Attributes:
-        pack: Id of the job pack, which holds its functions.
-        at: Wall time at the leader.
-        wire: The wire version that the job uses, until a `JobRestarted`.
-        logged_pack: The job pack, unless it is a blob.
+        pack: The id of the job pack, which contains the job's functions.
+        at: The coordinator's wall time.
+        wire: The wire version that the job uses. Only `JobRestarted` changes it.
+        logged_pack: The job pack itself, or empty if it is stored as a blob.
     """
 
     spec: JobSpec
@@ -58,12 +58,11 @@ class JobSubmitted(Message, frozen=True, array_like=True, tag="submitted"):
 
 
 class InputsResolved(Message, frozen=True, array_like=True, tag="inputs"):
-    """The job's inputs with all tags expanded.
+    """The complete list of the job's inputs, with tags expanded. Only wire version 1 uses this.
 
     Attributes:
-        inputs: One per task of a `split` first stage.
-        nodes: For each input the node that it belongs to when a stage groups by node; empty when it
-            has none.
+        inputs: The inputs. If the first stage's grouping is `split`, each becomes one task.
+        nodes: For each input, the node to use when grouping by node, or an empty string.
     """
 
     inputs: tuple[Input, ...]
@@ -72,13 +71,16 @@ class InputsResolved(Message, frozen=True, array_like=True, tag="inputs"):
 
 
 class InputsListed(Message, frozen=True, array_like=True, tag="listed"):
-    """Some of the job's inputs with all tags expanded, in place of `InputsResolved` since wire 2.
+    """The next part of the job's input list, with tags expanded.
+
+    This replaces `InputsResolved` in wire version 2 and later.
 
     Attributes:
-        data: The inputs, encoded (`input_list.py`).
+        data: The encoded inputs (`input_list.py`).
         nodes: The node that each input belongs to, if the first stage groups by node.
-        is_first: The list begins, or begins again after a coordinator left it incomplete.
-        is_last: The list is complete.
+        is_first: True if this part starts the list. It discards any incomplete list that an earlier
+            coordinator left.
+        is_last: True if this part completes the list.
     """
 
     data: bytes
@@ -90,7 +92,7 @@ class InputsListed(Message, frozen=True, array_like=True, tag="listed"):
 
 
 class ItemsAdded(Message, frozen=True, array_like=True, tag="items"):
-    """An open job has further items, from the number `first` on; with `is_last` it is closed."""
+    """Items were appended to an open job, numbered from `first`. `is_last` closes the job."""
 
     first: int
     blocks: tuple[Block, ...]
@@ -99,17 +101,17 @@ class ItemsAdded(Message, frozen=True, array_like=True, tag="items"):
 
 
 class StageOpened(Message, frozen=True, array_like=True, tag="opened"):
-    """A stage gets its tasks, grouped from the outputs of the stage before (`grouping.py`)."""
+    """A stage's tasks are created by grouping the previous stage's outputs (`grouping.py`)."""
 
     stage: int
     at: float
 
 
 class RangesFixed(Message, frozen=True, array_like=True, tag="ranges"):
-    """The job has sampled its keys, and begins anew (`peerdisco/spec/sampling.py`).
+    """Key sampling is finished, and the job starts its real run (`peerdisco/spec/sampling.py`).
 
     Attributes:
-        url: The URL of the blob with the ranges; empty if the sample is too small for any.
+        url: The URL of the blob with the key ranges, or empty if the sample was too small.
     """
 
     url: str
@@ -117,21 +119,21 @@ class RangesFixed(Message, frozen=True, array_like=True, tag="ranges"):
 
 
 class StageRepeated(Message, frozen=True, array_like=True, tag="repeated"):
-    """A stage begins anew, with the findings of its tasks (`repetition.py`)."""
+    """A stage restarts, using the schema updates that its tasks reported (`repetition.py`)."""
 
     at: float
     stage: int = 0
 
 
 class CacheOpened(Message, frozen=True, array_like=True, tag="cache"):
-    """The job has found its tags in the cache, and what has changed since its name last ran."""
+    """The job opened its cache. `changes` lists what differs from the last job of its name."""
 
     changes: tuple[str, ...]
     at: float
 
 
 class Assigned(Message, frozen=True, array_like=True, tag="assigned"):
-    """A node was given an attempt. `backup` marks a second copy of a slow attempt."""
+    """An attempt of a task was assigned to a node. `backup` marks a speculative attempt."""
 
     stage: int
     task: int
@@ -145,9 +147,9 @@ class AttemptEnded(Message, frozen=True, array_like=True, tag="ended"):
     """The node that ran an attempt reported its outcome.
 
     Attributes:
-        at: Wall time of the report at the leader.
-        since: When the attempt began to run, by the leader's clock; 0 if not reported.
-        until: When the attempt ended, by the leader's clock; 0 if not reported.
+        at: The coordinator's wall time when it processed the report.
+        since: When the attempt started, by the coordinator's clock, or 0 if not reported.
+        until: When the attempt ended, by the coordinator's clock, or 0 if not reported.
     """
 
     attempt: int
@@ -158,7 +160,7 @@ class AttemptEnded(Message, frozen=True, array_like=True, tag="ended"):
 
 
 class AttemptLost(Message, frozen=True, array_like=True, tag="lost"):
-    """An attempt that its node does not know any more, or whose node is lost."""
+    """An attempt is presumed lost, because its node died or no longer reports it."""
 
     attempt: int
     why: str
@@ -166,10 +168,10 @@ class AttemptLost(Message, frozen=True, array_like=True, tag="lost"):
 
 
 class Printed(Message, frozen=True, array_like=True):
-    """Lines that an attempt printed.
+    """Consecutive lines that one attempt printed.
 
     Attributes:
-        first: How many lines the attempt had printed before these, reported or not.
+        first: The number of lines that the attempt printed before these, including unreported ones.
     """
 
     attempt: int
@@ -178,14 +180,14 @@ class Printed(Message, frozen=True, array_like=True):
 
 
 class LinesPrinted(Message, frozen=True, array_like=True, tag="printed"):
-    """Lines that a node's running or just ended attempts have printed."""
+    """A node reported lines that its running or recently ended attempts have printed."""
 
     printed: tuple[Printed, ...]
     at: float
 
 
 class OutputsLost(Message, frozen=True, array_like=True, tag="outputs_lost"):
-    """Outputs of these tasks of one stage cannot be read any more, and a reader wants them."""
+    """The outputs of some tasks of a stage are needed, but can no longer be read."""
 
     stage: int
     tasks: tuple[int, ...]
@@ -193,9 +195,10 @@ class OutputsLost(Message, frozen=True, array_like=True, tag="outputs_lost"):
 
 
 class OutputsReleased(Message, frozen=True, array_like=True, tag="released"):
-    """Disks are short: the outputs of a stage's tasks from `start` to `stop` count as lost.
+    """To free disk space, the outputs of the tasks in `range(start, stop)` are treated as lost.
 
-    With its last task, nodes may delete what the stage's attempts up to `attempts` have written.
+    Once the stage's last task is released, nodes may delete everything that the stage's attempts
+    with numbers up to `attempts` have written.
     """
 
     stage: int
@@ -206,14 +209,14 @@ class OutputsReleased(Message, frozen=True, array_like=True, tag="released"):
 
 
 class ForecastMade(Message, frozen=True, array_like=True, tag="forecast"):
-    """The job looks too large in some way; the text is for its user."""
+    """The coordinator warns the user that the job is likely to be too large (`forecasts.py`)."""
 
     text: str
     at: float
 
 
 class CallsCounted(Message, frozen=True, array_like=True, tag="calls"):
-    """The numbers of a function whose calls have limits, and perhaps a warning about them."""
+    """The call counts of a function with call limits were updated, possibly with a warning."""
 
     counts: CallCounts
     at: float
@@ -221,10 +224,11 @@ class CallsCounted(Message, frozen=True, array_like=True, tag="calls"):
 
 
 class OutputsSummed(Message, frozen=True, array_like=True, tag="summed"):
-    """What the tasks of a large stage have written under each label, as their nodes report it.
+    """The nodes reported how much a large stage has written under each label.
 
     Attributes:
-        changes: The stage's `changes` when the nodes were asked.
+        changes: The stage's `changes` counter when the nodes were asked. If the counter has
+            advanced since, the sums are stale and the event is ignored.
     """
 
     stage: int
@@ -234,7 +238,7 @@ class OutputsSummed(Message, frozen=True, array_like=True, tag="summed"):
 
 
 class NodeLost(Message, frozen=True, array_like=True, tag="node_lost"):
-    """A node is dead: its attempts and the segments on it are lost."""
+    """A node is dead, so its running attempts and the intermediate outputs on it are lost."""
 
     node: str
     at: float
@@ -247,14 +251,14 @@ class NodesPaused(Message, frozen=True, array_like=True, tag="nodes_paused"):
 
 
 class NodesLacking(Message, frozen=True, array_like=True, tag="nodes_lacking"):
-    """A warning for each stage whose tasks no node can take now; empty when that is over."""
+    """The current warnings about tasks that no node can accept. Empty `texts` clear them."""
 
     texts: tuple[str, ...]
     at: float
 
 
 class NodeChecked(Message, frozen=True, array_like=True, tag="node_checked"):
-    """A text for the user about the libraries or the environment of a node, or of several."""
+    """A message for the user about the libraries or the environment of one or more nodes."""
 
     node: str
     text: str
@@ -263,9 +267,9 @@ class NodeChecked(Message, frozen=True, array_like=True, tag="node_checked"):
 
 
 class JobRestarted(Message, frozen=True, array_like=True, tag="restarted"):
-    """No node of the job's release is left: all tasks run again, on the release with this version.
+    """No node of the job's release is left, so the job restarts with the wire version `wire`.
 
-    Voters of older releases never decode this event or any after it, see `JobLogEntry`.
+    Voters of older releases never decode this event or any later one. See `JobLogEntry`.
     """
 
     wire: int
@@ -273,9 +277,10 @@ class JobRestarted(Message, frozen=True, array_like=True, tag="restarted"):
 
 
 class ResultsWithheld(Message, frozen=True, array_like=True, tag="withheld"):
-    """The job ended as ready, but its results cannot be stored, and no client has seen that end.
+    """The job ended as ready, but its results cannot be stored and no client has seen it ready.
 
-    So it is open again: another `JobEnded` follows when they are stored, or when it is killed.
+    This reopens the job's outcome. Another `JobEnded` follows when the results are stored, or when
+    the job is killed or fails.
     """
 
     why: str
@@ -283,7 +288,7 @@ class ResultsWithheld(Message, frozen=True, array_like=True, tag="withheld"):
 
 
 class JobEnded(Message, frozen=True, array_like=True, tag="job_ended"):
-    """The job's last event, unless `ResultsWithheld` follows. `cause` is as in `Kill`."""
+    """The job ended. Only `ResultsWithheld` can reopen it. `cause` is described in `Kill`."""
 
     phase: JobPhase
     results: tuple[tuple[str, ...], ...]
@@ -328,12 +333,13 @@ class EventBatch(Message, frozen=True, array_like=True):
 
 
 class JobLogEntry(EventBatch, frozen=True, array_like=True):
-    """A log entry as it is read, also one of a job that was restarted on a newer release.
+    """The form in which voters decode a log entry, with extra fields for restarted jobs.
 
     Attributes:
-        events: For voters that do not support `wire`. After a restart they say that the job died.
-        wire: The version of `newer`.
-        newer: An encoded `EventBatch` that all other voters apply instead.
+        events: The events to apply. After a restart, only voters that do not support `wire` apply
+            them, and they say that the job died.
+        wire: The wire version that is needed to decode `newer`.
+        newer: After a restart, the real `EventBatch` in encoded form.
     """
 
     wire: int = 0

@@ -1,7 +1,7 @@
-"""The messages of coordination, as frozen Structs in CBOR (`common/peerdisco_common/codec.py`).
+"""The messages of job coordination, which are frozen Structs that are encoded as CBOR.
 
-First the status of jobs (`JobStatus`, `ArchivedJob`), then the job record, then the calls between
-nodes.
+The module defines job statuses (`JobStatus`, `ArchivedJob`), then the job record, and then the
+requests and responses between nodes. See `common/peerdisco_common/codec.py` for the encoding.
 
 This module is pure.
 """
@@ -32,13 +32,13 @@ from peerdisco_common.codec import Message
 
 
 class Event(Message, frozen=True, array_like=True):
-    """A line in the history of a job.
+    """One line in a job's event history.
 
     Attributes:
-        at: Wall time, in seconds since the epoch.
-        node: The node where the event happened; empty for the coordinator's own decisions.
-        number: From 1, in order; a missing number is an omitted event. 0 in what the first release
-            wrote, which numbered events by their position.
+        at: The wall time, in seconds since the epoch.
+        node: The node where the event happened, or empty for the coordinator's own decisions.
+        number: A sequence number that starts at 1. A gap marks omitted events. It is 0 in events
+            from the first release, which numbered them by position.
     """
 
     at: float
@@ -48,29 +48,30 @@ class Event(Message, frozen=True, array_like=True):
 
 
 class Estimate(Message, frozen=True, array_like=True):
-    """The wall time at which a stage should be done, and the time at which this guess expires."""
+    """The wall time at which a stage is expected to finish, and when that estimate expires."""
 
     ends_at: float
     expires_at: float
 
 
 class StageStatus(Message, frozen=True, array_like=True, gc=False):
-    """A stage in Disco's five counts, and what it has processed so far.
+    """The progress of a stage: Disco's five task counts, and statistics of its finished tasks.
 
     Attributes:
-        pending: Tasks whose inputs are missing.
-        waiting: Tasks that wait for a free slot.
-        running: Tasks with an attempt that runs.
-        failed: Attempts that failed.
-        records_in: Records that the done tasks read.
-        opened: Whether the stage's tasks are known yet.
-        reused: Done tasks whose outputs an earlier job has made.
-        failed_tasks: Pending tasks of an ended job that have failed.
-        skipped: Done tasks that have failed, and whose inputs the job does without.
-        counters: The sums of the done tasks, with peerdisco's own counters.
-        timing: The sum of the done tasks that were not reused.
-        decided: The texts of the decisions that were made when the stage was complete.
-        is_repeated: Whether the stage is in its second round, for its tasks' findings.
+        pending: The number of tasks that are waiting for their inputs.
+        waiting: The number of tasks that are waiting for a free slot.
+        running: The number of tasks with a running attempt.
+        failed: The number of failed attempts.
+        records_in: The number of records that the finished tasks have read.
+        opened: True once the stage's tasks have been created.
+        reused: The number of finished tasks whose outputs come from an earlier job.
+        failed_tasks: In an ended job, the number of pending tasks that have failed.
+        skipped: The number of tasks that count as done although they failed, because the job
+            continues without their inputs.
+        counters: The counter totals of the finished tasks, including peerdisco's own counters.
+        timing: The total timing of the finished tasks that were not reused.
+        decided: Descriptions of the decisions that were made when the stage completed.
+        is_repeated: True if the stage is in its second round, because of schema updates.
     """
 
     name: str
@@ -97,7 +98,7 @@ class StageStatus(Message, frozen=True, array_like=True, gc=False):
 
 
 class RunningAttempt(Message, frozen=True, array_like=True):
-    """An attempt that runs now; `since` is wall time."""
+    """An attempt that is currently running. `since` is the wall time of its assignment."""
 
     stage: str
     task: int
@@ -118,15 +119,15 @@ class AttemptState(enum.StrEnum):
 
 
 class TaskAttempt(Message, frozen=True, array_like=True, gc=False):
-    """An attempt of a task.
+    """The record of one attempt of a task, as users see it.
 
     Attributes:
-        since: Wall time of the assignment.
-        until: Wall time of the attempt's end; 0 while it runs.
-        state: DONE for the one whose outputs count. LOST: its node or its inputs went away.
-            STOPPED: another attempt was first, its inputs have changed, or the job ended.
-        reason: Why the attempt failed or was lost, in one line.
-        backup: Whether the attempt was a second copy of a slow one.
+        since: The wall time at which the attempt started or, if that is unknown, was assigned.
+        until: The wall time at which the attempt ended, or 0 while it is running.
+        state: DONE if its outputs are used. LOST if its node or its inputs were lost. STOPPED if
+            another attempt finished first, its inputs changed, or the job ended.
+        reason: One line that explains why the attempt failed, was lost or was stopped.
+        backup: True if this was a speculative duplicate of a slow attempt.
     """
 
     number: int
@@ -140,12 +141,12 @@ class TaskAttempt(Message, frozen=True, array_like=True, gc=False):
 
 
 class ResultSource(Message, frozen=True, array_like=True):
-    """Which task made a result of a worker in another language, and what the worker said of it.
+    """The origin of one result of an external worker, and the details that the worker reported.
 
     Attributes:
-        task: The task's number in the last stage.
-        size: The result's size in bytes; -1 if it is not known.
-        by_url: Whether the worker named the result by a URL, not as a local file.
+        task: The number of the task in the last stage that produced the result.
+        size: The result's size in bytes, or -1 if it is unknown.
+        by_url: True if the worker reported the result as a URL, rather than as a local file.
     """
 
     task: int
@@ -155,39 +156,40 @@ class ResultSource(Message, frozen=True, array_like=True):
 
 
 class JobStatus(Message, frozen=True, array_like=True):
-    """The status of a job.
+    """The progress, events and outcome of a job, as they are reported to clients.
 
     Attributes:
-        version: Grows with every change, across coordinators; ask for changes since one.
-        stages: All stages, opened or not.
-        records: Records read by the first stage so far.
-        coordinator: Node that leads the job's group; for an archived job, the last leader.
-        voters: Nodes that hold the job's log.
-        submitted: Wall time of acceptance.
-        ended: Wall time of the end; 0 while the job is active.
-        results: URLs, one list of replicas for each result.
-        events: The latest events of each kind, oldest first.
-        events_total: How many events there have been, including omitted ones.
-        running: Attempts that run now (the first hundred).
-        inputs: Number of inputs, tags expanded.
-        side_results: What tasks stored with `put`, in the order in which they succeeded.
-        pack: Id of the job pack, as in an Assignment; empty until the job has one.
-        saved: Whether the results get a tag.
-        sources: For each result of a worker in another language, how it was made.
-        sampling: The stages that find the ranges of the job's keys, until those are found.
-        ranges: The URL of the blob with the ranges of the job's keys, once they are found.
-        items: The number of items; -1 if the job is not over items.
-        lacks: A warning for each stage whose tasks no node can take now.
-        wire: The job's wire version; 0 from releases before version 3.
-        resumable_until: Wall time until which another job can take over its tasks; else 0.
+        version: A number that grows with every change, even across coordinators. Pass it in a
+            `StatusRequest` to wait for the next change.
+        stages: All stages, including those that are not open yet.
+        records: The number of records that have been read from the job's inputs so far.
+        coordinator: The node that leads the job's group, or the last leader of an archived job.
+        voters: The nodes that store the job's log.
+        submitted: The wall time at which the job was accepted.
+        ended: The wall time at which the job ended, or 0 while it is active.
+        results: For each result, the URLs of its replicas.
+        events: The most recent events of each kind, oldest first.
+        events_total: The number of events so far, including omitted ones.
+        running: The first hundred running attempts.
+        inputs: The number of inputs, after tags were expanded.
+        side_results: What tasks stored with `put`, in the order in which the tasks succeeded.
+        pack: The id of the job pack, or empty until the job has been received.
+        saved: True if the results are saved under a tag.
+        sources: The origin of each result, if the job uses an external worker.
+        sampling: The stages of the key sampling run, while that is in progress.
+        ranges: The URL of the blob with the job's key ranges, once sampling has finished.
+        items: The number of items, or -1 if this is not a job over items.
+        lacks: A warning for each stage whose tasks no node can currently accept.
+        wire: The job's wire version. Releases before wire version 3 report 0.
+        resumable_until: The wall time until which another job can resume this one, or 0.
         resumes: The name of the job that this one resumes.
-        cache_changes: What has changed since the last job of its name; None without a cache.
+        cache_changes: What differs from the last job of this name, or None without a cache.
         function: The name of a map's function, for display.
-        commands_failed: Items that are shell commands, and have exited with a code other than 0.
-        findings: Those of the first stage's first round, if it was repeated.
-        calls: The limits and the numbers of each function whose calls have limits.
+        commands_failed: The number of shell command items that exited with a nonzero code.
+        findings: The schema updates from the first rounds of the stages that were repeated.
+        calls: The limits and the call counts of each function that has call limits.
         run_need: The resources that the program reserves, if the job is a run.
-        appends: Whether the job appends rows to a table.
+        appends: True if the job appends rows to a table.
     """
 
     name: str
@@ -231,12 +233,13 @@ class JobStatus(Message, frozen=True, array_like=True):
 
 
 class DoneBatch(Message, frozen=True, array_like=True, gc=False):
-    """A batch of finished items with the blob of their results, or one item that crashed.
+    """A finished batch of items with the URL of their results, or a single item that crashed.
 
     Attributes:
-        work_s: How long the items took, without loading.
-        size: The size of the blob of results.
-        failed: A byte for each item, 1 if it has failed, compressed by zlib; empty if none has.
+        work_s: The time spent processing the items, excluding loading.
+        size: The size of the results blob in bytes.
+        failed: One byte per item, which is 1 if the item failed, compressed with zlib. It is empty
+            if no item failed.
     """
 
     first: int
@@ -249,14 +252,14 @@ class DoneBatch(Message, frozen=True, array_like=True, gc=False):
 
 
 class DoneBatches(Message, frozen=True, array_like=True):
-    """A page of the batches that are done, in the order of their ends.
+    """One page of a job's finished batches, in the order in which they finished.
 
     Attributes:
-        items: How many items the job has; -1 if it is no job over items.
-        has_more: Whether more finished batches follow this page.
-        warnings: The job's events that clients always show.
-        said: The warnings and lines of calls that were asked for; see `said.py`.
-        lacks_lines: Whether printed lines before those in `said` may have been dropped.
+        items: The job's number of items, or -1 if it is not a job over items.
+        has_more: True if more finished batches follow this page.
+        warnings: The warnings that clients always show.
+        said: The requested warnings and printed lines from the job's calls. See `said.py`.
+        lacks_lines: True if printed lines before those in `said` may have been dropped.
     """
 
     items: int
@@ -282,16 +285,16 @@ class JobHandle(Message, frozen=True, array_like=True):
 
 
 class ArchivedJob(Message, frozen=True, array_like=True):
-    """A job that has ended, as stored in DDFS.
+    """The record of an ended job, as it is stored in DDFS.
 
     Attributes:
-        spec: The job's specification; None when it was never received.
-        pack: Id of the job pack.
+        spec: The job's specification, or None if the coordinator never received it.
+        pack: The id of the job pack.
         tasks: The encoded `TaskArchive`, if it is small.
-        tasks_blob: The blob with the `TaskArchive`, if it is large.
-        logged_pack: The job pack, unless it is a blob.
-        done: The batches of a job over items, however it has ended.
-        errors: The errors of attempts and items; None if an earlier release archived the job.
+        tasks_blob: The blob that contains the `TaskArchive`, if it is large.
+        logged_pack: The job pack itself, or empty if it is stored as a blob.
+        done: The finished batches of a job over items, even if the job failed or was killed.
+        errors: The errors of attempts and items, or None if an earlier release archived the job.
     """
 
     status: JobStatus
@@ -305,7 +308,7 @@ class ArchivedJob(Message, frozen=True, array_like=True):
 
 
 class RecordState(enum.StrEnum):
-    """Where a job is: in its Raft group, in the archive, or deleted."""
+    """Says whether a job's state is in its Raft group, in the archive, or deleted."""
 
     ACTIVE = "active"
     DONE = "done"
@@ -320,19 +323,19 @@ class Keeper(Message, frozen=True, array_like=True):
 
 
 class JobRecord(Message, frozen=True, array_like=True):
-    """The value of the register `job/<name>`, created once per submission.
+    """The value of the register `job/<name>`, which is created once when the job is submitted.
 
     Attributes:
-        voters: Members of the job's group, first leader first.
-        digest: SHA-256 of the pack, which distinguishes a repeated submission from another job of
-            the same name.
-        left_out: Former voters. Only they can have deleted their copy of the group.
+        voters: The members of the job's Raft group, starting with its first leader.
+        digest: The SHA-256 of the job pack. It distinguishes a retried submission from a different
+            job with the same name.
+        left_out: Former voters. Only these nodes can have deleted their copy of the group.
         wire: The job's wire version, which all its voters support.
-        owner: The user who submitted the job, for lists when its voters are down.
-        submitted: Wall time of the submission; 0 if an earlier release created the record.
-        keepers: The tags for which the job's segments stay after its end (`finished_work.py`).
+        owner: The user who submitted the job. Listings use this when the voters are down.
+        submitted: The wall time of the submission, or 0 if an earlier release created the record.
+        keepers: The tags that keep the job's segments alive after it ends (`finished_work.py`).
         needed_by_run: The run that would reattach to this job after a restart, if any.
-        is_purge_due: Whether the job is to be purged when that run ends.
+        is_purge_due: True if the job should be purged when that run ends.
     """
 
     state: RecordState
@@ -358,14 +361,14 @@ class ResponseCode(enum.StrEnum):
 
 
 class Response(Message, frozen=True, array_like=True):
-    """The envelope of every response.
+    """The envelope around the response to a request for a job's coordinator.
 
     Attributes:
-        code: OK with a body, or why there is none. UNKNOWN: this node has no such group.
-            DAMAGED: its log of the group cannot be read.
+        code: OK if `body` contains the response. UNKNOWN means that this node is not in the job's
+            group, and DAMAGED that its copy of the group's log cannot be read.
         leader: The group's leader, as far as this node knows.
         voters: The group's members, as far as this node knows.
-        reason: Why the request was refused or cannot be served yet, as a message for users.
+        reason: A message for users about why the request was refused or cannot be served yet.
     """
 
     code: ResponseCode
@@ -376,13 +379,18 @@ class Response(Message, frozen=True, array_like=True):
 
 
 class Form(Message, frozen=True, array_like=True):
-    """Asks a node to join a job's group; with `campaign` it starts an election at once.
+    """Asks a node to join a job's Raft group.
 
-    For a group that exists already, `voters` is empty: the node reads them from the group's log.
-    `recoveries` counts the group's forced recoveries; a copy from before the latest is deleted.
-    `floor` is the sender's `known_commit`, so that a node which had deleted the group cannot undo
-    entries. `wire` is the job's wire version. `candidate` joins at the same time, and new voters
-    vote for it.
+    Attributes:
+        voters: The members of a new group. It is empty for an existing group, whose members the
+            node reads from the log.
+        campaign: True if the node should start an election immediately.
+        recoveries: The number of forced recoveries of the group. The node deletes a copy of the
+            group that predates the latest recovery.
+        floor: The sender's `known_commit`. It prevents a node that had deleted its copy of the
+            group from undoing committed entries.
+        wire: The job's wire version.
+        candidate: A node that is joining at the same time, for which new voters vote.
     """
 
     job: str
@@ -407,22 +415,25 @@ class Kill(JobRequest, frozen=True, array_like=True):
 
 
 class Over(JobRequest, frozen=True, array_like=True):
-    """A job is archived or purged. With `may_keep`, its record says whether its segments stay."""
+    """Announces that a job was archived or purged.
+
+    If `may_keep` is set, the receiver must check the job record before it deletes segments.
+    """
 
     may_keep: bool = False
 
 
 class Discard(JobRequest, frozen=True, array_like=True):
-    """Asks a node to remove what `jobs` have left in the output folder of an archived job.
+    """Asks a node to remove the files that `jobs` left in an archived job's output directory.
 
-    Without `jobs` it only aborts the unfinished uploads of that job.
+    If `jobs` is empty, the node only aborts the archived job's unfinished uploads.
     """
 
     jobs: tuple[str, ...] = ()
 
 
 class Start(JobRequest, frozen=True, array_like=True):
-    """Sends the job to its coordinator; see `JobSubmitted`. Idempotent."""
+    """Sends a job's specification to its coordinator. It may be repeated. See `JobSubmitted`."""
 
     spec: JobSpec
     pack: str
@@ -437,14 +448,17 @@ class StatusRequest(JobRequest, frozen=True, array_like=True):
 
 
 class CallsAsked(JobRequest, frozen=True, array_like=True):
-    """What an attempt asks about its calls with limits."""
+    """Carries an attempt's request to the coordinator's service for calls with limits."""
 
     attempt: int
     request: CallRequest
 
 
 class AddItems(JobRequest, frozen=True, array_like=True):
-    """Adds items to an open job, unless it has the item `first` already; and may close it."""
+    """Appends items to an open job, and closes the job if `close` is set.
+
+    The request is ignored unless `first` is the next item number, so it is safe to repeat.
+    """
 
     first: int
     blocks: tuple[Block, ...]
@@ -452,11 +466,12 @@ class AddItems(JobRequest, frozen=True, array_like=True):
 
 
 class DoneRequest(JobRequest, frozen=True, array_like=True):
-    """Asks for the finished batches after the first `after`, waiting up to `timeout_s`.
+    """Asks for the finished batches after the first `after`, waiting up to `timeout_s` for one.
 
     Attributes:
-        said_after: Ask for the warnings of calls after the event of this number; -1 for none.
-        with_lines: Ask for the lines that calls have printed, too; a new line ends the wait.
+        said_after: Also asks for the warnings from calls whose event number is greater than this.
+            -1 asks for none.
+        with_lines: Also asks for the lines that calls have printed. A new line ends the wait.
     """
 
     after: int = 0
@@ -466,7 +481,7 @@ class DoneRequest(JobRequest, frozen=True, array_like=True):
 
 
 class Requirements(Message, frozen=True, array_like=True):
-    """What a node must check or prepare before it asks for a job's tasks; as in its spec."""
+    """The libraries and the environment that a node must have before it requests a job's tasks."""
 
     libraries: tuple[Library, ...]
     environment: Environment | None
@@ -481,13 +496,14 @@ class ReadyState(enum.StrEnum):
 
 
 class Readiness(Message, frozen=True, array_like=True):
-    """How a node meets a job's requirements.
+    """A node's report on whether it meets a job's requirements.
 
     Attributes:
-        text: The progress of building the environment, or why that failed.
-        missing: Modules that the node lacks: the job's if it is unable, else those of items.
-        versions: The node's version of each module that differs from the client's.
-        installer: The command that installs libraries on the node, if it lacks needed ones.
+        text: The progress of building the environment, or the reason why that failed.
+        missing: The modules that the node lacks. If the state is UNABLE, the job needs them.
+            Otherwise, only its items do.
+        versions: The node's version of each module whose version differs from the client's.
+        installer: The command that installs libraries on the node, if it lacks required ones.
     """
 
     state: ReadyState
@@ -498,14 +514,14 @@ class Readiness(Message, frozen=True, array_like=True):
 
 
 class Offer(Message, frozen=True, array_like=True):
-    """A coordinator has work, or asks for a heartbeat about its attempts on this node.
+    """Asks a node for a heartbeat, because the coordinator has work for it or needs its report.
 
     Attributes:
-        voters: The nodes to call if the leader does not respond.
-        submitted: Wall time of the submission, by which `first-come` orders jobs.
-        wire: The job's wire version; coordinators of releases before version 3 leave it out.
-        is_nested: Whether a task has submitted the job.
-        requirements: The job's requirements, until the node has said how it meets them.
+        voters: The nodes to try if the leader does not respond.
+        submitted: The wall time of the submission, by which the `first-come` policy orders jobs.
+        wire: The job's wire version. Coordinators before wire version 3 omit it.
+        is_nested: True if the job was submitted by a task of another job.
+        requirements: The job's requirements. They are sent until the node reports its readiness.
     """
 
     job: str
@@ -519,11 +535,11 @@ class Offer(Message, frozen=True, array_like=True):
 
 
 class InputsRequest(JobRequest, frozen=True, array_like=True):
-    """An attempt has read all its inputs so far, and asks for those that were made since.
+    """Asks for new inputs for an attempt of a concurrent stage that has read all it was given.
 
     Attributes:
-        missing: The tasks of the stage before whose outputs the attempt still lacks.
-        attempt: The attempt's number; 0 from nodes below wire version 3.
+        missing: The tasks of the previous stage whose outputs the attempt has not received yet.
+        attempt: The attempt's number. Nodes before wire version 3 send 0.
     """
 
     stage: int
@@ -533,21 +549,24 @@ class InputsRequest(JobRequest, frozen=True, array_like=True):
 
 
 class BundleRequest(JobRequest, frozen=True, array_like=True):
-    """A node asks what it holds in a bundle that a stage reads."""
+    """Asks which outputs belong to a bundle that the sender holds and that `stage` reads."""
 
     stage: int
     bundle: str
 
 
 class SideResultsRequest(JobRequest, frozen=True, array_like=True):
-    """A task of a stage asks for the blobs with a key, or with a prefix that ends in `ANY`."""
+    """Asks for the blobs that hold a side result, on behalf of a task of `stage`.
+
+    `key` is either a key, or a prefix followed by `ANY`.
+    """
 
     stage: int
     key: str
 
 
 class SideResultUrls(Message, frozen=True, array_like=True):
-    """Blobs of side results; of those with the same key the last counts."""
+    """The URLs of side result blobs. If several contain the same key, the last one wins."""
 
     urls: tuple[str, ...]
 
@@ -567,7 +586,7 @@ class TaskReport(Message, frozen=True, array_like=True):
 
 
 class LiveAttempt(Message, frozen=True, array_like=True, gc=False):
-    """What a running attempt has counted and measured so far."""
+    """The counters and the timing of a running attempt so far."""
 
     attempt: int
     counters: Counters
@@ -576,26 +595,26 @@ class LiveAttempt(Message, frozen=True, array_like=True, gc=False):
 
 
 class Heartbeat(JobRequest, frozen=True, array_like=True):
-    """A node reports its attempts of one job to the coordinator, and requests more.
+    """A node's report on its attempts of one job, and its request for more tasks.
 
     Attributes:
-        session: Identifies the current run of the node's daemon.
-        number: Grows with each heartbeat of a session; the coordinator ignores older ones.
-        slots: How many assignments the node can take now.
-        running: All attempts of the job that run on this node. An attempt that was assigned to it
-            and is neither here nor in `reports` is lost.
-        reports: Outcomes that are not acknowledged yet.
+        session: An id for the current run of the node's daemon.
+        number: A sequence number within the session. The coordinator ignores older heartbeats.
+        slots: The number of assignments that the node can accept now.
+        running: All attempts of the job that are running on the node. An assigned attempt that is
+            neither here nor in `reports` is considered lost.
+        reports: The outcomes that the coordinator has not acknowledged yet.
         wire: The highest wire version that the node supports.
-        printed: Lines that attempts printed and that are not acknowledged yet.
-        width: How many short assignments the node takes for each free slot.
-        usable_bytes: How much more the node can store until its disk is low; -1 if unknown.
-        need: The resources that the node has for each assignment, if the job asks for any.
-        readiness: None unless the node was sent the job's requirements.
-        holders: A text for users on what holds the node's slots, if the job may find no room.
-        live: The running attempts whose workers have reported their progress.
-        others: How many attempts of other jobs run on the node.
-        waits_for_runs: Whether the job's tasks cannot fit on the node until a run ends.
-        is_deadlocked: Whether the job's tasks cannot fit beside runs whose own jobs cannot start.
+        printed: The printed lines that the coordinator has not acknowledged yet.
+        width: The number of short assignments that the node accepts for each free slot.
+        usable_bytes: How much more the node can store before its disk is low, or -1 if unknown.
+        need: The resources that the node has for each assignment, if the job requests any.
+        readiness: The node's readiness, or None if it has not received the job's requirements.
+        holders: A message for users about what occupies the node's slots, if the job may not fit.
+        live: The progress of the running attempts whose workers have reported any.
+        others: The number of attempts of other jobs that are running on the node.
+        waits_for_runs: True if the job's tasks cannot fit on the node until a run ends.
+        is_deadlocked: True if the job's tasks cannot fit beside runs whose own jobs cannot start.
     """
 
     session: str
@@ -620,15 +639,16 @@ class HeartbeatResponse(Message, frozen=True, array_like=True):
     """The coordinator's response to a heartbeat.
 
     Attributes:
-        assignments: New attempts; committed, unless they run ahead (`batching.py`).
-        unwanted: Attempts of the node that can stop: their tasks are done.
-        over: The job has ended, and the node can delete it.
-        keep: Reports and lines are not committed yet, and the next heartbeat must repeat them.
-        released: Stages, each with the last of its attempts whose outputs the node can delete.
-        complete: Stages that have no more tasks, so that their persistent processes can end.
-        needs: What the node's next tasks could need; None if the job asks for no resources.
-        requirements: What the job requires, until the node has said how it meets that.
-        has_ended: No further task will run, but the job is not over, since it keeps outputs.
+        assignments: New attempts. They are committed, unless the job runs ahead (`batching.py`).
+        unwanted: The node's attempts that it should stop, because they are no longer needed.
+        over: True if the job has ended and the node can delete its data.
+        keep: True if the reports and lines are not committed yet, so the node must send them again.
+        released: Pairs of a stage and the last attempt number whose outputs the node can delete.
+        complete: The stages that have no more tasks, so that their persistent processes can exit.
+        needs: The resources that the node's next tasks could need, or None if the job requests
+            none.
+        requirements: The job's requirements. They are sent until the node reports its readiness.
+        has_ended: True if no more tasks will run, but the node must keep the job's outputs.
         blocked_run: The job's run, if runs have kept the job off all nodes for a minute.
     """
 
@@ -645,7 +665,7 @@ class HeartbeatResponse(Message, frozen=True, array_like=True):
 
 
 class ListedJob(Message, frozen=True, array_like=True, gc=False):
-    """One line in a list of jobs. A voterless job has only what its record says.
+    """One row of a job listing. If the job's voters are down, only its record's fields are set.
 
     Attributes:
         reason: The beginning of the job's error message.
@@ -678,10 +698,12 @@ class JobChange(Message, frozen=True, array_like=True):
 
 
 class JobSummaries(Message, frozen=True, array_like=True):
-    """The jobs that one node reports, and whether it knows of all that it should report.
+    """One node's contribution to a job listing.
 
     Attributes:
-        changes: Jobs that the node just archived or purged (`known_names.py`); None if unknown.
+        whole: False if the node may not know of all the jobs that it should report.
+        changes: The jobs that the node recently archived or purged (`known_names.py`), or None if
+            that is unknown.
     """
 
     jobs: tuple[ListedJob, ...] = ()

@@ -1,4 +1,4 @@
-"""When a running stage will be done, judged by its tasks so far. Pure; only for display."""
+"""Estimates when a running stage will finish. This module is pure, and only used for display."""
 
 from __future__ import annotations
 
@@ -7,16 +7,19 @@ from peerdisco.node.coordination.state.state import JobState
 
 MEASURED_MIN = 3
 OBSERVED_S_MIN = 3.0
-"""With fewer tasks or less time behind it, a stage's pace is mostly that of starting workers."""
+"""With fewer finished tasks or less elapsed time, worker startup would dominate the estimate."""
 LONG_TASK_S = 2.0
-"""Shorter tasks spend much time outside a worker, so counting the running ones misleads."""
+"""For shorter tasks, the number of running attempts overstates the real parallelism."""
 SILENT_TASKS = 3
 SILENT_S_MIN = 10.0
-"""An estimate expires when no task ends for this many mean durations, and this many seconds."""
+"""An estimate expires when no task has ended for this many mean durations and this many seconds."""
 
 
 def estimate(state: JobState, number: int) -> Estimate | None:
-    """When a stage will be done; None unless it runs, its size is known, and enough is done."""
+    """Estimate when a stage will finish, from the durations of its finished tasks.
+
+    Returns None unless the stage is running, its size is known, and enough tasks have finished.
+    """
     totals = state.totals(number)
     observed_s = totals.until - totals.since
     if totals.measured < MEASURED_MIN or observed_s < OBSERVED_S_MIN or totals.work_s <= 0:
@@ -30,7 +33,7 @@ def estimate(state: JobState, number: int) -> Estimate | None:
         for one in state.attempts.values()
         if one.stage == number and not one.backup
     ]
-    # The first tasks to end are the quickest, so they say little while more still run.
+    # The fastest tasks finish first, so the mean is too low while more are running than finished.
     if not rests_s or totals.measured < len(rests_s):
         return None
     not_begun = max(tasks_left - len(rests_s), 0)
@@ -40,7 +43,10 @@ def estimate(state: JobState, number: int) -> Estimate | None:
 
 
 def _tasks_left(state: JobState, number: int) -> float | None:
-    """How many tasks are left; None while more may come. Items count as batches of mean size."""
+    """Return the number of unfinished tasks, or None if that is not known yet.
+
+    For a job over items, the remaining items are counted as batches of the mean size so far.
+    """
     stage, items = state.stages[number], state.items
     if items is None:
         return None if stage.is_growing else len(stage.tasks) - stage.done

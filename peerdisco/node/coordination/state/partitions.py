@@ -1,12 +1,14 @@
-"""`partitions="auto"`: how the labels of the maps (`auto_labels.py`) are joined to tasks. Pure.
+"""Coalesces the labels of the map stage into reduce tasks, for `partitions="auto"`.
 
-The maps cannot know how much all of them will write, so they cut finely. When they are done,
-adjacent labels are joined by their real bytes and records. Both count: equal pairs are stored as
-one with their number, so a frequent key takes few bytes.
+The maps cannot know their total output size, so they write many small labels (`auto_labels.py`).
+When they are done, adjacent labels are merged according to their actual bytes and records. Both
+measures matter, because equal pairs are stored once with a count, so a frequent key can have many
+records in few bytes.
 
-A stage with `tasks_min` gets more tasks than its data call for. One that `divides` gets several for
-a heavy label, each with a *share*: all read the whole label, and their function divides the work.
-With both, a label is also heavy in comparison with an even part of `tasks_min`.
+A stage with `tasks_min` may receive more tasks than its data size requires. A stage with `divides`
+receives several tasks for a skewed label. Each of them reads the whole label, and its *share* tells
+its function which part to process. With both options, a label is also considered skewed if it is
+large compared with the total divided by `tasks_min`. This module is pure.
 """
 
 from __future__ import annotations
@@ -20,22 +22,25 @@ from peerdisco.spec.bundle_messages import Sums
 TASK_BYTES, TASK_RECORDS = 64 << 20, 4_000_000
 """The target size of a task. A single label may exceed it."""
 SMALLEST_SHARE = 1 / 16
-"""A job with little data has as many reduces as maps, to use the same slots, unless they would get
-less than this share of the target."""
+"""The lower bound for a task's target size, as a fraction of the normal target.
+
+Above this bound, a job with little data has about as many reduce tasks as map tasks, so that both
+stages use the same number of slots.
+"""
 HEAVY_FACTOR = 2
-"""A label is divided if it has more than this multiple of the target."""
+"""A label is split among several tasks if it exceeds the target size by this factor."""
 SHARES_MAX = 16
-"""The most tasks for one label, since each of them reads all of it."""
+"""The maximum number of tasks for one label. It is limited because each reads the whole label."""
 
 
 def label_ranges(
     sums: Sums, maps: int, step: StageSpec
 ) -> Iterator[tuple[int, int, tuple[int, int]]]:
-    """The first and last label and the share of each task, by `tasks_min` and `divides`."""
+    """Yield (first label, last label, share) for each task of the stage `step`."""
     weights = _weights(sums)
     target = _target(weights, maps)
     parts = list(_by_target(weights, target))
-    # Tables without rows take bytes too, but a task that has only those has nothing to do.
+    # An empty table still takes bytes, but a task with only empty tables would have nothing to do.
     filled = [one if count else 0.0 for one, count in zip(weights, sums.records, strict=True)]
     wanted = min(step.tasks_min, sum(map(bool, filled)))
     if sum(any(filled[place] for place in part) for part in parts) < wanted:
@@ -74,7 +79,10 @@ def _by_target(weights: Sequence[float], target: float) -> Iterator[range]:
 
 
 def _evenly(weights: Sequence[float], count: int) -> Iterator[range]:
-    """Cut into so many ranges, each with some weight. There must be enough labels that have any."""
+    """Split the positions into `count` ranges of similar, nonzero weight.
+
+    At least `count` of the weights must be nonzero.
+    """
     # A label that fills a task alone must not raise the target of the others.
     rest, tasks = sum(weights), count
     for weight in sorted(weights, reverse=True)[: count - 1]:

@@ -1,9 +1,11 @@
-"""The second round of a stage whose tasks have reported findings. Pure.
+"""Decides when a stage must be repeated because its tasks reported schema updates (*findings*).
 
-A stage with findings is never complete, so nothing that follows it becomes a result. When its tasks
-are done, the job forgets it and all later stages, and opens it again. If its inputs change after
-that, the findings may be wrong or too few, so it *starts over* with a first round. See
-`peerdisco/spec/findings.py`.
+A stage with findings never becomes complete, so nothing that follows from its first round can
+become a result. When all its tasks are done, the job discards the stage and all later stages, and
+opens the stage again with the findings.
+
+If the stage's inputs change after that, the findings may be wrong or incomplete, so the stage
+*starts over* with a new first round. See `peerdisco/spec/findings.py`. This module is pure.
 """
 
 from __future__ import annotations
@@ -13,17 +15,17 @@ from peerdisco.node.coordination.state.tasks import StageState
 
 
 def must_start_over(stage: StageState) -> bool:
-    """Whether a stage is outdated, and cannot be revised since it has findings."""
+    """Return True if a stage is outdated, and its findings rule out an ordinary revision."""
     return stage.is_outdated and (stage.has_findings or bool(stage.findings))
 
 
 def stage_to_repeat(state: JobState) -> int | None:
-    """The stage for `StageRepeated`; None unless that event is due."""
+    """Return the stage for which a `StageRepeated` event is due, or None."""
     for number, stage in enumerate(state.stages):
         if must_start_over(stage) and state.has_all_inputs(number):
             return number
         is_over = stage.done == len(stage.tasks) and not (stage.is_growing or stage.is_outdated)
         if stage.has_findings and is_over:
-            # It is grouped anew, so it waits while outputs of the stage before are recomputed.
+            # Reopening regroups the stage, so wait while its inputs are being recomputed.
             return number if state.has_all_inputs(number) else None
     return None

@@ -1,13 +1,16 @@
-"""What becomes of a stage when tasks before it have made another version of their outputs. Pure.
+"""Computes how a stage must change after a task before it was rerun with different outputs.
 
-A function that is not deterministic may put a record under one label, and under another when it
-runs again. So whatever has read the earlier version is *outdated*, and labels may be new or gone.
-The stage is grouped anew, as if it had not begun, and the result is matched with its tasks. Tasks
-keep their numbers: new ones are appended, and those whose group is gone stay as *void* ones.
+A nondeterministic function may write a record under one label in its first run, and under another
+label when it is rerun. If one reducer read the first version and another the second, the record
+could be lost or counted twice. Every task that read the earlier version is therefore *outdated*,
+and must run again. Labels may also have appeared or disappeared.
 
-Scan tasks come and go in the same way, if a decision has changed.
+A *revision* groups the stage's inputs from scratch, and matches the groups with the existing tasks.
+Tasks keep their numbers: new tasks are appended, and a task whose group has disappeared remains as
+a *void* task. Scan tasks are added and voided in the same way when a decision has changed.
 
-Used by `revising.py`, once the stage before is complete again.
+`transitions/revising.py` applies the revision once the previous stage is complete again. This
+module is pure.
 """
 
 from __future__ import annotations
@@ -38,18 +41,18 @@ VOID = {
     "made_by": "",
     "counters": b"",
 }
-"""The fields of a void task."""
+"""The field values that turn a task into a void task."""
 
 
 @dataclass(frozen=True, slots=True)
 class Revision:
-    """The changes to a stage.
+    """The changes that a revision makes to a stage.
 
     Attributes:
-        outdated: Tasks that must begin again, with what they read from now on.
-        void: Tasks that have nothing to read any more.
-        added: Groups that need new tasks, in the order of their numbers.
-        order: The numbers of all tasks but the void ones, in the order of their groups.
+        outdated: The tasks that must run again, each with its new input group.
+        void: The tasks whose input group no longer exists.
+        added: The input groups that need new tasks, in the order of their future task numbers.
+        order: The numbers of all tasks that are not void, in the order of their groups.
     """
 
     outdated: dict[int, InputGroup] = field(default_factory=dict)
@@ -66,7 +69,7 @@ def revise(
     *,
     auto: bool,
 ) -> Revision:
-    """The changes that let a stage read exactly the outputs that the one before has now."""
+    """Return the changes that make `stage` read exactly the current outputs of `before`."""
     assert before.complete
     grouping = step.grouping
     changed = {number for number, task in enumerate(before.tasks) if task.is_changed}
@@ -89,9 +92,10 @@ def revise(
 
 
 def _groups(grouping: Grouping, before: StageState, stage: StageState) -> list[InputGroup]:
-    """The groups of a stage. A task that ran again elsewhere stays in the group of its first node.
+    """Group the current outputs of `before` for `stage`.
 
-    Otherwise the task of its new node would have to run again, too.
+    A producer that was rerun on another node stays in the group of its original node. Otherwise,
+    the task for its new node would have to run again too.
     """
     nodes = {source: task.node for task in stage.tasks if task.node for source, _ in task.sources}
     producers = [number for number in before.numbers if not before.tasks[number].is_void]
@@ -104,14 +108,15 @@ def _groups(grouping: Grouping, before: StageState, stage: StageState) -> list[I
 
 
 def _key(grouping: Grouping, one: JobTask | InputGroup) -> Hashable:
-    """The key by which a task is matched with its group."""
+    """Return the key by which an existing task is matched with a new input group."""
     if one.scanned is not None:
         return one.scanned
     return one.sources if grouping is Grouping.SPLIT else (one.label, one.node, one.share)
 
 
 def _is_outdated(grouping: Grouping, task: JobTask, found: InputGroup, changed: set[int]) -> bool:
-    if task.is_void or task.last_label != found.last_label:  # ranges follow the number of tasks
+    # Label ranges depend on the previous stage's number of tasks, so they may have moved.
+    if task.is_void or task.last_label != found.last_label:
         return True
     if grouping in READING_ALL:
         return bool(changed) and not task.is_scan
@@ -119,7 +124,7 @@ def _is_outdated(grouping: Grouping, task: JobTask, found: InputGroup, changed: 
 
 
 def discarded(attempt: TaskAttempt) -> TaskAttempt:
-    """An ended attempt, as users see it once its outputs no longer count."""
+    """Return an attempt's history record, with a success changed to STOPPED after a revision."""
     if attempt.state is not AttemptState.DONE:
         return attempt
     return msgspec.structs.replace(attempt, state=AttemptState.STOPPED, reason=INPUTS_CHANGED)

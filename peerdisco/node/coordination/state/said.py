@@ -1,6 +1,7 @@
-"""What the calls of a job over items have said: their warnings and printed lines. Pure.
+"""Selects the captured output of a job over items: warnings and printed lines from its calls.
 
-They come with the page of done batches, so a client has a call's last words before its result.
+The output is sent with each page of finished batches, so that a client receives what a call printed
+before it receives the call's result. This module is pure.
 """
 
 from __future__ import annotations
@@ -18,14 +19,14 @@ PRINTED = "MSG: "
 
 
 def has_new_lines(history: JobHistory, request: DoneRequest) -> bool:
-    """Whether a request need not wait for a batch, since it asks for lines that are there."""
+    """Return True if the request asks for printed lines, and new ones are available."""
     if request.said_after < 0 or not (request.with_lines and history.printed):
         return False
     return history.printed[-1].number > request.said_after
 
 
 def with_said(page: DoneBatches, events: Sequence[Event], request: DoneRequest) -> DoneBatches:
-    """Add to a page the warnings and printed lines that the request asks for."""
+    """Return `page` with the warnings and printed lines that the request asks for."""
     after = request.said_after
     if after < 0:
         return page

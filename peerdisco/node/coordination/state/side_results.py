@@ -1,4 +1,7 @@
-"""Which of a job's side results count, in which order, and which a task sees. Pure."""
+"""Orders a job's side results, and determines which of them a task sees. This module is pure.
+
+Side results are the values that tasks store with `put` and read with `get`.
+"""
 
 from __future__ import annotations
 
@@ -15,7 +18,11 @@ from peerdisco.spec.contributions import MARK
 
 
 def side_results(state: JobState, *, with_outdated: bool = False) -> tuple[SideResults, ...]:
-    """The side results in the order of a run without failures: a repeated task keeps its place."""
+    """Return the side results in the order in which they were first stored, stage by stage.
+
+    A task that is rerun with the same side results keeps its position, so that failures do not
+    change which value of a key is the last.
+    """
     return tuple(
         replace(task.side_results, stage=key[0], task=key[1])
         for key in (() if state.sampling.is_active else _in_order(state))
@@ -24,13 +31,17 @@ def side_results(state: JobState, *, with_outdated: bool = False) -> tuple[SideR
 
 
 def look_up(state: JobState, stage: int, request: str) -> tuple[str, ...]:
-    """Like `urls_among`; for a single key its cost does not grow with the job."""
+    """Return the URLs of the blobs that answer a `get` by a task of `stage`.
+
+    The rules are those of `urls_among`, but a single key is looked up in an index, so that the cost
+    does not grow with the job.
+    """
     if request.startswith(MARK):
         found = contributions_before(state, stage).get(request.removeprefix(MARK))
         return tuple(found.urls) if found else ()
     if request.endswith(ANY):
-        # Processes remember the answer until `put_version` changes, which it does not if an
-        # outdated task puts the same again.
+        # Include outdated tasks. Workers cache this answer until `put_version` changes, and it does
+        # not change if an outdated task stores the same values again.
         return urls_among(side_results(state, with_outdated=True), stage, request)
     if state.cached.putters is None:
         state.cached.putters = {}
@@ -47,9 +58,10 @@ def look_up(state: JobState, stage: int, request: str) -> tuple[str, ...]:
 
 
 def urls_among(known: Sequence[SideResults], stage: int, request: str) -> tuple[str, ...]:
-    """The blobs with the last value of a key, or of each key of earlier stages with a prefix.
+    """Return the URLs of the blobs with the latest value of a key, or of each key with a prefix.
 
-    A task that runs again does not see what later stages have put meanwhile.
+    A key is looked up in `stage` and earlier stages, and a prefix only in earlier stages. A task
+    that runs again therefore never sees what later stages have stored in the meantime.
     """
     if not request.endswith(ANY):
         return tuple(one.url for one in known if one.stage <= stage and request in one.keys)[-1:]

@@ -1,4 +1,4 @@
-"""`JobSnapshot`: what is stored of a job's state, and how it is encoded piece by piece. Pure."""
+"""`JobSnapshot`: the stored form of a job's state, and its encoding. This module is pure."""
 
 from __future__ import annotations
 
@@ -20,10 +20,11 @@ from peerdisco_common.codec import array_head, encode
 
 
 class JobSnapshot(msgspec.Struct, frozen=True, array_like=True):
-    """All of a state that cannot be derived, as stored on disk. For `newer` see `replica.py`.
+    """The fields of a `JobState` that cannot be derived, as they are stored on disk.
 
-    A new field goes to the end, with a default for earlier snapshots. It is the attribute of that
-    name of `JobState`, unless `ELSEWHERE` has it.
+    Add new fields at the end, with a default, so that older snapshots can still be read. Each field
+    is copied from the `JobState` attribute of the same name, unless `ELSEWHERE` lists it.
+    `replica.py` explains the field `newer`.
     """
 
     spec: JobSpec | None
@@ -85,19 +86,19 @@ ELSEWHERE = {
     "input_error": "failed_inputs.last_error",
     "reservations": "reservations.by_stage",
 }
-"""The fields that belong to the state's history or to one of its parts, and their places there."""
+"""The attribute paths of the fields that belong to the state's history or to one of its parts."""
 _PLAIN = tuple(
     name for name in JobSnapshot.__struct_fields__ if name not in ("listed", "blocks", "newer")
 )
 
 
 def read_fields(state: object) -> dict[str, Any]:
-    """The values of a `JobState` for its snapshot."""
+    """Return the values that a snapshot stores of a `JobState`, by field name."""
     return {name: getattr(*_place(state, name)) for name in _PLAIN}
 
 
 def write_fields(state: object, image: JobSnapshot) -> None:
-    """Give a `JobState` the values of a snapshot."""
+    """Copy the fields of a snapshot into a `JobState`."""
     for name in _PLAIN:
         setattr(*_place(state, name), getattr(image, name))
 
@@ -110,7 +111,7 @@ def _place(state: object, field: str) -> tuple[object, str]:
 def pieces(
     image: JobSnapshot, stages: Sequence[StageState], blocks: TaskBlocks, *, grows: bool
 ) -> Iterator[bytes]:
-    """Encode a snapshot field by field, with the blocks of the stages' tasks."""
+    """Encode a snapshot one field at a time, and its tasks one block at a time."""
     yield array_head(len(image.__struct_fields__))
     for name in image.__struct_fields__:
         if name != "blocks" or image.listed is None:

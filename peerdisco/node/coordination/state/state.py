@@ -1,8 +1,11 @@
-"""`JobState`: the replicated state of a job, the queries on it, and its copies. Pure.
+"""`JobState`: the replicated state of one job. This module is pure.
 
-Only `transitions/` changes a state, by applying log events. A *draft* is a coordinator's copy,
-which is ahead of the log. What only some jobs have is in `parts/`, and `snapshots.py` says what is
-stored.
+A job consists of stages, a stage of tasks, and each execution of a task is an attempt (`tasks.py`).
+The state changes only when `transitions/` applies a log event to it. Each voter has a state that
+reflects the committed log. The coordinator also has a *draft*, a copy to which it applies events
+before they are committed.
+
+Features that only some jobs use are in `parts/`. `snapshots.py` defines the stored form.
 """
 
 from __future__ import annotations
@@ -78,19 +81,21 @@ from peerdisco.spec.written_output import MANIFEST
 from peerdisco_common.codec import decode
 
 LOGGING_TASKS_MAX = 16
-"""A stage with more tasks keeps its results out of the log: one coordinator would be too slow."""
+"""Larger stages keep their results out of the log, or the coordinator would be a bottleneck."""
 
 
 @dataclass(slots=True)
 class Caches:
-    """What is derived from a state when it is first needed. Drafts begin without it.
+    """Values that are computed from a state on first use. A new draft starts with empty caches.
 
     Attributes:
-        grouped: For concurrent stages: the tasks by the label and node of their groups.
-        bundles: The bundles that each stage reads, with the tasks that have finished since.
-        putters: By stage and key, the tasks that have put it, in order (`side_results.py`).
-        contributions: By the stage that gets them (`contributions.py`).
-        common_inputs, equal_tasks: By stage (`task_keys.py`).
+        grouped: For each concurrent stage, its task numbers by (label, node).
+        bundles: For each stage, the bundles that it reads, and the producers that have finished
+            since the bundles were last updated.
+        putters: For each (stage, key), the tasks that stored the key, in order (`side_results.py`).
+        contributions: The contributions that each stage receives (`contributions.py`).
+        common_inputs: For each stage, hashes of the inputs that its tasks share (`task_keys.py`).
+        equal_tasks: For each stage, a numbering of the tasks with equal inputs (`task_keys.py`).
     """
 
     totals: dict[int, Totals] = field(default_factory=dict)
@@ -103,31 +108,34 @@ class Caches:
 
 
 class JobState:
-    """The stages of a job with their tasks and attempts, and the history that users read.
+    """The stages, tasks and attempts of a job, and the event history that its users see.
 
     Attributes:
-        spec: The job's specification; None until JobSubmitted.
-        logged_pack: The job pack, unless it is a blob.
+        spec: The job's specification, or None before `JobSubmitted`.
+        logged_pack: The job pack itself, or empty if it is stored as a blob.
         wire: The job's wire version.
-        inputs: The job's inputs; None while none are known. Of a job over items, its batches.
-        lacks_inputs: Whether more inputs are still to be listed.
-        stages: The stages opened so far.
-        attempts: All attempts that run, by number.
-        lost_attempts: Attempts that count as lost, but may still report a success.
-        attempts_given: The highest attempt number assigned.
-        phase: ACTIVE until JobEnded.
-        fatal_error: Why the job cannot succeed any more; the leader then commits JobEnded.
-        logged_results: The results that the coordinator has to make blobs of.
-        is_withheld: Whether the job counts as active although it has ended (`ResultsWithheld`).
-        version: Number of events applied while the job was active.
-        coordinators: The latest coordinators, each with the wall time from which it led.
-        lacks: A warning for each stage whose tasks no node can take now.
-        recipe_changes: What has changed since the last job of its name; None before `CacheOpened`.
-        idle: For each stage its tasks that are neither done nor running.
-        attempts_on: The numbers of the attempts that run on each node.
-        segments_on: Nodes that may hold segments of the job.
-        with_side_results: Tasks that have side results.
-        blocks: The encoded tasks.
+        inputs: The job's inputs, or None while none are known. For a job over items, each input is
+            a batch of items.
+        lacks_inputs: True while the input list is incomplete.
+        stages: The stages that have been opened so far.
+        attempts: The running attempts, by attempt number.
+        lost_attempts: Attempts that are presumed lost, but may still report a success.
+        attempts_given: The highest attempt number that has been assigned.
+        phase: The job's phase, which is ACTIVE until `JobEnded`.
+        fatal_error: The reason why the job can no longer succeed. When the coordinator sees it, it
+            commits `JobEnded`.
+        logged_results: Small results that travelled in the log, and must be stored as blobs.
+        is_withheld: True if the job has ended but is still shown as active (`ResultsWithheld`).
+        version: The number of events applied while the job was active. It serves as a logical
+            clock.
+        coordinators: The most recent coordinators, as (wall time of the election, node).
+        lacks: A warning for each stage whose tasks no node can currently accept.
+        recipe_changes: What differs from the last job of this name, or None before `CacheOpened`.
+        idle: For each stage, the tasks that are neither done nor running.
+        attempts_on: For each node, the numbers of the attempts that run there.
+        segments_on: The nodes that may hold segments (intermediate outputs) of the job.
+        with_side_results: The tasks that have stored side results.
+        blocks: A cache of encoded tasks, which speeds up snapshots.
     """
 
     def __init__(self) -> None:
@@ -160,7 +168,7 @@ class JobState:
         self.coordinators: list[tuple[float, str]] = []
         self.lacks: tuple[str, ...] = ()
         self.recipe_changes: tuple[str, ...] | None = None
-        # The parts.
+        # Features that only some jobs use.
         self.items: Items | None = None
         self.sampling = Sampling()
         self.commit = Commit()
@@ -168,7 +176,7 @@ class JobState:
         self.failed_inputs = FailedInputs()
         self.reservations = Reservations()
         self.calls: dict[int, CallCounts] = {}
-        # Indexes and caches, which no snapshot has.
+        # Indexes and caches, which are rebuilt when a snapshot is restored.
         self.idle: list[Idle] = []
         self.attempts_on: dict[str, dict[int, None]] = {}
         self.segments_on: dict[str, None] = {}
@@ -177,7 +185,7 @@ class JobState:
         self.cached = Caches()
 
     def begin(self, spec: JobSpec, wire: int) -> None:
-        """Take the specification, and create the parts that it asks for."""
+        """Set the job's specification, and initialize the optional features that it uses."""
         self.spec, self.wire = spec, wire
         self.sampling = Sampling(spec.by_ranges)
         self.sampling.start_over(self.reuse)
@@ -189,7 +197,7 @@ class JobState:
 
     @property
     def is_draft(self) -> bool:
-        """Whether this is a draft, which skips all that only users and snapshots need."""
+        """True for a draft, which skips the bookkeeping that only users and snapshots need."""
         return self.history.is_muted
 
     @property
@@ -202,12 +210,12 @@ class JobState:
 
     @property
     def reuse(self) -> Reuse | None:
-        """What the job may reuse, if anything."""
+        """The job's settings for reusing stored outputs, or None if it cannot reuse any."""
         return self.spec.reuse if self.spec and supports(self.wire, Feature.REUSE) else None
 
     @property
     def next_stage(self) -> int | None:
-        """The stage that may be opened now, if there is one."""
+        """The number of the stage that can be opened now, or None."""
         if self.spec is None or self.inputs is None or len(self.stages) == len(self.spec.stages):
             return None
         number = len(self.stages)
@@ -215,6 +223,7 @@ class JobState:
             needs_all = not self.grows or self.has_auto_partitions
             return None if self.lacks_inputs and needs_all else 0
         if number == self.commit.stage:
+            # The commit stage publishes the output, so no earlier task may still be running.
             is_settled = all(stage.complete for stage in self.stages)
             return number if is_settled and not self.sampling.is_active else None
         may_open = self.is_concurrent(number) or self.stages[number - 1].complete
@@ -222,7 +231,7 @@ class JobState:
 
     @property
     def complete(self) -> bool:
-        """Whether every task of every stage is done."""
+        """True if all stages are open and the last stage is complete."""
         if self.spec is None or self.inputs is None or len(self.stages) < len(self.spec.stages):
             return False
         if self.sampling.is_active:
@@ -231,7 +240,7 @@ class JobState:
 
     @property
     def stages_over(self) -> tuple[int, ...]:
-        """The stages that need no process any more, unless outputs are lost."""
+        """The stages whose persistent worker processes are no longer needed, barring losses."""
         maps_follow = self.sampling.is_active and not self.ended
         if maps_follow or not supports(self.wire, Feature.PER_PROCESS):
             return ()
@@ -239,14 +248,14 @@ class JobState:
 
     @property
     def grows(self) -> bool:
-        """Whether each input is one task, so the first stage begins before all are listed."""
+        """True if the first stage can gain a task per input while inputs are still being listed."""
         is_split = self.grouping(0) is Grouping.SPLIT and not self.sampling.is_active
         is_regrouped = read_later(self.steps) or self.file_groups
         return is_split and isinstance(self.inputs, InputList) and not is_regrouped
 
     @property
     def steps(self) -> tuple[StageSpec, ...]:
-        """The specifications of all stages, opened or not."""
+        """The specifications of all stages, including those that are not open yet."""
         return self.spec.stages if self.spec is not None else ()
 
     @property
@@ -255,7 +264,7 @@ class JobState:
 
     @property
     def partitions(self) -> int:
-        """How many labels the first stage may write."""
+        """The number of labels that the first stage may write."""
         assert self.spec is not None
         if not self.has_auto_partitions:
             return self.spec.partitions
@@ -264,20 +273,20 @@ class JobState:
 
     @property
     def is_kept(self) -> bool:
-        """Whether the job has ended, but is not archived yet because its outputs can be read."""
+        """True if the job is finished, but archiving waits because its outputs stay readable."""
         return self.keeps_results or self.keeps_stages
 
     @property
     def keeps_results(self) -> bool:
-        """Whether the job is ready, and its temporary results can be read.
+        """True if the job has become ready with temporary results, and is still serving them.
 
-        It stays ready while lost ones are recomputed.
+        This remains True while lost results are being recomputed.
         """
         return bool(self.temporary.ready_at) and not self.ended
 
     @property
     def is_at_limit(self) -> bool:
-        """Whether as many tasks run as the job may have at the same time."""
+        """True if the job is running as many attempts as its `max_cores` option allows."""
         limit = self.spec.options.max_cores if self.spec is not None else 0
         has_paused_hosts = 0 in self.calls and self.calls[0].has_paused_hosts
         if has_paused_hosts and self.spec is not None and self.spec.calls[0].implies_max_cores:
@@ -286,16 +295,16 @@ class JobState:
 
     @property
     def placed_spec(self) -> JobSpec:
-        """The spec by which tasks are placed: with the memory that they reserve unasked."""
+        """The specification for placing tasks, including automatic memory reservations."""
         assert self.spec is not None
         return self.reservations.applied_to(self.spec)
 
     def need(self, stage: int) -> Resources:
-        """What a node reserves for the next task of a stage."""
+        """Return the resources that a node must reserve for the next task of a stage."""
         return resources_of(self.placed_spec, stage)
 
     def has_backups(self, stage: int) -> bool:
-        """Whether slow attempts of a stage get speculative copies."""
+        """Return True if slow attempts of a stage may be duplicated by speculative execution."""
         assert self.spec is not None
         if any(one.calls for one in self.spec.stages[stage : stage + 1]):
             return False
@@ -304,16 +313,16 @@ class JobState:
         return self.items is None and not resources_of(self.spec, stage).gpus
 
     def may_lack(self, attempt: Attempt) -> bool:
-        """Whether the job may succeed without this task's input."""
+        """Return True if the job may skip the input of this attempt's task, should it fail."""
         may_skip = supports(self.wire, Feature.RETRIES) and not self.items
         is_reader = self.reads_job_inputs((attempt.stage, attempt.task))
         if not is_reader or self.spec is None or not may_skip:
             return False
         if self.temporary.ready_at and supports(self.wire, Feature.CHECKSUMS):
-            return False  # results that were ready never shrink
+            return False  # Results that clients have seen as ready must not shrink.
         scanned = self.task((attempt.stage, attempt.task)).scanned
         if scanned is not None and self.inputs and self.inputs[scanned].name.startswith(HAND_OVER):
-            return False  # This task has all rows of its query.
+            return False  # This task reads all rows of its query.
         has_one = attempt.stage > 0 or self.grouping(0) is Grouping.SPLIT
         return has_one and bool(self.spec.options.max_failed_inputs)
 
@@ -321,14 +330,20 @@ class JobState:
         return key[0] == 0 or self.task(key).is_scan
 
     def findings_for(self, stage: int) -> Findings:
-        """The findings of the stages up to one: a task that runs again must know no more."""
+        """Return the schema updates of the stages up to and including `stage`.
+
+        Later stages are excluded, so that a task that runs again sees what it saw the first time.
+        """
         return joined(one.findings for one in self.stages[: stage + 1])
 
     def task(self, key: TaskKey) -> JobTask:
         return self.stages[key[0]].tasks[key[1]]
 
     def has_failed(self, key: TaskKey) -> bool:
-        """Whether an undone task of an ended job is to blame, or its last attempt failed."""
+        """Return True if an unfinished task of an ended job should be shown as failed.
+
+        That is the case if it caused the job's error, or if its last attempt failed.
+        """
         task, error = self.task(key), self.error
         if not self.ended or task.done:
             return False
@@ -337,7 +352,7 @@ class JobState:
         return bool(task.past) and task.past[-1].state is AttemptState.FAILED
 
     def item_range(self, task: int) -> tuple[int, int]:
-        """The first item of a task's batch, and the number of its items."""
+        """Return the number of the first item in a task's batch, and the number of items."""
         assert self.inputs is not None
         found = self.inputs[task].items
         assert found is not None
@@ -347,6 +362,7 @@ class JobState:
         return stage == 0 or self.stages[stage - 1].complete
 
     def ready(self, key: TaskKey) -> bool:
+        """Return True if all tasks whose outputs this task reads are done."""
         stage, number = key
         if self.has_all_inputs(stage):
             return True
@@ -358,26 +374,27 @@ class JobState:
         return all(producers[producer].done for producer, _ in self.task((stage, number)).sources)
 
     def waits_for_all(self, stage: int) -> bool:
-        """Whether a stage's tasks must all wait, since each reads the whole unfinished stage."""
+        """Return True if no task of a stage can start until the previous stage is complete."""
         is_reading_all = self.grouping(stage) in READING_ALL and not self.gains_inputs(stage)
         return is_reading_all and not self.has_all_inputs(stage)
 
     def gains_inputs(self, stage: int) -> bool:
-        """Whether tasks of a stage may get further inputs from tasks that still run."""
+        """Return True if a concurrent stage's existing tasks may still receive more inputs."""
         is_growing = self.is_concurrent(stage) and self.stages[stage].is_growing
         return is_growing and self.grouping(stage) is not Grouping.SPLIT
 
     def may_begin(self, key: TaskKey) -> bool:
-        """Whether an idle task may run now."""
+        """Return True if an idle task may be assigned now."""
         stage, number = key
         return self.ready(key) or (
             number in self.idle[stage].untried and self.may_begin_early(stage)
         )
 
     def may_begin_early(self, stage: int) -> bool:
-        """Whether tasks of a stage that never ran may begin before all their inputs are there.
+        """Return True if a stage's untried tasks may start before all their inputs exist.
 
-        Their attempts wait for the tasks before them, so none of these may still need a slot.
+        Such attempts occupy slots while they wait for their producers. To avoid a deadlock, they
+        may only start when no task of an earlier stage still needs a slot.
         """
         return (
             self.gains_inputs(stage)
@@ -389,16 +406,17 @@ class JobState:
 
     @property
     def file_groups(self) -> tuple[FileGroups, ...]:
-        """The job's rules for grouping small files, if its nodes can follow them."""
-        # The cluster's default may allow failed inputs, and a task would then lose many files.
+        """The rules for combining small files into one task, or none if they cannot be used."""
+        # If failed inputs are allowed, perhaps by the cluster's default, one bad file would make
+        # the job skip all files of its task.
         if self.spec is None or self.spec.options.max_failed_inputs:
             return ()
         return self.spec.file_groups if supports(self.wire, Feature.FEWER_TASKS) else ()
 
     def is_alone(self, key: TaskKey) -> bool:
-        """Whether a task receives all the data of its stage.
+        """Return True if a task receives all the data that is shuffled to its stage.
 
-        This changes only with the outputs of earlier stages, and the task then runs again.
+        This can only change when the outputs of earlier stages change, and then the task is rerun.
         """
         stage, _ = key
         is_shuffled = self.grouping(stage) is Grouping.GROUP_LABEL
@@ -406,7 +424,7 @@ class JobState:
         return is_shuffled and is_only_task and not self.reads_job_inputs(key)
 
     def inputs_of(self, key: TaskKey) -> tuple[Input, ...]:
-        """The current inputs of a ready task, unless they are bundled."""
+        """Return the inputs of a ready task. If they are bundled, the result is empty."""
         assert self.ready(key), "a task that receives only part of its inputs would lose records"
         if self.reads_job_inputs(key):
             assert self.inputs is not None
@@ -419,7 +437,7 @@ class JobState:
         return self._outputs_for(key, before.numbers if reads_all else range(len(before.tasks)))
 
     def may_bundle(self, stage: int) -> bool:
-        """Whether the stage after this one can do without a list of its outputs."""
+        """Return True if the next stage could read this stage's outputs as bundles."""
         assert self.spec is not None
         is_last = stage + 1 == len(self.spec.stages)
         if is_last or self.is_final(stage) or not supports(self.wire, Feature.BUNDLES):
@@ -430,7 +448,7 @@ class JobState:
         return 0 < stage < len(self.stages) and self.stages[stage - 1].is_bundled
 
     def prepare_bundles(self) -> bool:
-        """Take a step of building the bundles that waiting tasks read; False if none is left."""
+        """Do one step of building the bundles for idle tasks, and return True if more remain."""
         return any(
             self._build_bundles(stage)
             for stage, idle in enumerate(self.idle)
@@ -443,6 +461,7 @@ class JobState:
         return self.cached.bundles[stage][0].build()
 
     def bundles(self, stage: int) -> Bundles:
+        """Return the up-to-date bundles that a stage reads, building them first if necessary."""
         while self._build_bundles(stage):
             pass
         bundles, finished = self.cached.bundles[stage]
@@ -452,7 +471,7 @@ class JobState:
         return bundles
 
     def bundled(self, key: TaskKey) -> Bundled | None:
-        """The inputs of a ready task, if they are bundled."""
+        """Return the bundled inputs of a ready task, or None if it does not read bundles."""
         stage, labels = key[0], self.task(key).label_range
         if not self.reads_bundles(stage) or self.task(key).is_scan:
             return None
@@ -463,26 +482,27 @@ class JobState:
         return Bundled(bundles, None, records)
 
     def first_inputs(self, key: TaskKey) -> MoreInputs:
-        """The inputs with which an attempt begins, and the producers of those that follow."""
+        """Return the inputs that a new attempt starts with, and the producers it must wait for."""
         if self.ready(key):
             return MoreInputs(self.inputs_of(key))
         return self._made_by(key, range(len(self.stages[key[0] - 1].tasks)))
 
     def unfinished_producers(self, request: InputsRequest) -> int:
-        """How many tasks of the stage before the requesting one are not done."""
+        """Return the number of unfinished tasks in the stage before the requester's stage."""
         if not self.has_task(request.stage - 1, 0):
             return 0
         before = self.stages[request.stage - 1]
         return len(before.tasks) - before.done
 
     def more_inputs(self, request: InputsRequest) -> MoreInputs:
-        """Return the inputs that were made since an attempt last asked.
+        """Return the inputs that have been produced since an attempt last asked.
 
-        Each producer leaves `missing` once, with all of its outputs. So an attempt counts none
-        twice, whatever is lost and recomputed meanwhile. A state that does not know the attempt
-        gives it nothing: it may be a deposed leader's, with outputs of an earlier version.
+        Each producer is removed from `missing` once, together with all of its outputs. An attempt
+        therefore never reads a producer twice, even if outputs are lost and recomputed meanwhile.
         """
         key, missing = (request.stage, request.task), request.missing
+        # If the attempt is unknown, this may be the state of a deposed leader, whose outputs could
+        # be of an earlier version.
         if request.attempt and not (
             request.attempt in self.attempts or request.attempt in self.lost_attempts
         ):
@@ -507,21 +527,23 @@ class JobState:
         )
 
     def is_final(self, stage: int) -> bool:
-        """Whether the outputs of a stage become blobs."""
+        """Return True if a stage's outputs are stored as replicated blobs, not as segments."""
         assert self.spec is not None
         is_last = stage == len(self.spec.stages) - 1 or self.commit.follows(stage)
         return is_last and not (self.temporary.is_wanted or self.sampling.is_active)
 
     def logged_bytes_max(self, stage: int) -> int:
-        """How many bytes of results each task of a stage may put into the log."""
+        """Return how many bytes of results each task of a stage may send through the log."""
         known = self.stages[stage]
         is_small = not known.is_growing and len(known.tasks) <= LOGGING_TASKS_MAX
         may_log = is_small and self.is_final(stage) and supports(self.wire, Feature.SMALL_JOBS)
-        if self.commit.follows(stage):  # the commit needs blobs at once
+        # The commit stage reads these results at once, so they must already be blobs.
+        if self.commit.follows(stage):
             return 0
         return LOGGED_BYTES_MAX // len(known.tasks) if may_log else 0
 
     def final_results(self) -> tuple[tuple[str, ...], ...]:
+        """Return the results of a complete job, each as a tuple of URLs."""
         assert self.complete
         if not self.stages:
             return tuple(item.urls for item in self.inputs or ())
@@ -532,20 +554,20 @@ class JobState:
         if self.spec is not None and self.spec.temporary:
             urls = output_urls(self.spec.name, len(self.stages) - 1, outputs)
             return tuple((url,) for url in dict.fromkeys(urls))
-        if self.commit.stage is not None:  # the others are parts
+        if self.commit.stage is not None:  # The other outputs are the written files.
             outputs = tuple(one for one in outputs if one.output.label == MANIFEST)
         return tuple((one.output.url,) for one in outputs)
 
     @property
     def keeps_stages(self) -> bool:
-        """Whether the job is dead, and its finished stages can be reused for a while."""
+        """True if the job has failed, but its complete stages stay readable for `keep_s`."""
         is_dead = self.phase is JobPhase.DEAD and self.spec is not None and self.spec.keep_s > 0
         has_outputs = is_dead and not self.sampling.is_active
         return has_outputs and any(stage.complete and stage.tasks for stage in self.stages)
 
     @property
     def resumable_until(self) -> float:
-        """The wall time until which another job can take over finished tasks; 0 if none can."""
+        """The wall time until which another job can resume this one, or 0 if none can."""
         spec, has_failed = self.spec, self.phase in (JobPhase.DEAD, JobPhase.KILLED)
         may_resume = has_failed and supports(self.wire, Feature.REUSE)
         if not may_resume or spec is None or not spec.resumable_s:
@@ -556,19 +578,20 @@ class JobState:
         return self.ended_at + spec.resumable_s if has_work and spec.blocks is None else 0.0
 
     def serves_readers(self, stage: int) -> bool:
-        """Whether lost outputs of a stage are recomputed for readers outside the job.
+        """Return True if a stage's lost outputs are recomputed for readers outside the job.
 
-        Once temporary results are ready, an earlier stage runs again only to recompute them.
+        Once temporary results are ready, earlier stages only run again to recompute those results.
+        A rerun for another reader could produce different outputs, and so change the results.
         """
         is_past = self.keeps_results and stage < len(self.stages) - 1
         is_past |= self.commit.has_begun(self.stages)
         return supports(self.wire, Feature.CHECKSUMS) and not self.ended and not is_past
 
     def kept_outputs(self, stage: int, tasks: Sequence[int]) -> KeptOutputs:
-        """The outputs of some tasks of a stage that can be read now.
+        """Return the currently readable outputs of the given tasks of a stage.
 
-        Without `tasks` it lists the whole stage, in one version. That includes lost outputs which
-        the job recomputes when they are read.
+        If `tasks` is empty, this lists one consistent version of the whole stage. That list
+        includes lost outputs which the job will recompute when they are read.
         """
         why = ended_by(self.error) if self.ended else ""
         if self.keeps_results and stage < len(self.stages) - 1:
@@ -593,7 +616,7 @@ class JobState:
         return KeptOutputs(_outputs_of(known, found), complete, why, not known.complete)
 
     def tasks_by_group(self, stage: int) -> dict[tuple[int, str], int]:
-        """The numbers of a stage's tasks by the label and node of their groups."""
+        """Return a stage's task numbers, keyed by the (label, node) of their input groups."""
         if stage not in self.cached.grouped:
             tasks = self.stages[stage].tasks
             self.cached.grouped[stage] = {
@@ -610,16 +633,16 @@ class JobState:
         return self.cached.totals[stage]
 
     def holders(self) -> list[str]:
-        """Nodes that run attempts or may hold segments, each once."""
+        """Return the nodes that run attempts of the job or may hold its segments."""
         return list({**self.attempts_on, **self.segments_on})
 
     def has_new_lines(self, printed: Printed) -> bool:
-        """Whether some of these lines are new, and their attempt is known."""
+        """Return True if `printed` is from a known attempt and includes unrecorded lines."""
         attempt = self.attempts.get(printed.attempt) or self.lost_attempts.get(printed.attempt)
         return attempt is not None and printed.first + len(printed.lines) > attempt.printed
 
     def out_of_memory(self, attempt: Attempt, error: TaskError, nodes: int) -> TaskError | None:
-        """The error that ends the job if a task ran out of memory on enough nodes; else None."""
+        """Return the job's fatal error if a task ran out of memory on enough nodes, or None."""
         key = attempt.stage, attempt.task
         if self.task(key).done:
             return None
@@ -628,16 +651,19 @@ class JobState:
         return None if reason is None else self.attributed(attempt, reason)
 
     def by_urgency(self) -> list[int]:
-        """The opened stages in the order in which their tasks are assigned.
+        """Return the numbers of the open stages, in the order in which they receive slots.
 
-        Concurrent ones come first, so that they overlap with the stages before them.
+        Concurrent stages come first, so that they overlap with the stages before them.
         """
         stages = range(len(self.stages))
         concurrent = [number for number in reversed(stages) if self.is_concurrent(number)]
         return [*concurrent, *(number for number in stages if number not in concurrent)]
 
     def is_concurrent(self, stage: int) -> bool:
-        """Whether a stage may overlap the one before. Reuse forbids it: keys need all inputs."""
+        """Return True if a stage may start before the previous stage is complete.
+
+        Reuse rules this out, because a task's cache key depends on all of its inputs.
+        """
         assert self.spec is not None
         return stage > 0 and self.spec.stages[stage].concurrent and self.reuse is None
 
@@ -656,14 +682,17 @@ class JobState:
         return f"{self.stage_name(stage)}:{task}"
 
     def attributed(self, attempt: Attempt, error: TaskError) -> TaskError:
-        """The error, with the stage and task that it belongs to."""
+        """Return a copy of `error` that names the attempt's stage and task."""
         stage = self.stage_name(attempt.stage)
         return msgspec.structs.replace(error, stage=stage, task=attempt.task)
 
-    # Changes that keep the indexes and caches right; for `transitions/`.
+    # Mutators for `transitions/`, which keep the indexes and caches consistent.
 
     def change_task(self, stage: int, number: int, **changes: object) -> JobTask:
-        """Replace a task by a changed copy, since drafts share the tasks."""
+        """Replace a task with a modified copy, and return the copy.
+
+        Tasks are never modified in place, because a state shares them with its drafts.
+        """
         tasks = self.stages[stage].tasks
         if "digest" in changes and changes["digest"] != tasks[number].digest:
             self.cached.equal_tasks.pop(stage + 1, None)
@@ -679,6 +708,7 @@ class JobState:
         return task
 
     def note_puts(self, key: TaskKey) -> None:
+        """Add the keys of a task's side results to the `putters` index, if that has been built."""
         if self.cached.putters is not None and (put := self.task(key).side_results):
             for name in put.keys:
                 self.cached.putters.setdefault((key[0], name), {})[key[1]] = None
@@ -692,12 +722,12 @@ class JobState:
         }
 
     def forget_tasks(self) -> None:
-        """Discard all stages, attempts and outputs. Numbers of attempts are not used again."""
+        """Discard all stages, attempts and outputs. Attempt numbers are not reused afterwards."""
         self.sampling.start_over(self.reuse)
         self.forget_stages(0)
 
     def forget_stages(self, first: int) -> None:
-        """Discard the stages from one on, with their attempts and outputs."""
+        """Discard the stage `first` and all later stages, with their attempts and outputs."""
         for known in (self.attempts, self.lost_attempts):
             for number in [number for number, one in known.items() if one.stage >= first]:
                 del known[number]
@@ -727,7 +757,10 @@ class JobState:
         since: float = 0.0,
         timing: Timing | None = None,
     ) -> Attempt | None:
-        """Remove an attempt from the running ones; without another one, its task is idle."""
+        """Move a running attempt to its task's history. Return it, or None if it is not running.
+
+        The task becomes idle unless it is done or has another running attempt.
+        """
         attempt = self.attempts.pop(number, None)
         if attempt is None:
             return None
@@ -748,13 +781,16 @@ class JobState:
         return attempt
 
     def past_with(self, attempt: Attempt, ended: TaskAttempt) -> tuple[TaskAttempt, ...]:
-        """A task's ended attempts with `ended` added; it replaces an earlier record as lost."""
+        """Return a task's attempt history with `ended` appended.
+
+        If the attempt was recorded as lost earlier, that record is replaced.
+        """
         past = self.task((attempt.stage, attempt.task)).past
         others = (one for one in past if one.number != ended.number)
         return past if self.is_draft else (*others, ended)[-PAST_MAX:]
 
     def count_done(self, stage: int, number: int) -> None:
-        """Count a task that has just become done."""
+        """Update the counters and caches for a task that has just been marked as done."""
         self.stages[stage].done += 1
         if stage + 1 in self.cached.bundles:
             self.cached.bundles[stage + 1][1][number] = None
@@ -762,7 +798,7 @@ class JobState:
             self.cached.totals[stage].count(number, self.task((stage, number)))
 
     def reopen(self, stage: int, number: int) -> None:
-        """Make a done task run again, since its outputs are lost."""
+        """Make a finished task idle again, so that its lost outputs are recomputed."""
         task = self.task((stage, number))
         if stage in self.cached.totals:
             self.cached.totals[stage].reopened[number] = task
@@ -772,7 +808,7 @@ class JobState:
         self.idle[stage].put_back(number)
 
     def invalidate(self, stage: int) -> None:
-        """Drop what is cached of a stage, since its tasks were regrouped."""
+        """Clear the cached values that depend on a stage's tasks, after those were regrouped."""
         self._forget_common_inputs(stage)
         self.cached.equal_tasks.pop(stage, None)
         self.cached.totals.pop(stage, None)
@@ -783,7 +819,7 @@ class JobState:
     # Copies.
 
     def draft(self) -> Self:
-        """An independent copy that records no history."""
+        """Return an independent copy of the state, which records no event history."""
         draft = type(self)()
         for name, value in vars(self).items():
             if name not in ("history", "cached"):
@@ -797,11 +833,12 @@ class JobState:
         return draft
 
     def snapshot(self) -> bytes:
-        """The whole state; equal states give equal bytes."""
+        """Encode the whole state. Equal states produce equal bytes."""
         return b"".join(self.snapshot_pieces())
 
     def snapshot_pieces(self) -> Iterator[bytes]:
-        """The snapshot of the state as it is now; each piece is encoded when it is asked for."""
+        """Capture the current state, and return an iterator that encodes it piece by piece."""
+        # Work on a copy, because more events may be applied while the pieces are being encoded.
         state = self.draft()
         values = read_fields(state)
         if isinstance(state.inputs, InputList):
@@ -816,12 +853,12 @@ class JobState:
 
     @classmethod
     def restored(cls, data: bytes) -> Self:
-        """The state of a snapshot. Raises BadMessage."""
+        """Create a state from an encoded snapshot. Raises BadMessage."""
         return cls.of(decode(data, JobSnapshot))
 
     @classmethod
     def of(cls, image: JobSnapshot) -> Self:
-        """The state of a decoded snapshot. Raises BadMessage."""
+        """Create a state from a decoded snapshot, and rebuild its indexes. Raises BadMessage."""
         state = cls()
         if image.spec is not None:
             state.begin(image.spec, image.wire)

@@ -1,7 +1,8 @@
-"""`TaskBlocks`: the encoded tasks of a job, a hundred at a time. Pure.
+"""`TaskBlocks`: a cache of a job's encoded tasks, in blocks of 100. This module is pure.
 
-Encoding 100,000 tasks takes seconds. So a block is encoded when its last task has finished, and a
-snapshot encodes only those that are in use or have changed since.
+Encoding 100,000 tasks for a snapshot takes seconds. A block is therefore encoded once, when its
+last task finishes, and a snapshot only encodes the blocks that are unfinished or have changed
+since.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ BLOCK_TASKS = 100
 
 
 class TaskBlocks:
-    """The encoded blocks of tasks by stage and number; a changed block awaits encoding."""
+    """Encoded blocks of tasks by (stage, block number). None marks a block that has changed."""
 
     def __init__(self) -> None:
         self._blocks: dict[tuple[int, int], bytes | None] = {}
@@ -29,11 +30,11 @@ class TaskBlocks:
         self._blocks = {key: block for key, block in self._blocks.items() if key[0] < first}
 
     def changed(self, stage: int, task: int) -> None:
-        """Mark the block of a changed task to be encoded again."""
+        """Invalidate the block that contains a modified task."""
         self._blocks[stage, task // BLOCK_TASKS] = None
 
     def grows(self, stage: int, task: int) -> None:
-        """Note new tasks from this number on; the first of them may extend an existing block."""
+        """Invalidate the block that new tasks extend. `task` is the first new task's number."""
         if (stage, task // BLOCK_TASKS) in self._blocks:
             self.changed(stage, task)
 
@@ -41,14 +42,15 @@ class TaskBlocks:
         """Encode the block of a finished task, if all its tasks are done now."""
         block = task // BLOCK_TASKS
         start = block * BLOCK_TASKS
-        # From the end, since tasks finish roughly in order.
+        # Tasks finish roughly in order, so checking from the end finds an unfinished one soonest.
         if all(one.done for one in reversed(tasks[start : start + BLOCK_TASKS])):
             self._blocks[stage, block] = _encoded(tasks, start)
 
     def encode(self, stage: int, tasks: Sequence[JobTask], *, of_inputs: bool) -> Iterator[bytes]:
-        """Encode the array of a stage's blocks, a piece for each.
+        """Encode a stage's blocks as an array, yielding one piece per block.
 
-        With `of_inputs` its tasks follow from the inputs: a block that never changed is empty.
+        Pass `of_inputs=True` if the stage has one task per input. Blocks that never changed are
+        then stored as empty, because `decode` can recreate them.
         """
         starts = range(0, len(tasks), BLOCK_TASKS)
         yield array_head(len(starts))
@@ -57,7 +59,7 @@ class TaskBlocks:
             yield encode(_encoded(tasks, start) if block is None else block)
 
     def decode(self, stage: int, blocks: Sequence[bytes], inputs: int) -> Iterator[JobTask]:
-        """The tasks of a stage; `inputs` is how many the job has. Raises BadMessage."""
+        """Yield a stage's tasks. `inputs` is the job's number of inputs. Raises BadMessage."""
         for number, block in enumerate(blocks):
             if block:
                 self._blocks[stage, number] = block

@@ -1,9 +1,11 @@
-"""The *key* of a task: a hash of its inputs, by which its outputs are stored and found again. Pure.
+"""Computes a task's cache *key*: the hash of its inputs under which its outputs are stored.
 
-Inputs count by their content and names, and never by the numbers of tasks, which shift when an
-input is added. Tasks with equal inputs are counted, so that each has outputs of its own: they may
-draw random samples. What a job does with its inputs is not in the key: the tag that holds an entry
-stands for that (`peerdisco/node/output_cache/`). Next: `scheduling/reuse.py`.
+Inputs are identified by their content and names. Task numbers are never used, because they shift
+when an input is added. Tasks with identical inputs are numbered so that each has its own outputs,
+because they may draw random samples.
+
+The key does not cover the job's code. That is identified by the tag in which the entry is stored
+(`peerdisco/node/output_cache/`). `scheduling/reuse.py` uses the keys. This module is pure.
 """
 
 from __future__ import annotations
@@ -28,7 +30,7 @@ KEY_BYTES = 16
 
 
 def key_of(state: JobState, task: TaskKey) -> bytes:
-    """The key of a task, by the versions of the outputs that it reads or has read."""
+    """Return a task's cache key, which depends on the current versions of its inputs."""
     stage, known = task[0], state.task(task)
     reads = (_reads(state, task), _equal_before(state, task)) if _has_own(state, task) else None
     assert state.spec is not None
@@ -47,14 +49,14 @@ def key_of(state: JobState, task: TaskKey) -> bytes:
 
 
 def has_keys(state: JobState, stage: int) -> bool:
-    """Whether the tasks of a stage can be reused at all."""
+    """Return True if the tasks of a stage have cache keys, and so can be reused."""
     if state.spec is None or not supports(state.wire, Feature.REUSE) or state.items is not None:
         return False
     return stage != state.commit.stage
 
 
 def finished_tasks(state: JobState) -> list[Iterator[StoredTask]]:
-    """For each stage of a job that has ended, the tasks that another job may take over."""
+    """Return, for each stage of an ended job, the tasks that a resuming job may reuse."""
     stages: list[Iterator[StoredTask]] = []
     for number, stage in enumerate(state.stages):
         if stage.is_outdated or not has_keys(state, number):
@@ -65,19 +67,19 @@ def finished_tasks(state: JobState) -> list[Iterator[StoredTask]]:
 
 def _finished(state: JobState, stage: int) -> Iterator[StoredTask]:
     for number, task in enumerate(state.stages[stage].tasks):
-        if task.done and task.available and task.holder:  # a task that was given up has no holder
+        if task.done and task.available and task.holder:  # A skipped task has no holder.
             key = key_of(state, (stage, number))
             outcome = _outcome(task, state.stages[stage].counter_names)
             yield StoredTask(key, outcome, state.ended_at, node=task.holder)
 
 
 def _has_own(state: JobState, task: TaskKey) -> bool:
-    """Whether a task has its own inputs, and not some labels of all outputs."""
+    """Return True if a task has its own list of inputs, instead of reading from all producers."""
     return state.reads_job_inputs(task) or state.grouping(task[0]) not in READING_ALL
 
 
 def _reads(state: JobState, task: TaskKey) -> bytes:
-    """A hash of a task's own inputs."""
+    """Return a hash of a task's own list of inputs."""
     known = state.task(task)
     if state.reads_job_inputs(task):
         assert state.inputs is not None
@@ -89,7 +91,10 @@ def _reads(state: JobState, task: TaskKey) -> bytes:
 
 
 def _equal_before(state: JobState, task: TaskKey) -> int:
-    """How many earlier tasks of the stage have the same inputs. Each is hashed only once."""
+    """Return how many earlier tasks of the stage have the same inputs as this task.
+
+    The counts are cached, so that each task is hashed only once.
+    """
     stage, number = task
     counts, ranks = state.cached.equal_tasks.setdefault(stage, ({}, []))
     while len(ranks) <= number:
@@ -100,7 +105,11 @@ def _equal_before(state: JobState, task: TaskKey) -> int:
 
 
 def _identity(one: Input) -> object:
-    """What identifies an input in a key. A kept output counts by its digest, not by its job."""
+    """Return the value that identifies an input in a cache key.
+
+    Another job's output is identified by its digest, so that the key does not depend on which job
+    produced it.
+    """
     source: object = one.urls
     if one.urls and one.urls[0].startswith(JOB):
         with suppress(ValueError):  # the task reports an invalid URL
@@ -110,14 +119,16 @@ def _identity(one: Input) -> object:
 
 
 def _common_inputs(state: JobState, stage: int) -> tuple[bytes, bytes]:
-    """Hashes of what all tasks of a stage may read: one for its scan tasks, one for the others.
+    """Return hashes of the inputs that a stage's tasks share: (for scan tasks, for the others).
 
-    That is findings and side results, and for the others perhaps all outputs of the stage before.
+    Both cover schema updates and earlier side results. The second also covers all outputs of the
+    previous stage, if the grouping reads from all of them.
     """
     if stage not in state.cached.common_inputs:
         putters = (state.task(key) for key in sorted(state.with_side_results) if key[0] < stage)
         put = [task.side_results.url for task in putters if task.side_results]
-        if supports(state.wire, Feature.DATASETS):  # so that a further task may put the same
+        # Drop duplicates, so that an additional task with the same side results changes no key.
+        if supports(state.wire, Feature.DATASETS):
             put = list(dict.fromkeys(reversed(put)))
         outputs: list[str] = []
         if stage and state.grouping(stage) in READING_ALL:
@@ -130,10 +141,15 @@ def _common_inputs(state: JobState, stage: int) -> tuple[bytes, bytes]:
 
 
 def _told(state: JobState, stage: int) -> Iterator[str]:
-    """The versions of what assignments tell a stage's tasks. Equal contributions all count."""
+    """Yield the versions of the schema updates and contributions that a stage's tasks receive.
+
+    Unlike other side results, equal contributions are all counted.
+    """
     if findings := state.findings_for(stage):
         yield blake3(encode(findings)).hexdigest()
-    if stage and state.stages[stage].findings:  # an earlier stage may have found the same
+    # An earlier stage may have reported the same updates, in which case the hash above does not
+    # distinguish this stage's two rounds.
+    if stage and state.stages[stage].findings:
         yield "repeated"
     for name, one in sorted(contributions_before(state, stage).items()):
         yield f"{name}={one.total},{one.version}"

@@ -1,6 +1,7 @@
-"""A job's tasks, attempts and stages, as stored in a snapshot. Pure.
+"""The records for a job's tasks, attempts and stages. This module is pure.
 
-Tasks and attempts never change: `JobState` replaces them, so copies of a state share them.
+Tasks and attempts are immutable. `JobState` replaces them instead of modifying them, so that copies
+of a state can share them. These records are also stored in snapshots.
 """
 
 from __future__ import annotations
@@ -39,29 +40,32 @@ TaskKey = tuple[int, int]
 """A task's stage and its number within the stage."""
 
 LOSSES_MAX = 32
-"""How often attempts of one task may be lost: beyond it, the task seems to kill its nodes."""
+"""A task that loses this many attempts is given up, because it may be crashing its nodes."""
 STARVED_MAX = 300
-"""How often a task may find its inputs unreachable: for minutes while nodes keep failing, or hours
-while another job recomputes them."""
+"""A task that finds its inputs unreadable this many times is given up.
+
+The limit is high, because nodes may keep failing for minutes, and another job may take hours to
+recompute the inputs.
+"""
 
 PAST_MAX = 8
-"""How many ended attempts a task remembers."""
+"""The number of ended attempts that are kept in a task's history."""
 REASON_CHARACTERS_MAX = 300
-"""The maximum length of the reason why an attempt ended; the events have the full text."""
+"""The maximum length of an attempt's end reason. The job's events contain the full text."""
 
 BY_NODE = (Grouping.GROUP_NODE, Grouping.GROUP_NODE_LABEL)
 READING_ALL = (Grouping.GROUP_LABEL, Grouping.GROUP_ALL)
-"""The groupings whose tasks read from all tasks of the stage before."""
+"""The groupings in which each task reads from all tasks of the previous stage."""
 
 
 class Attempt(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """One run of a task on one node.
+    """One execution of a task on one node.
 
     Attributes:
-        at: Wall time of the assignment.
-        version: The job's version at the assignment, which dates the attempt's inputs.
-        backup: Whether the attempt is a second copy of a slow one.
-        printed: How many of the attempt's printed lines were recorded or omitted.
+        at: The wall time of the assignment.
+        version: The job's version at the assignment. It shows which inputs the attempt received.
+        backup: True if this is a speculative duplicate of a slow attempt.
+        printed: The number of the attempt's printed lines that were recorded or omitted so far.
     """
 
     stage: int
@@ -82,51 +86,53 @@ class Attempt(msgspec.Struct, frozen=True, array_like=True, gc=False):
         since: float,
         timing: Timing | None,
     ) -> TaskAttempt:
-        """The details of this attempt for users; `since` is its actual start, if known."""
+        """Return the history record of this attempt. `since` is its actual start time, or 0."""
         began, why = since or self.at, why[:REASON_CHARACTERS_MAX]
         return TaskAttempt(number, self.node, began, until, end_state, why, self.backup, timing)
 
 
 class JobTask(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """One task. Invariant: `done` implies that `outputs` are what its consumers read.
+    """The replicated state of one task. If `done` is set, consumers read exactly `outputs`.
 
     Attributes:
-        label: The label of the task's group of inputs.
-        node: The node of the task's group; empty when the grouping ignores nodes.
-        sources: (producer, label) of what it reads: tasks of the stage before, or job inputs.
-            Unused where `READING_ALL` applies.
-        running: Numbers of its attempts that run now; all but the first are backups.
-        done: Whether it has succeeded, and its outputs need not be recomputed.
-        available: Whether its outputs can be read. A done task whose outputs are lost is re-opened
-            only when they are needed.
-        outputs: The outputs of the attempt that counts, in label order.
-        holder: Node that holds the outputs.
-        finished_version: The job's version when the task succeeded.
-        failures: How often the task failed, by kind of error.
+        label: The label of the task's input group.
+        node: The node of the task's input group, or empty if the grouping ignores nodes.
+        sources: The (producer, label) pairs that the task reads. A producer is a task of the
+            previous stage or an input of the job. The `READING_ALL` groupings do not use this.
+        running: The numbers of the running attempts. All but the first are speculative.
+        done: True if the task has succeeded and is not due to run again.
+        available: True if the outputs can be read. A task whose outputs are lost stays done until
+            somebody needs them.
+        outputs: The outputs of the winning attempt, sorted by label.
+        holder: The node that holds the outputs.
+        finished_version: The job's version when the task last succeeded.
+        failures: The number of failed attempts, by kind of error.
         failed_on: The nodes on which the task failed, in order.
-        user_errors: Messages of the user's exceptions, in jobs of wire version 1.
-        losses: How often an attempt was lost.
-        starved: How often an attempt could not read its inputs.
-        out_of_memory: For each attempt that ran out of memory, the node's id and its name.
-        side_results: What its functions stored with `put`.
-        passed_on: Whether a concurrent stage has tasks for its outputs.
-        attempts: How many attempts the task has had.
-        past: The latest attempts that have ended, for display.
+        user_errors: The messages of exceptions from user code. Only wire version 1 records them.
+        losses: The number of lost attempts.
+        starved: The number of attempts that could not read their inputs.
+        out_of_memory: The node's id and name for each attempt that ran out of memory.
+        side_results: The values that the task's functions stored with `put`.
+        passed_on: True if the outputs were distributed to the tasks of a concurrent next stage.
+        attempts: The number of attempts so far.
+        past: The most recent ended attempts, for display.
         bytes_in: The size of the task's inputs.
-        digest: The version of its outputs that the next stage knows, also while it runs again.
-            Empty before the first one, for results that are blobs, and below wire version 3.
-        is_changed: Whether the outputs have changed since the next stage was last revised.
-        is_outdated: Whether its inputs have changed since it was last done.
-        is_void: Whether its inputs are no longer made. It is done then, and has no outputs.
-        put_version: The job's version when the task first had its current side results.
-        last_label: The last label, if the task reads a range that begins with `label`.
-        stamp, made_by, findings: Copied from the `Finished` of the attempt that counts.
-        counters: Those of the attempt that counts, packed by its stage's `counter_names`.
-        lost_bytes: The size of the outputs that it had when it was re-opened.
-        scanned: The number of a scan task's first input; such a task has no `sources`.
-        scanned_count: How many consecutive inputs a scan task reads.
-        share: Its number among the tasks that read the same labels, and how many these are.
-        is_skipped: Whether it has failed, and the job does without its input.
+        digest: The version of the outputs that the next stage knows. It is kept while the task runs
+            again, to detect a change. It is empty before the first success, for results that are
+            blobs, and below wire version 3.
+        is_changed: True if the outputs have changed since the next stage was last revised.
+        is_outdated: True if the inputs have changed since the task last succeeded.
+        is_void: True if a revision removed the task's input group. It is done and has no outputs.
+        put_version: The job's version when the task first stored its current side results.
+        last_label: The last label, if the task reads a range of labels that starts at `label`.
+        stamp, made_by, findings: Copied from the winning attempt's `Finished` outcome.
+        counters: The winning attempt's counters, packed using the stage's `counter_names`.
+        lost_bytes: The size of the outputs that the task had when it was reopened.
+        scanned: The number of the first job input that a scan task reads. A scan task reads job
+            inputs although it may be in a later stage, and has no `sources`.
+        scanned_count: The number of consecutive inputs that a scan task reads.
+        share: (index, count) among the tasks that split the same skewed labels.
+        is_skipped: True if the task failed permanently, and the job continues without its input.
     """
 
     label: int
@@ -181,9 +187,9 @@ class JobTask(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
     @property
     def labels(self) -> Iterable[int]:
-        """The distinct labels of its outputs, unless its stage is bundled.
+        """The distinct labels of the task's outputs. Do not use this if its stage is bundled.
 
-        A worker in another language may repeat one.
+        An external worker may write several outputs with the same label.
         """
         return dict.fromkeys(output.label for output in self.outputs)
 
@@ -198,46 +204,47 @@ class JobTask(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
     @property
     def is_reopened(self) -> bool:
-        """Whether it runs again only for its lost outputs.
+        """True if the task has succeeded before, and only runs again to replace lost outputs.
 
-        Its last success still counts: tasks that have read these may complete the job meanwhile.
+        Its earlier success still counts, because the tasks that already read those outputs may
+        complete the job in the meantime.
         """
         return bool(self.finished_version) and not (self.done or self.is_outdated)
 
     @property
     def is_untried(self) -> bool:
-        """Whether the task has never succeeded, failed, been lost or lacked inputs."""
+        """True if the task is not done, and has never failed, been lost or lacked its inputs."""
         return not (self.done or self.failures or self.losses or self.starved)
 
     @property
     def lost_too_often(self) -> bool:
-        """Whether the task was lost, or lacked its inputs, too often to be retried."""
+        """True if the task was lost, or could not read its inputs, too often to be retried."""
         return self.losses >= LOSSES_MAX or self.starved >= STARVED_MAX
 
 
 class StageState(msgspec.Struct, array_like=True):
-    """An opened stage.
+    """The replicated state of a stage that has been opened.
 
     Attributes:
-        tasks: All its tasks; more may be added while it runs concurrently with the stage before.
+        tasks: The stage's tasks. More may be appended while `is_growing`, or by a revision.
         opened_at: The wall time at which the stage was opened.
-        done: How many tasks are done.
-        failed: How many attempts failed.
-        is_growing: Whether more tasks may be added, or inputs to its tasks: the job's inputs are
-            still being listed, or the stage is concurrent and the one before is not complete yet.
-        is_outdated: Whether a task of an earlier stage has changed. None of its tasks begins until
-            the stage before is complete, and this one revised (`revision.py`).
-        runs_again: Whether a revision reruns all tasks, since a side result has changed.
-        order: The numbers of its tasks in the order of their groups, once it was revised.
-        released: The outputs of its attempts up to this number may be deleted (`disks.py`).
-        opened_version: The job's version when the stage was opened, if it reads bundles.
-        is_bundled: Whether the stage is so large that the next reads bundles (`bundles.py`).
-        lacks_sums: Whether the next stage needs `sums`, and these are not of the current outputs.
-        changes: How often a task has made a new version of its outputs, while it was bundled.
-        has_findings: Whether a task has reported any, so that this round will be discarded.
-        put_version: The job's version when the side results of its tasks last changed.
-        findings: Those of its first round, if this is its second.
-        skipped: How many of its tasks are `is_skipped`, unless it is the first stage.
+        done: The number of tasks that are done.
+        failed: The number of failed attempts.
+        is_growing: True if the stage may gain tasks or inputs. Either the job's inputs are still
+            being listed, or the stage is concurrent and the previous stage is incomplete.
+        is_outdated: True if a task of an earlier stage has produced different outputs. No task
+            starts until the previous stage is complete and this one is revised (`revision.py`).
+        runs_again: True if the revision must rerun all tasks, because a side result has changed.
+        order: After a revision, the task numbers in the order of their input groups.
+        released: Outputs of attempts up to this number may be deleted (`disks.py`).
+        opened_version: The job's version when the stage was opened. Only bundles use it.
+        is_bundled: True if the next stage reads this stage's outputs as bundles (`bundles.py`).
+        lacks_sums: True if the next stage needs `sums`, and they are missing or stale.
+        changes: How often a task has produced new outputs since the stage became bundled.
+        has_findings: True if a task reported schema updates, so that this round will be discarded.
+        put_version: The job's version when the side results of the stage's tasks last changed.
+        findings: In a second round, the schema updates from the first round (`repetition.py`).
+        skipped: The number of tasks with `is_skipped`. It is always 0 for the first stage.
     """
 
     tasks: list[JobTask]
@@ -262,12 +269,12 @@ class StageState(msgspec.Struct, array_like=True):
 
     @property
     def complete(self) -> bool:
-        """Whether the stage is done, and the next stage's tasks can be derived from it."""
+        """True if the stage is done, and the next stage's tasks can be derived from it."""
         return self.is_done and not self.lacks_sums
 
     @property
     def is_done(self) -> bool:
-        """Whether every task is done, and all have read the same version of the earlier stages."""
+        """True if all tasks are done, and have read the same version of the earlier stages."""
         is_open = self.is_growing or self.is_outdated or self.has_findings
         return self.done == len(self.tasks) and not is_open
 
@@ -279,19 +286,19 @@ class StageState(msgspec.Struct, array_like=True):
 
 @dataclass(slots=True)
 class Totals:
-    """What the tasks of a stage that are done or re-opened have processed.
+    """Statistics that are summed over the finished and the reopened tasks of a stage.
 
     Attributes:
-        reopened: The re-opened tasks by their numbers, as they were when they were counted.
-        measured: How many tasks ran and succeeded, and were not reused.
-        work_s: The sum of the measured tasks' durations.
-        since: When the first measured task began.
-        until: When the last measured task ended.
-        counts: The sums of counters, by their places in the stage's `counter_names`.
+        reopened: The reopened tasks by number, as they were when they were counted.
+        measured: The number of successful tasks that actually ran, rather than being reused.
+        work_s: The total duration of the measured tasks.
+        since: The time at which the first measured task started.
+        until: The time at which the last measured task ended.
+        counts: The totals of the counters, by their index in the stage's `counter_names`.
         timing: The sum of the measured tasks' timings.
-        contributed: The sums of the sizes of contributions, by name.
+        contributed: The total size of the contributions, by name.
         scanned: The part of `records_in` that scan tasks have read.
-        tally: The bad records by input, once somebody has needed them.
+        tally: The counts of bad records by input, or None until they are first needed.
     """
 
     tasks: int = 0
@@ -313,7 +320,7 @@ class Totals:
     tally: Tally | None = field(default=None, compare=False)
 
     def count(self, number: int, task: JobTask) -> None:
-        """Count a task's success, in place of its earlier one."""
+        """Add a task's success to the totals. If the task ran before, subtract that run first."""
         if (earlier := self.reopened.pop(number, None)) is not None:
             self._add(earlier, -1)
         self._add(task, 1)
@@ -345,12 +352,12 @@ class Totals:
 
 
 class Idle:
-    """The tasks of a stage that neither run nor are done.
+    """The tasks of a stage that are neither running nor done.
 
     Attributes:
-        untried: The tasks that never ran, in their order.
+        untried: The tasks that have never run, in order.
         again: The tasks that must run again, in the order in which they became idle.
-        pausing: Tasks that the scheduler has moved out of `again` until their pause ends.
+        pausing: Tasks that the scheduler has moved out of `again` until their retry delay is over.
     """
 
     __slots__ = ("again", "pausing", "untried")
@@ -364,11 +371,11 @@ class Idle:
         return len(self.untried) + len(self.again) + len(self.pausing)
 
     def __iter__(self) -> Iterator[int]:
-        # Iterating over an emptied dictionary would visit the places of all its former items.
+        # Skip empty dictionaries. Iterating over one still scans the slots of its deleted items.
         return chain(*filter(None, (self.untried, self.again, self.pausing)))
 
     def take(self, number: int) -> None:
-        """Remove a task that now runs or is done."""
+        """Remove a task that has started or is done."""
         self.untried.pop(number, None)
         self.again.pop(number, None)
         self.pausing.pop(number, None)
@@ -378,12 +385,12 @@ class Idle:
 
 
 def input_task(number: int) -> JobTask:
-    """A new task that reads one of the job's inputs."""
+    """Create a task that reads the job input with the given number."""
     return JobTask(0, "", ((number, 0),))
 
 
 def end_state_of(outcome: Outcome) -> tuple[AttemptState, str]:
-    """How an attempt with this outcome ended, and why."""
+    """Return the state and the reason to record for an attempt with this outcome."""
     if outcome == YIELDED:
         return AttemptState.STOPPED, "it waited for inputs, and others needed its slot"
     if outcome == RETURNED:
@@ -398,12 +405,12 @@ def end_state_of(outcome: Outcome) -> tuple[AttemptState, str]:
 
 
 def holds_segments(task: JobTask) -> bool:
-    """Whether some output of a task exists only on its node."""
+    """Return True if a task has an output that is stored only on the node that ran it."""
     return any(output.url.startswith(SEGMENT) for output in task.outputs)
 
 
 def has_output(task: JobTask, url: str) -> bool:
-    """Whether a URL is that of an output of a task, listed or not."""
+    """Return True if `url` names an output of a task, even one that the log only summarizes."""
     directory = url.rpartition("/")[0]
     return any(
         one.url == url or (one.count and one.url.rpartition("/")[0] == directory)
@@ -414,7 +421,10 @@ def has_output(task: JobTask, url: str) -> bool:
 def sources_of(
     task: JobTask, grouping: Grouping, producers: Sequence[JobTask], numbers: Collection[int]
 ) -> Iterable[tuple[int, int]]:
-    """(producer, label) of the inputs that a task has from some producers; labels may be empty."""
+    """Return the (producer, label) pairs that a task reads from the producers in `numbers`.
+
+    A producer may have written nothing under the label that it is paired with.
+    """
     match grouping:
         case Grouping.GROUP_LABEL:
             return ((number, task.label) for number in numbers)
@@ -424,7 +434,7 @@ def sources_of(
 
 
 def output_as_inputs(task: JobTask, producer: int, label: int) -> list[Input]:
-    """The outputs of a task under one label, as inputs; none when the label is empty."""
+    """Return a task's outputs under one label, converted to inputs for the next stage."""
     outputs = task.outputs
     position = bisect_left(outputs, label, key=lambda output: output.label)
     found = []

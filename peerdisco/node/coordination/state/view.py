@@ -1,4 +1,4 @@
-"""The status of a job, made from its state. Pure; the archive stores the last one."""
+"""Builds the status messages that clients see from a job's state. This module is pure."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ REASON_CHARACTERS_MAX = 200
 def job_status(
     name: str, state: JobState, *, coordinator: str, term: int, voters: tuple[str, ...]
 ) -> JobStatus:
-    """The status of a job."""
+    """Build a job's status from its state. The archive stores the last such status."""
     stages = _stages(state)
     is_ready = state.keeps_results
     scanned = sum(state.totals(number).scanned for number in range(1, len(state.stages)))
@@ -96,19 +96,23 @@ def done_batches(
     error: TaskError | None,
     events: Sequence[Event],
 ) -> DoneBatches:
-    """The page of a job's done batches that follows the first `after`."""
+    """Return the next page of a job's finished batches, skipping the first `after` batches."""
     end = after + BATCHES_SHOWN_MAX
     warnings = urgent_in(events, is_active=phase is JobPhase.ACTIVE)
     return DoneBatches(items, tuple(done[after:end]), end < len(done), phase, error, warnings)
 
 
 def without_items(spec: JobSpec | None, phase: JobPhase, error: TaskError | None) -> DoneBatches:
-    """The page for a job without items; one that was abandoned or lost may have had some."""
+    """Return the empty page for a job that has no items.
+
+    The item count is -1 for an ordinary job. It is 0 if the specification is unknown, because an
+    abandoned or lost job may have been a job over items.
+    """
     return DoneBatches(0 if spec is None else -1, (), False, phase, error)
 
 
 def before_ready(status: JobStatus) -> JobStatus:
-    """A status as it is shown while the job's results cannot be read yet."""
+    """Return a ready job's status as if it were active, for use until its results are readable."""
     if status.status is not JobPhase.READY:
         return status
     events = status.events[:-1]  # the last one says READY
@@ -120,7 +124,7 @@ def _active(status: JobStatus) -> JobStatus:
 
 
 def job_summary(status: JobStatus) -> ListedJob:
-    """Summarise a job's status for a list of jobs."""
+    """Summarize a job's status for a job listing."""
     counts = [stage.pending + stage.waiting + stage.running for stage in status.stages]
     done = sum(stage.done for stage in status.stages)
     has_items = status.items > 0
@@ -145,7 +149,7 @@ def job_summary(status: JobStatus) -> ListedJob:
 
 
 def _brief(stage: StageStatus) -> StageStatus:
-    """A stage without what lists of jobs do not show."""
+    """Return a stage's status without the details that job listings do not show."""
     own = tuple(one for one in stage.counters if one[0].startswith(INTERNAL))
     own = tuple(counter for counter in own if not counter[0].startswith(STEP))
     return replace(stage, counters=own, timing=None, description="", decided=())
@@ -184,7 +188,7 @@ def _stage(state: JobState, number: int) -> StageStatus:
     assert state.spec is not None
     stage, idle, totals = state.stages[number], state.idle[number], state.totals(number)
     if state.ended or state.waits_for_all(number):
-        ready = 0  # a job that has ended waits for nothing, whatever it left undone
+        ready = 0  # These tasks are shown as pending, not as waiting for a slot.
     elif state.has_all_inputs(number):
         ready = len(idle)
     else:

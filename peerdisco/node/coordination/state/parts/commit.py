@@ -1,7 +1,8 @@
-"""`Commit`: the last stage of a job with an `output`, which publishes the written parts. Pure.
+"""`Commit`: the last stage of a job with an `output`, which publishes the written files.
 
-The outputs of the stage before it are blobs, and it opens when nothing else runs. So they never
-change, and all its attempts commit the same parts. See `peerdisco/spec/written_output.py`.
+The previous stage's outputs are replicated blobs, and the commit stage opens only when all other
+stages are complete. Its inputs therefore never change, and every attempt publishes the same files.
+See `peerdisco/spec/written_output.py`. This module is pure.
 """
 
 from __future__ import annotations
@@ -14,12 +15,12 @@ from peerdisco.node.coordination.state.tasks import JobTask, StageState
 from peerdisco.spec.written_output import commit_inputs, is_tag
 
 KILL_DELAY_S_MAX = 60.0
-"""How long a kill waits for a commit that has begun: half of the parts may be in the folder."""
+"""The longest that a kill waits for a running commit, which may have moved only some files."""
 
 
 @dataclass(frozen=True, slots=True)
 class Commit:
-    """Which stage commits, if any. Its progress is that of this stage's one task."""
+    """Identifies a job's commit stage, which has a single task. `stage` is None without one."""
 
     stage: int | None = None
     moves_files: bool = False
@@ -29,15 +30,15 @@ class Commit:
         return cls(len(spec.stages) - 1, not is_tag(spec.output)) if spec.output else cls()
 
     def follows(self, stage: int) -> bool:
-        """Whether the tasks of a stage write the parts."""
+        """Return True if the commit stage directly follows `stage`, which writes the files."""
         return self.stage == stage + 1
 
     def has_begun(self, stages: Sequence[StageState]) -> bool:
-        """Whether its stage has opened, so that no earlier task may run again."""
+        """Return True if the commit stage is open. No earlier task may run again after that."""
         return self.stage == len(stages) - 1
 
     def tasks(self) -> list[JobTask]:
-        """The tasks of its stage: it runs even without any part."""
+        """Return the stage's single task, which runs even if no files were written."""
         return [JobTask(0, "", ())]
 
     def inputs(self, stages: Sequence[StageState]) -> tuple[Input, ...]:
@@ -45,16 +46,17 @@ class Commit:
         return tuple(commit_inputs(stored_outputs(stages[self.stage - 1])))
 
     def delays_kill(self, stages: Sequence[StageState], wall: float) -> bool:
-        """Whether a kill must wait, since the commit may be moving parts into a folder."""
+        """Return True if a kill must wait, because files may be being moved into a directory."""
         if not (self.moves_files and self.has_begun(stages)):
             return False
         return bool(stages[-1].tasks[0].attempts) and wall < stages[-1].opened_at + KILL_DELAY_S_MAX
 
 
 def stored_outputs(stage: StageState) -> list[Input]:
-    """The outputs of a complete stage that are blobs, in the order of results.
+    """Return the blobs that a complete stage has written, as inputs in result order.
 
-    They name no producer, so a reader that cannot reach them waits instead of having them remade.
+    The inputs name no producer. A task that cannot reach them therefore waits, instead of causing
+    them to be recomputed.
     """
     return [
         Input((output.url,), output.label, output.size)

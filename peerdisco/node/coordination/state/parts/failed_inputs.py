@@ -1,4 +1,4 @@
-"""`FailedInputs`: what a job with `max_failed_inputs` does without, and how much it may. Pure."""
+"""`FailedInputs`: counts skipped inputs, and enforces `max_failed_inputs`. This module is pure."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from peerdisco.spec.stage_inputs import HAND_OVER
 
 @dataclass(slots=True)
 class FailedInputs:
-    """How many inputs the results lack, since their tasks failed permanently, and the last why."""
+    """The number of inputs that were skipped after permanent failures, and the latest error."""
 
     count: int = 0
     last_error: TaskError | None = None
@@ -30,7 +30,10 @@ class FailedInputs:
         self.last_error = self.last_error if self.count else None
 
     def of_stage(self, stages: Sequence[StageState], number: int) -> int:
-        """How many a stage lacks. The first has those that no later one counts."""
+        """Return the number of inputs that one stage has skipped.
+
+        The first stage has no counter, so its number is the total minus those of the later stages.
+        """
         if number or not self.count:
             return stages[number].skipped
         return self.count - sum(stage.skipped for stage in stages)
@@ -38,7 +41,7 @@ class FailedInputs:
     def too_many(
         self, spec: JobSpec, inputs: Sequence[Input], stages: Sequence[StageState]
     ) -> TaskError | None:
-        """The job's error, if it lacks more than it allows of all inputs or of a pool of them."""
+        """Return the job's error if too many inputs failed, overall or in a pool, or None."""
         if self.last_error is None:
             return None
         allowed = spec.options.max_failed_inputs or 0.0
@@ -52,7 +55,7 @@ class FailedInputs:
 def _pools(
     spec: JobSpec, inputs: Sequence[Input], stages: Sequence[StageState]
 ) -> Iterator[tuple[int, int]]:
-    """For each pool of inputs in a stage that lacks any, how many have failed, and of how many."""
+    """Yield (failed, total) for each pool of inputs in the stages that have skipped a task."""
     for stage, step in zip(stages, spec.stages, strict=False):
         pools = {one.name: one.pool for one in step.inputs if one.pool}
         if not pools or not any(task.is_skipped for task in stage.tasks):

@@ -1,6 +1,7 @@
-"""`Reservations`: the memory that a stage reserves since one of its tasks ran out of it. Pure.
+"""`Reservations`: memory that a stage reserves automatically after a task ran out of memory.
 
-It is placed like `memory=`, but is no limit. The node's side is `runner/memory.py`.
+A reservation affects placement like the `memory=` option does, but it is not enforced as a limit.
+`runner/memory.py` implements the node's side. This module is pure.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ from peerdisco_common.units import format_size
 
 @dataclass(slots=True)
 class Reservations:
-    """The bytes that each task reserves unasked. They never shrink."""
+    """The bytes that each task of a stage reserves automatically. Reservations never shrink."""
 
     by_stage: dict[int, int] = field(default_factory=dict)
 
@@ -23,7 +24,7 @@ class Reservations:
         return Reservations(dict(self.by_stage))
 
     def applied_to(self, spec: JobSpec) -> JobSpec:
-        """The job as if its stages had asked for this memory."""
+        """Return `spec` as it would be if its stages had requested the reserved memory."""
         if not self.by_stage:
             return spec
         stages = (
@@ -33,7 +34,7 @@ class Reservations:
         return replace(spec, stages=tuple(stages))
 
     def grow(self, stage: int, name: str, memory_bytes: int) -> str:
-        """Reserve at least this for a stage's further tasks; return a warning if that is more."""
+        """Raise a stage's reservation to `memory_bytes`, and return a warning if it has grown."""
         if memory_bytes <= self.by_stage.get(stage, 0):
             return ""
         self.by_stage[stage] = memory_bytes

@@ -1,6 +1,7 @@
-"""`Sampling`: a job that sorts totally runs its stages twice, first to find ranges of keys. Pure.
+"""`Sampling`: the state of the key sampling that precedes a total sort. This module is pure.
 
-See `peerdisco/spec/sampling.py`.
+Such a job runs its stages twice. The first run only samples keys to choose the range of each
+partition. See `peerdisco/spec/sampling.py`.
 """
 
 from __future__ import annotations
@@ -15,22 +16,22 @@ from peerdisco.spec.sampling import keys_per_task
 
 @dataclass(slots=True)
 class Sampling:
-    """Whether a job needs ranges, and the URL of their blob once it has them."""
+    """Records whether a job needs key ranges, and the URL of their blob once they are known."""
 
     is_wanted: bool = False
     ranges: str | None = None
 
     @property
     def is_active(self) -> bool:
-        """Whether the job's tasks only find the ranges, and make no results."""
+        """True during the sampling run, whose tasks produce no results."""
         return self.is_wanted and self.ranges is None
 
     def keys_max(self, stages: Sequence[StageState], partitions: int) -> int:
-        """How many keys a map may write while the job samples; else 0."""
+        """Return how many keys each map task may write while sampling, or 0 if not sampling."""
         return keys_per_task(partitions, len(stages[0].tasks)) if self.is_active else 0
 
     def found(self, stages: Sequence[StageState]) -> str | None:
-        """The URL of the ranges for `RangesFixed`; None unless that event is due."""
+        """Return the URL for a `RangesFixed` event once sampling is complete, or else None."""
         if not self.is_active or len(stages) < 2 or not stages[1].complete:
             return None
         return next((one.side_results.url for one in stages[1].tasks if one.side_results), "")

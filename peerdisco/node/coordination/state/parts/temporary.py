@@ -1,7 +1,7 @@
-"""`TemporaryResults`: results that stay on the nodes which made them. Pure.
+"""`TemporaryResults`: results that stay on the nodes that produced them. This module is pure.
 
-Such a job is *ready* before it has ended: it lives on, and recomputes results that are lost. Once a
-client may have seen it ready, it stays so.
+Such a job becomes *ready* without ending. It keeps running so that it can recompute results that
+are lost, and clients continue to see it as ready while it does so.
 """
 
 from __future__ import annotations
@@ -13,12 +13,13 @@ from peerdisco.node.coordination.state.tasks import JobTask, TaskKey
 
 @dataclass(slots=True)
 class TemporaryResults:
-    """Whether a job's results are temporary, and since when they can be read.
+    """Records whether a job's results are temporary, and when they became readable.
 
     Attributes:
-        ready_at: The wall time at which they were ready for the first time; 0 before.
-        left_behind: Done tasks as they were when their node was lost, for `absences.py`. It is not
-            in snapshots: without it, a job only starts again.
+        ready_at: The wall time at which the results first became ready, or 0 before that.
+        left_behind: Finished tasks as they were when their node was lost, which `absences.py`
+            restores if the node returns. Snapshots omit this, since losing it only causes a
+            restart.
     """
 
     is_wanted: bool = False
@@ -36,13 +37,13 @@ class TemporaryResults:
         self.ready_at = at
 
     def start_over(self) -> None:
-        """The results are made anew, under other URLs."""
+        """Make the job unready, because its results will be recomputed under different URLs."""
         self.ready_at = 0.0
 
     def lose_holder(self, key: TaskKey, task: JobTask) -> None:
-        """Remember a task whose node is lost, if the URLs of its outputs would end with a restart.
+        """Remember a task whose node is lost, if restarting the job would invalidate its URLs.
 
-        URLs with a digest survive that.
+        That only concerns tasks without a digest, because URLs with a digest survive a restart.
         """
         if self.ready_at and task.available and not task.digest:
             self.left_behind[key] = task

@@ -1,1 +1,1 @@
-"""All that can happen to the state of a job; begin with `apply.py`. Pure."""
+"""The pure functions that apply log events to a job's state. Start reading at `apply.py`."""

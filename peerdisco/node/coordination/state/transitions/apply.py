@@ -1,11 +1,11 @@
-"""`apply`: how each log event changes the state of a job. Pure.
+"""`apply`: the transition function of a job's state machine. This module is pure.
 
-It reads no clock and draws no random number, so the same events give the same state on every voter.
-Repeated and late events are harmless: attempt numbers are used once, the first success of a task
-wins, and after `JobEnded` nothing changes any more, unless the results are withheld.
+It uses no clock and no randomness, so the same events produce the same state on every voter.
+Repeated and late events are harmless: each attempt number is used once, the first success of a task
+wins, and nothing changes after `JobEnded` unless the results are withheld.
 
-The other files here have the transitions of one subject each; `log_events.py` describes the events.
-Which events happen is decided in `scheduling/core.py`.
+The other modules in this package each handle one group of events. `log_events.py` describes the
+events, and `scheduling/core.py` decides which events happen.
 """
 
 from __future__ import annotations
@@ -45,12 +45,12 @@ from peerdisco.node.coordination.state.transitions import attempts, inputs, job,
 
 
 def apply(state: JobState, event: LogEvent) -> None:
-    """Apply an event. One that is late, repeated or impossible changes nothing."""
+    """Apply an event to `state` in place. Late, repeated or impossible events are ignored."""
     if state.ended:
         job.after_end(state, event)
         return
     state.version += 1
-    match event:  # frequent events come first, since each comparison takes time
+    match event:  # The cases are tried in order, so frequent events come first.
         case Assigned():
             attempts.on_assigned(state, event)
         case AttemptEnded():

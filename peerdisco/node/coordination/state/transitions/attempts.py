@@ -1,4 +1,4 @@
-"""How attempts begin and end, and what their success, failure or loss means for a task. Pure."""
+"""Applies the start, success, failure or loss of an attempt to its task. This module is pure."""
 
 from __future__ import annotations
 
@@ -45,10 +45,11 @@ from peerdisco.spec.wire_versions import Feature, supports
 from peerdisco_common.urls import SEGMENT
 
 LOST_ATTEMPTS_MAX = 1000
-"""How many lost attempts stay known: their node may only be unreachable, and report a success."""
+"""How many lost attempts are remembered, in case their node returns and reports a success."""
 
 
 def on_assigned(state: JobState, event: Assigned) -> None:
+    # Attempt numbers only grow, so a number that is not new marks a repeated event.
     if event.attempt <= state.attempts_given or not state.has_task(event.stage, event.task):
         return
     state.attempts_given = event.attempt
@@ -88,6 +89,8 @@ def on_ended(state: JobState, event: AttemptEnded) -> None:
     attempt = state.retire(event.attempt, until, end_state, reason, since=since, timing=timing)
     lost = state.lost_attempts.pop(event.attempt, None)
     if attempt is None:
+        # The attempt is no longer running. A late success of a lost attempt is still useful, but a
+        # late failure is ignored, because the loss has already been counted.
         if lost is None or not isinstance(event.outcome, Finished):
             return
         attempt = lost
@@ -106,13 +109,14 @@ def on_ended(state: JobState, event: AttemptEnded) -> None:
         case Failed(error):
             _failed(state, attempt, error, event.at)
         case InputsLost():
-            if event.outcome != RETURNED:  # a returned attempt costs its task nothing
+            if event.outcome != RETURNED:  # A returned attempt never started, so it is not counted.
                 _inputs_lost(state, attempt, event.outcome, event.at)
         case _:
             assert_never(event.outcome)
 
 
 def _finished(state: JobState, attempt: Attempt, outcome: Finished, at: float) -> None:
+    """Record a successful attempt. If the task is already done, the earlier success wins."""
     task = state.task((attempt.stage, attempt.task))
     if task.done:
         return
@@ -129,8 +133,9 @@ def _finished(state: JobState, attempt: Attempt, outcome: Finished, at: float) -
         may_warn = outcome.item_errors and not state.spec.is_open
         if may_warn and (warning := state.items.about_first_failures(state.history.errors)):
             state.history.warn(at, (warning,), "")
-    # If a task only remade lost outputs, its old side results stay: others have read them.
-    # So do its counters, which count the bad records that these list.
+    # If the task only reproduced its lost outputs, keep its old side results, because other tasks
+    # may have read them. Keep its counters too, which count the bad records that those side results
+    # list.
     is_repeated = outcome.digest == task.digest != "" and not task.is_outdated
     side_results = task.side_results if is_repeated else outcome.side_results
     if side_results:
@@ -165,7 +170,7 @@ def _complete(
     side_results: SideResults | None,
     **changes: object,
 ) -> None:
-    """Mark a task as done, with or without outputs, and stop its other attempts."""
+    """Mark a task as done, stop its other attempts, and update the stages that follow."""
     for other in state.task((attempt.stage, attempt.task)).running:
         state.retire(other, at, AttemptState.STOPPED, "another attempt was first")
     state.idle[attempt.stage].take(attempt.task)
@@ -184,13 +189,15 @@ def _complete(
         state.segments_on[attempt.node] = None
     state.count_done(attempt.stage, attempt.task)
     stage = state.stages[attempt.stage]
-    if not state.is_draft and not earlier.finished_version:  # reruns may each complete a block
+    # Only do this for a first success. Otherwise each rerun would encode a whole block again.
+    if not state.is_draft and not earlier.finished_version:
         state.blocks.finished(attempt.stage, attempt.task, stage.tasks)
     if stage.complete:
         settle(state, attempt.stage, at)
 
 
 def _failed(state: JobState, attempt: Attempt, error: TaskError, at: float) -> None:
+    """Count a failed attempt, and give up on its task if the failure is permanent."""
     before = state.task((attempt.stage, attempt.task))
     count = before.failures.get(error.kind, 0) + 1
     task = state.change_task(
@@ -201,14 +208,18 @@ def _failed(state: JobState, attempt: Attempt, error: TaskError, at: float) -> N
     _record_failure(state, attempt, error, at)
     assert state.spec is not None
     if supports(state.wire, Feature.EVICTIONS) and not state.spec.options.is_nested:
-        name = state.stage_name(attempt.stage)  # on nested jobs, see `resources_of`
+        name = state.stage_name(attempt.stage)  # `resources_of` explains nested jobs.
         if warning := state.reservations.grow(attempt.stage, name, error.reserve_bytes):
             state.history.add_event(at, "", warning)
     is_of_item = state.items is not None and may_be_of_item(error)
-    if is_of_item and state.item_range(attempt.task)[1] > 1:  # the batch is cut into smaller ones
+    # It is unknown which item caused the failure. Completing the task without results makes the
+    # coordinator cut its items into smaller batches.
+    if is_of_item and state.item_range(attempt.task)[1] > 1:
         _complete(state, attempt, at, "", None)
         return
-    if error.out_of_memory:  # the leader decides, since only it knows the number of nodes
+    # Whether this ends the job is decided by the coordinator, because the replicated state does not
+    # know how many nodes there are to try.
+    if error.out_of_memory:
         places = (*task.out_of_memory, (attempt.node, error.node or attempt.node))
         state.change_task(attempt.stage, attempt.task, out_of_memory=places)
         if (is_of_item or state.may_lack(attempt)) and len(places) >= MEMORY_FAILURES:
@@ -222,7 +233,7 @@ def _failed(state: JobState, attempt: Attempt, error: TaskError, at: float) -> N
 
 
 def _record_failure(state: JobState, attempt: Attempt, error: TaskError, at: float) -> None:
-    """Record that an attempt has failed."""
+    """Add a failed attempt to the job's event history and to its error summary."""
     name = state.task_name(attempt.stage, attempt.task)
     origin = f" (in {error.origin})" if error.origin not in error.message else ""
     origin = f" (at {error.place})" if error.place else origin
@@ -238,7 +249,7 @@ def _record_failure(state: JobState, attempt: Attempt, error: TaskError, at: flo
 
 
 def _give_up(state: JobState, attempt: Attempt, error: TaskError, at: float) -> None:
-    """Handle a task's permanent failure: the job fails, or goes on without its input."""
+    """Handle a permanent failure: fail the task's item, skip its input, or fail the job."""
     if state.items is not None and may_be_of_item(error):
         _crash(state, state.items, attempt, state.attributed(attempt, error), at)
         return
@@ -259,7 +270,7 @@ def _give_up(state: JobState, attempt: Attempt, error: TaskError, at: float) -> 
 
 
 def _crash(state: JobState, items: Items, attempt: Attempt, error: TaskError, at: float) -> None:
-    """Make the error of a task with a single item the result of that item."""
+    """Complete a single-item task, and record its error as the item's result."""
     item, _ = state.item_range(attempt.task)
     state.history.warn(at, (f"item {item} has no value: {error.message}",), attempt.node)
     _complete(state, attempt, at, "", None, records_in=1)
@@ -268,7 +279,7 @@ def _crash(state: JobState, items: Items, attempt: Attempt, error: TaskError, at
 
 
 def _avoid(state: JobState, attempt: Attempt) -> None:
-    """Assign the task to other nodes if possible."""
+    """Record that the task should be retried on a different node if possible."""
     task = state.task((attempt.stage, attempt.task))
     if attempt.node not in task.failed_on:
         failed_on = (*task.failed_on, attempt.node)
@@ -276,7 +287,9 @@ def _avoid(state: JobState, attempt: Attempt) -> None:
 
 
 def _inputs_lost(state: JobState, attempt: Attempt, lost: InputsLost, at: float) -> None:
+    """Handle an attempt that could not read its inputs, and rerun their producers if needed."""
     name, producers = state.task_name(attempt.stage, attempt.task), lost.producers
+    # This job cannot recompute its own inputs, so their loss counts as a failure of the task.
     if state.reads_job_inputs((attempt.stage, attempt.task)) and lost != RECOMPUTING:
         error = TaskError(ErrorKind.INPUT, f"no replica of an input of {name} can be read")
         _failed(state, attempt, error, at)
@@ -287,14 +300,17 @@ def _inputs_lost(state: JobState, attempt: Attempt, lost: InputsLost, at: float)
         return
     state.history.add_event(at, attempt.node, "WARNING: [%s] inputs lost", name)
     _count_loss(state, attempt, "its inputs were lost", at, starved=True)
-    if not producers:  # nothing is lost, only unreachable for this node
+    if not producers:  # Nothing is known to be lost, but this node cannot reach it.
         _avoid(state, attempt)
     before = state.stages[attempt.stage - 1].tasks
     for number in producers:
-        # A task that ran again since the attempt was assigned has new outputs.
+        # If the producer has finished again since this attempt was assigned, the report is about
+        # its old outputs, and must not discard the new ones.
         if 0 <= number < len(before) and before[number].finished_version <= attempt.version:
             lose(state, (attempt.stage - 1, number))
-    if producers or not state.reads_bundles(attempt.stage):  # thousands may miss the same node
+    # Skip the scan of all tasks if nothing was lost. In a bundled stage, thousands of attempts may
+    # report the same unreachable node.
+    if producers or not state.reads_bundles(attempt.stage):
         reopen_lost(state, at)
 
 

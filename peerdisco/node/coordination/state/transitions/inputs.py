@@ -1,4 +1,4 @@
-"""How a job learns what it reads: its inputs, its items, the ranges of its keys. Pure."""
+"""Records a job's inputs, its items and its key ranges. This module is pure."""
 
 from __future__ import annotations
 
@@ -34,9 +34,9 @@ def on_listed(state: JobState, event: InputsListed) -> None:
 
 
 def _forget_inputs(state: JobState) -> None:
-    """Discard the inputs that an earlier coordinator has listed, and everything based on them.
+    """Discard an earlier coordinator's incomplete input list, and all work that is based on it.
 
-    The tags may have changed since.
+    The list cannot be continued, because the input tags may have changed in the meantime.
     """
     state.forget_tasks()
     state.inputs, state.input_nodes = InputList(), ()
@@ -54,7 +54,10 @@ def on_ranges_fixed(state: JobState, event: RangesFixed) -> None:
 
 
 def check_failed_inputs(state: JobState) -> None:
-    """End the job if it lacks too many inputs, once their number is known."""
+    """Set the job's fatal error if too many inputs have failed.
+
+    The limit is a fraction, so it is only checked once the input list is complete.
+    """
     if state.spec is not None and not state.lacks_inputs and not state.fatal_error:
         inputs = state.inputs or ()
         state.fatal_error = state.failed_inputs.too_many(state.spec, inputs, state.stages)

@@ -1,4 +1,4 @@
-"""The life of a job as a whole: its submission, its coordinators, a restart, its end. Pure."""
+"""Applies job-wide events: submission, elections, restart and end. This module is pure."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ from peerdisco.spec.counters import unpacked
 from peerdisco.spec.wire_versions import Feature, supports
 
 COORDINATORS_MAX = 100
-"""How many changes of the coordinator are remembered."""
+"""The number of coordinator changes that are kept for display."""
 ALL_PAUSED = "WARNING: all nodes that can run this job are paused; it waits until one is resumed"
 RESTARTED = (
     "WARNING: no node of the job's release is left to run it; all tasks run again on the newer "
@@ -73,7 +73,9 @@ def on_calls_counted(state: JobState, event: CallsCounted) -> None:
 
 def on_restarted(state: JobState, event: JobRestarted) -> None:
     if event.wire > state.wire:
-        if state.items is None:  # results of items do not depend on each other
+        # Results must not mix the work of two releases. Items are exempt, because their results are
+        # independent of each other.
+        if state.items is None:
             state.forget_tasks()
         state.wire, state.logged_results, state.results = event.wire, (), ()
         state.temporary.start_over()
@@ -81,9 +83,14 @@ def on_restarted(state: JobState, event: JobRestarted) -> None:
 
 
 def check_bad_records(state: JobState) -> None:
-    """Judge a count over all stages so far, and a share in each stage that is complete."""
+    """Set the job's fatal error if it exceeds `max_bad_records`.
+
+    An absolute limit applies to the total of all stages so far. A fractional limit applies to each
+    stage separately, once that stage is complete.
+    """
     if state.spec is None or not (limit := state.spec.options.max_bad_records):
         return
+    # A sampling run or a first round will be discarded, so its bad records do not count.
     is_discarded = state.sampling.is_active or any(one.has_findings for one in state.stages)
     if state.fatal_error or is_discarded:
         return
@@ -114,7 +121,7 @@ def _tally(state: JobState, number: int) -> Tally:
 
 
 def offer_temporary_results(state: JobState, at: float) -> None:
-    """Let a job with temporary results be ready, as soon as it is complete."""
+    """Make a job with temporary results ready once it is complete, without ending it."""
     if state.temporary.is_awaited and not (state.fatal_error or state.ended) and state.complete:
         state.temporary.become_ready(at)
         state.results = state.final_results()
@@ -122,7 +129,8 @@ def offer_temporary_results(state: JobState, at: float) -> None:
 
 
 def on_ended(state: JobState, event: JobEnded) -> None:
-    # A job that cannot recompute its temporary results has failed; a killed one has not.
+    # A job that served temporary results stays ready when it is killed. It only fails if it ends
+    # with an error, such as being unable to recompute them.
     has_failed = event.error is not None and supports(state.wire, Feature.CHECKSUMS)
     was_ready = state.keeps_results and not has_failed
     state.phase = JobPhase.DEAD if event.phase is JobPhase.ACTIVE else event.phase
@@ -134,7 +142,7 @@ def on_ended(state: JobState, event: JobEnded) -> None:
         close_reopened(state)
     if event.cause and supports(state.wire, Feature.AUTHORS):
         state.history.add_event(event.at, "", "Killed %s", event.cause)
-    if was_ready:  # clients have seen the job ready, so it stays ready
+    if was_ready:  # Clients have seen the job ready, so it stays ready.
         state.phase, state.ended_at = JobPhase.READY, state.temporary.ready_at
         why = f": {event.error.message}" if event.error else ""
         state.history.add_event(event.at, "", "The temporary results are deleted%s", why)
@@ -153,25 +161,29 @@ def on_ended(state: JobState, event: JobEnded) -> None:
 
 
 def after_end(state: JobState, event: LogEvent) -> None:
+    """Apply an event to an ended job, ignoring all but `ResultsWithheld` and the end after it."""
     if state.is_withheld and isinstance(event, JobEnded):
         state.version, state.is_withheld = state.version + 1, False
         on_ended(state, event)
     elif state.phase is JobPhase.READY and isinstance(event, ResultsWithheld):
         state.version += 1
         if not state.is_withheld:
-            state.history.withdraw_event()  # the READY event
+            state.history.withdraw_event()  # Remove the READY event.
         state.is_withheld = True
         state.history.add_event(event.at, "", "WARNING: %s", event.why)
 
 
 def _announce_ready(state: JobState, at: float) -> None:
-    """Announce that the job has its results."""
+    """Add the READY event to the job's history."""
     _announce_reuse(state, at)
     state.history.add_event(at, "", "READY: Job done in %.3f s", at - state.submitted_at)
 
 
 def _announce_reuse(state: JobState, at: float) -> None:
-    """Record how much a job has reused; at its end, so that no other event displaces it."""
+    """Add an event that reports how many tasks were reused.
+
+    It is added at the end of the job, so that later events cannot push it out of the history.
+    """
     if state.reuse is None or state.items is not None or state.is_draft or not state.stages:
         return
     counts = []

@@ -1,4 +1,7 @@
-"""Lost outputs, and which of their tasks run again. Pure."""
+"""Marks outputs as lost, and decides which tasks must run again. This module is pure.
+
+Recomputation is lazy: a task whose outputs are lost stays done until something needs them.
+"""
 
 from __future__ import annotations
 
@@ -20,7 +23,7 @@ def on_outputs_lost(state: JobState, event: OutputsLost) -> None:
 
 
 def on_released(state: JobState, event: OutputsReleased) -> None:
-    """Mark released outputs as unavailable. No task waits for them, so none is re-opened."""
+    """Mark released outputs as unavailable. No task is waiting for them, so none is reopened."""
     if not 0 <= event.stage < len(state.stages):
         return
     stage = state.stages[event.stage]
@@ -34,7 +37,7 @@ def on_released(state: JobState, event: OutputsReleased) -> None:
 
 
 def lose_node(state: JobState, node: str, at: float) -> None:
-    """Lose all outputs that only this node has."""
+    """Mark the outputs that only `node` held as lost, and rerun the tasks that are still needed."""
     if node not in state.segments_on:
         return
     del state.segments_on[node]
@@ -47,21 +50,22 @@ def lose_node(state: JobState, node: str, at: float) -> None:
 
 
 def lose(state: JobState, key: TaskKey) -> None:
-    """Mark a task's outputs as unreadable, unless it is void: such a task must never run."""
+    """Mark a task's outputs as unavailable. Void tasks are exempt, because they must never run."""
     state.change_task(*key, available=state.task(key).is_void)
 
 
 def reopen_lost(state: JobState, at: float, wanted: Sequence[TaskKey] = ()) -> None:
-    """Re-open, from the last stage to the first, each done task whose lost outputs are needed.
+    """Reopen each finished task whose outputs are lost and still needed.
 
-    Outputs are needed by the tasks of the next stage that are not done. A task that is re-opened
-    needs its own inputs again, so the walk goes against the flow and each stage is settled before
-    its producers are looked at. Of the last opened stage everything is needed, and so are the
-    outputs that are `wanted` by readers outside the job.
+    An output is needed if an unfinished task of the next stage reads it, if it belongs to the last
+    open stage, or if its task is listed in `wanted` for a reader outside the job.
     """
+    # A reopened task needs its own inputs again. Going from the last stage to the first lets that
+    # propagate through all stages in one pass.
     for number, stage in reversed(list(enumerate(state.stages))):
         needed: Sequence[int] = range(len(stage.tasks))
-        if state.reads_bundles(number + 1):  # bundles do not say which labels a task has
+        if state.reads_bundles(number + 1):
+            # The log lacks the labels of bundled outputs, so any reader may need any of them.
             following = state.stages[number + 1]
             waiting = (not (task.done or task.is_scan) for task in reversed(following.tasks))
             is_read = stage.lacks_sums or (following.done < len(following.tasks) and any(waiting))
@@ -82,7 +86,7 @@ def reopen_lost(state: JobState, at: float, wanted: Sequence[TaskKey] = ()) -> N
 
 
 def close_reopened(state: JobState) -> None:
-    """Let the re-opened tasks of a job that is ready be done: nothing needs their outputs."""
+    """Mark the reopened tasks of a ready job as done, because nothing needs their outputs now."""
     for stage, idle in enumerate(state.idle):
         for number in [one for one in idle if state.task((stage, one)).is_reopened]:
             idle.take(number)
@@ -93,7 +97,7 @@ def close_reopened(state: JobState) -> None:
 def _needed_by(
     readers: Sequence[JobTask], grouping: Grouping, producers: Sequence[JobTask]
 ) -> list[int]:
-    """Producers of which some reader that is not done reads anything, each once."""
+    """Return the numbers of the producers whose outputs an unfinished reader needs."""
     waiting = [task for task in readers if not (task.done or task.is_scan)]
     if grouping not in READING_ALL:
         return list(dict.fromkeys(number for task in waiting for number, _ in task.sources))

@@ -1,6 +1,6 @@
-"""Notices that a task has made another version, and applies the revisions of later stages. Pure.
+"""Detects that a rerun task produced different outputs, and revises the later stages.
 
-`revision.py` says what a revision changes.
+`revision.py` explains revisions and computes them. This module applies them, and is pure.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from peerdisco.spec.wire_versions import Feature, supports
 
 
 def note_outputs(state: JobState, number: int, task: JobTask) -> None:
-    """After a task's new outputs, bundle its stage if it is large, and outdate its sums."""
+    """Handle a task's new outputs: bundle its stage if appropriate, and mark the sums as stale."""
     stage = state.stages[number]
     is_large = len(stage.tasks) > TASKS_LISTED_MAX or any(one.count for one in task.outputs)
     if stage.is_bundled or ((is_large or state.has_auto_partitions) and state.may_bundle(number)):
@@ -33,7 +33,7 @@ def note_outputs(state: JobState, number: int, task: JobTask) -> None:
 def compare(
     state: JobState, key: TaskKey, digest: str, side_results: SideResults | None, at: float
 ) -> None:
-    """If a task has made another version than before, the stages after it are outdated."""
+    """Mark all later stages as outdated if a task's outputs or side results have changed."""
     earlier, later = state.task(key), state.stages[key[0] + 1 :]
     if not earlier.digest or (digest, side_results) == (earlier.digest, earlier.side_results):
         return
@@ -44,11 +44,12 @@ def compare(
         stage.runs_again |= side_results != earlier.side_results
     versions = side_results, earlier.side_results
     if side_results != earlier.side_results and any(one and one.contributed for one in versions):
-        _stop_after(state, key[0], at)  # they were told of contributions that are gone
+        # The assignments of later stages describe contributions that no longer exist.
+        _stop_after(state, key[0], at)
 
 
 def revise_stage(state: JobState, number: int, at: float) -> None:
-    """Let a stage read the version of the outputs that the one before it has now."""
+    """Regroup a stage for the previous stage's current outputs, and reset the affected tasks."""
     before, stage = state.stages[number - 1], state.stages[number]
     scans = scan_groups(state, number)
     revision = revise(state.steps[number], before, stage, scans, auto=state.has_auto_partitions)
@@ -56,7 +57,8 @@ def revise_stage(state: JobState, number: int, at: float) -> None:
     begun = sum(stage.tasks[one].done or bool(stage.tasks[one].running) for one in affected)
     for lost, attempt in list(state.lost_attempts.items()):
         if attempt.stage == number and attempt.task in affected:
-            del state.lost_attempts[lost]  # its success would come from the earlier version
+            # A late success of this attempt would be based on the old inputs.
+            del state.lost_attempts[lost]
     if any((put := stage.tasks[one].side_results) and put.keys for one in revision.outdated):
         _stop_after(state, number, at)
     for task, found in revision.outdated.items():
@@ -76,7 +78,10 @@ def revise_stage(state: JobState, number: int, at: float) -> None:
 
 
 def _stop_after(state: JobState, stage: int, at: float) -> None:
-    """Stop the attempts of later stages, whose `get` would miss what outdated tasks have put."""
+    """Stop the attempts of all stages after `stage`, because its side results are changing.
+
+    Their `get` calls would otherwise miss the values of the outdated tasks.
+    """
     if supports(state.wire, Feature.REVISED_PUTS):
         for number, attempt in sorted((state.attempts | state.lost_attempts).items()):
             if attempt.stage > stage:
@@ -85,10 +90,10 @@ def _stop_after(state: JobState, stage: int, at: float) -> None:
 
 
 def _undo(state: JobState, key: TaskKey, at: float) -> None:
-    """Discard all that a task has done, but keep its digest to compare with the next one."""
+    """Discard a task's work, but keep its digest for comparison with the next run."""
     for attempt in state.task(key).running:
         state.retire(attempt, at, AttemptState.STOPPED, INPUTS_CHANGED)
-    if state.task(key).is_skipped:  # its input gets another chance, here or in another stage
+    if state.task(key).is_skipped:  # Its input is retried, here or in another stage.
         state.change_task(*key, is_skipped=False)
         state.stages[key[0]].skipped -= 1
         state.failed_inputs.retry_one()
@@ -100,7 +105,7 @@ def _undo(state: JobState, key: TaskKey, at: float) -> None:
 
 
 def _make_void(state: JobState, key: TaskKey, at: float) -> None:
-    """Make a task whose inputs are no longer made count as if it had never existed."""
+    """Neutralize a task whose input group no longer exists: it is done and has no outputs."""
     _undo(state, key, at)
     compare(state, key, NO_OUTPUTS, None, at)
     note_outputs(state, key[0], state.change_task(key[0], key[1], **VOID))
@@ -109,17 +114,19 @@ def _make_void(state: JobState, key: TaskKey, at: float) -> None:
 
 
 def _append(state: JobState, stage: int, groups: Sequence[InputGroup]) -> None:
-    """Add tasks to a stage. Their first outputs count as a change for the next stage."""
+    """Add a task to a stage for each of the new input groups."""
     tasks = state.stages[stage].tasks
     state.blocks.grows(stage, len(tasks))
     for found in groups:
         state.idle[stage].untried[len(tasks)] = None
+        # With this digest, `compare` treats the task's first outputs as a change, so that the next
+        # stage is revised too.
         new = {"passed_on": True, "digest": NO_OUTPUTS, "is_outdated": True}
         tasks.append(msgspec.structs.replace(found.task(), **new))
 
 
 def _why_again(state: JobState, stage: int, changed: Sequence[int], begun: int) -> str:
-    """The warning that a stage's tasks run again, since their inputs have changed."""
+    """Return the warning that tasks of a stage run again because their inputs have changed."""
     what = "side results of an earlier stage"
     if changed:
         others = f" and {len(changed) - 1} more" if len(changed) > 1 else ""

@@ -1,4 +1,4 @@
-"""How stages open, gain tasks, become complete and are repeated. Pure."""
+"""Opens stages, adds tasks to them, and completes or repeats them. This module is pure."""
 
 from __future__ import annotations
 
@@ -69,12 +69,14 @@ def on_opened(state: JobState, event: StageOpened) -> None:
     state.stages.append(StageState(tasks, event.at, opened_version=state.version))
     state.idle.append(Idle(range(len(tasks))))
     _announce(state, event.stage, event.at)
-    if state.temporary.ready_at and state.complete:  # they were recomputed, and are none now
+    # If temporary results were being recomputed and the last stage now has no tasks, no task will
+    # finish and update the results.
+    if state.temporary.ready_at and state.complete:
         state.results = state.final_results()
 
 
 def _parts_to_group(state: JobState) -> list[TaskOutput]:
-    """The parts that the next stage groups: outputs of the last stage, or the job's inputs."""
+    """Return the last open stage's outputs, or the job's inputs if no stage is open yet."""
     if not state.stages:
         inputs = state.inputs or ()
         if state.sampling.is_active:
@@ -112,7 +114,10 @@ def grow_first_stage(state: JobState, at: float) -> None:
 
 
 def pass_on(state: JobState, stage: int, number: int) -> None:
-    """Give the outputs of a task that is done to tasks of a concurrent stage, old or new."""
+    """If the next stage is concurrent, distribute a finished task's outputs to its tasks.
+
+    Tasks are created for input groups that do not exist yet.
+    """
     following, task = stage + 1, state.task((stage, number))
     if following == len(state.stages) or not state.is_concurrent(following) or task.passed_on:
         return
@@ -132,6 +137,7 @@ def on_summed(state: JobState, event: OutputsSummed) -> None:
     if not 0 <= event.stage < len(state.stages):
         return
     stage = state.stages[event.stage]
+    # If a task has produced new outputs since the nodes were asked, the sums are stale.
     if stage.lacks_sums and stage.changes == event.changes:
         stage.sums, stage.lacks_sums = event.sums, False
         if stage.complete:
@@ -139,14 +145,17 @@ def on_summed(state: JobState, event: OutputsSummed) -> None:
 
 
 def settle(state: JobState, stage: int, at: float) -> None:
-    """Settle the next stage's tasks after a stage is complete; that may complete it too."""
+    """Finalize the next stage's task list after `stage` has become complete.
+
+    That may complete the next stage too, in which case the stages after it are settled in turn.
+    """
     is_revised = False
     for number in range(stage, len(state.stages)):
         state.history.add_event(at, "", "Stage %s finished", state.stage_name(number))
         if number + 1 == len(state.stages):
             may_change = state.temporary.ready_at and supports(state.wire, Feature.CHECKSUMS)
             if may_change and state.complete:
-                state.results = state.final_results()  # temporary results were recomputed
+                state.results = state.final_results()  # The temporary results were recomputed.
             break
         following = state.stages[number + 1]
         if must_start_over(following):
@@ -158,12 +167,12 @@ def settle(state: JobState, stage: int, at: float) -> None:
         following.is_growing = following.is_outdated = following.runs_again = False
         if was_complete or not following.complete:
             break
-    if is_revised:  # tasks that begin again may need outputs that are lost
+    if is_revised:  # The tasks that run again may need outputs that have been lost.
         reopen_lost(state, at)
 
 
 def on_repeated(state: JobState, event: StageRepeated) -> None:
-    """Discard a stage's round and open the next one; see `repetition.py`."""
+    """Discard a stage and all later stages, and open the stage again. See `repetition.py`."""
     number, at = event.stage, event.at
     if stage_to_repeat(state) != number:
         return
@@ -178,12 +187,12 @@ def on_repeated(state: JobState, event: StageRepeated) -> None:
     on_opened(state, StageOpened(number, at))
     stage = state.stages[number]
     stage.findings = found
-    stage.released = state.attempts_given  # nodes delete the earlier round's outputs
-    reopen_lost(state, at)  # the tasks need their inputs again
+    stage.released = state.attempts_given  # Lets nodes delete the earlier round's outputs.
+    reopen_lost(state, at)  # The stage's tasks need their inputs again.
 
 
 def _announce(state: JobState, stage: int, at: float) -> None:
-    """Announce that a stage has its tasks."""
+    """Add the stage's number of tasks to the job's event history."""
     tasks = len(state.stages[stage].tasks)
     message = "Stage %s scheduled with %d tasks"
     if state.stages[stage].is_growing:
