@@ -1,4 +1,14 @@
-"""A job's replicated state, its scheduler, and the coordinator that drives both."""
+"""Job coordination: accepts jobs, schedules their tasks, and archives them when they end.
+
+There is no master node. Each job has its own small Raft group, whose leader is the job's
+*coordinator*, and a *job record* in the DHT that lists the group's voters.
+
+- `jobs.py` submits, finds and stops jobs from any node.
+- `job_groups.py` hosts this node's Raft groups, and `leader/` drives the jobs that it leads.
+- `state/` is the state machine that a group replicates.
+- `scheduling/` makes the coordinator's decisions. Its `core.py` explains the protocol.
+- `agent/` requests tasks from the coordinators, and runs them on this node.
+"""
 
 from importlib import import_module
 from typing import TYPE_CHECKING
@@ -44,7 +54,7 @@ __all__ = [
 ]
 
 _OF_NODES = {"Coordination": "service", "Ports": "ports", "owner_of": "job_records"}
-"""Names that are imported lazily: inline jobs use `state/` without a node's libraries."""
+"""Names that are imported lazily, so that inline jobs can use `state/` without node libraries."""
 
 if not TYPE_CHECKING:  # hidden from type checkers, so that they still report unknown names
 

@@ -1,7 +1,8 @@
-"""The methods that nodes call on each other about jobs, and how to call and serve one.
+"""The RPC methods that nodes use for jobs, and helpers to call and serve them.
 
-Their names and bytes never change: a cluster may run several releases. Methods of a coordinator
-are called through `leader_client.py`, and their response is the body of a `Response`.
+Method names and encodings must stay compatible, because a cluster may run several releases. A
+coordinator's methods are called through `leader_client.py`, and their results are wrapped in a
+`Response`.
 """
 
 from __future__ import annotations
@@ -59,7 +60,7 @@ J = TypeVar("J", bound=JobRequest)
 # Methods of any node.
 FORM = Method("job/form", Form, Response)
 JOIN = Method("job/join", Form, Response)
-"""`FORM` for jobs above wire version 1. The first release does not serve it, so it cannot join."""
+"""`FORM` for jobs above wire version 1. The first release lacks it, and so cannot join them."""
 OVER = Method("job/over", Over, Response)
 LIST = Method("job/list", Nothing, JobSummaries)
 AWAIT_LIST = Method("job/await_list", Nothing, JobSummaries)
@@ -74,7 +75,7 @@ START = Method("job/start", Start, Nothing)
 PACK = Method("job/pack", JobRequest, bytes)
 KILL = Method("job/kill", Kill, Nothing)
 KEPT = Method("job/kept", JobRequest, Nothing)
-"""Responds once the finished tasks of a job that can be resumed are written."""
+"""Responds once a resumable job's finished tasks have been saved."""
 STATUS = Method("job/status", StatusRequest, JobStatus)
 OUTPUTS = Method("job/outputs", OutputsRequest, KeptOutputs)
 INPUTS = Method("job/inputs", InputsRequest, MoreInputs)
@@ -91,7 +92,7 @@ HEARTBEAT = Method("job/exchange", Heartbeat, HeartbeatResponse)
 
 
 def form_method(wire: int) -> Method[Form, Response]:
-    """The method that asks a node to join the group of a job of this wire version."""
+    """Return the method that asks a node to join a group with this wire version."""
     return JOIN if supports(wire, Feature.VERSIONED_GROUPS) else FORM
 
 
@@ -102,7 +103,7 @@ async def call(rpc: Peers, node: str, method: Method[Q, A], request: Q, timeout_
 
 
 async def notify(rpc: Peers, node: str, method: Method[Q, A], request: Q, timeout_s: float) -> None:
-    """Send a request that may be lost, and ignore the response."""
+    """Send a request once, and ignore both its response and network errors."""
     try:
         await rpc.call(node, method.name, pack(request), timeout=timeout_s)
     except OSError as error:
@@ -110,7 +111,7 @@ async def notify(rpc: Peers, node: str, method: Method[Q, A], request: Q, timeou
 
 
 def serve(rpc: Peers, method: Method[Q, A], handler: Callable[[str, Q], Awaitable[A]]) -> None:
-    """Serve a method. The handler gets the calling node and its request."""
+    """Register a handler for a method. It receives the caller's node id and the request."""
 
     async def respond(node: str, body: bytes) -> bytes:
         return pack(await handler(node, unpack(body, method.request)))

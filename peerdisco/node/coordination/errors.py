@@ -1,4 +1,4 @@
-"""Errors of requests about jobs. Pure."""
+"""The errors that requests about jobs can raise. This module is pure."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ class JobRefused(PeerdiscoError):
 
 
 class NoNodeFits(JobRefused):
-    """No node of the cluster has what the tasks of a stage ask for."""
+    """No node in the cluster has the resources that the job's tasks require."""
 
 
 class JobUnreachable(TimedOut):
@@ -26,8 +26,8 @@ class JobUnreachable(TimedOut):
 
 
 class JobLost(JobRefused, JobUnreachable):
-    """Most voters of the job are lost, so waiting does not help; the message says what does."""
+    """Most of the job's voters are lost, so retrying is futile. The message lists remedies."""
 
 
 class JobOver(Exception):
-    """The job has ended and its group is dissolved: see the archive."""
+    """The job has ended and its Raft group no longer exists. The caller should read the archive."""

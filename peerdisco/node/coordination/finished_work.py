@@ -1,9 +1,10 @@
-"""`FinishedWork`: what a job that has failed or was killed leaves for one that resumes it.
+"""`FinishedWork`: saves the finished tasks of a failed or killed job, so that it can be resumed.
 
-Its finished tasks become entries, in a tag for each stage (`output_cache/`). Results are blobs,
-which these tags keep. Other outputs stay on their nodes, as segments of the job that has made them.
-That job's record lists the tags, and nodes keep its segments while one of them exists and has not
-expired (`leftovers.py`). For the same reason a purge may leave its parts in a folder
+Each finished task becomes an entry in a tag for its stage (`output_cache/`). Final results are
+blobs, which these tags protect from garbage collection. Intermediate outputs stay on their nodes,
+as segments of the job that produced them. That job's record lists the tags as its *keepers*, and
+nodes keep its segments while any keeper exists and has not expired (`agent/leftovers.py`). In the
+same way, keepers can make a purge leave a job's files in its output directory
 (`output_folders.py`).
 """
 
@@ -25,14 +26,14 @@ from peerdisco_dht.pacing import in_steps
 
 
 class FinishedWork:
-    """Writes, finds and deletes the finished tasks of jobs. Methods raise storage failures."""
+    """Saves, finds and deletes the resumable tasks of jobs. Methods raise storage errors."""
 
     def __init__(self, ports: Ports, job_records: JobRecords) -> None:
         self._ports = ports
         self._job_records = job_records
 
     async def keep(self, state: JobState) -> None:
-        """Write the entries of a job that has ended, whose results are blobs. Idempotent."""
+        """Save an ended job's finished tasks. Its results must already be blobs. Idempotent."""
         spec, finished = state.spec, finished_tasks(state)
         assert spec is not None
         keepers: dict[str, dict[Keeper, None]] = {}
@@ -54,25 +55,28 @@ class FinishedWork:
             await self._job_records.add_keepers(job, tuple(some))
 
     async def _inherited(self, spec: JobSpec, stage: int) -> dict[bytes, StoredTask]:
-        """Read the entries of the job that `spec` resumes, so that a second failure loses none."""
+        """Return the entries of the job that `spec` resumes.
+
+        They are saved again with this job's own entries, so that a second failure loses no work.
+        """
         if spec.reuse is None or not spec.reuse.resumes or stage >= spec.reuse.resumed_stages:
             return {}
         found = await self._ports.entries.read(resume_tag(spec.reuse.resumes, stage))
         return {key: _with_maker(one, spec.reuse.resumes) for key, one in found.items()}
 
     async def stages(self, job: JobStatus) -> list[str]:
-        """Return the names of the stages for which a job has left entries."""
+        """Return the names of the stages for which a job has saved tasks."""
         stages = enumerate(job.stages if job.resumable_until else ())
         exists = self._ports.tags.exists
         return [one.name for number, one in stages if await exists(resume_tag(job.name, number))]
 
     async def drop(self, job: JobStatus) -> None:
-        """Delete the entries of a job. Idempotent."""
+        """Delete a job's saved tasks. This is idempotent."""
         for stage in range(len(job.stages) if job.resumable_until else 0):
             await self._ports.entries.drop(resume_tag(job.name, stage))
 
     async def needed_until(self, record: JobRecord) -> float:
-        """The wall time until which entries refer to the segments of a job; 0 if none does."""
+        """Return the wall time until which saved tasks refer to a job's segments, or 0."""
         for keeper in sorted(record.keepers, key=lambda one: -one.until):
             if keeper.until > self._ports.wall_time() and await self._ports.tags.exists(keeper.tag):
                 return keeper.until
@@ -85,6 +89,6 @@ def _with_maker(stored: StoredTask, job: str) -> StoredTask:
 
 
 def _job_with_segments(stored: StoredTask) -> str:
-    """The job in whose directory the outputs of an entry are; empty if they are blobs."""
+    """Return the job whose directory holds an entry's outputs, or "" if they are blobs."""
     url = next((one.url for one in stored.outcome.outputs if one.url.startswith(SEGMENT)), "")
     return job_of(split_segment_url(url)[1].split("/")[1]) if url else ""

@@ -15,7 +15,10 @@ from peerdisco.node.coordination.state.view import done_batches, without_items
 
 
 class ItemJobs:
-    """Adds items and reads results. Raises as `Jobs` does, and JobRefused for other jobs."""
+    """Adds items to jobs and reads their results.
+
+    Methods raise the same errors as `Jobs`, and JobRefused if the job is not a job over items.
+    """
 
     def __init__(self, ports: Ports, config: CoordinationConfig, jobs: Jobs) -> None:
         self._config = config
@@ -23,7 +26,7 @@ class ItemJobs:
         self._leader_client = LeaderClient(ports, config)
 
     async def add(self, request: AddItems) -> bool:
-        """Add items; return whether the job has them now. If not, it will never take them."""
+        """Append items to a job. Return True if it has them now, or False if it never will."""
         try:
             route = self._jobs.route(request.job)
             found = await self._leader_client.call(calls.ADD_ITEMS, request, route)
@@ -38,7 +41,7 @@ class ItemJobs:
         return is_taken
 
     async def done(self, request: DoneRequest) -> DoneBatches:
-        """Wait for newly finished batches, and return them; also returns at the timeout."""
+        """Return newly finished batches, waiting up to the request's timeout for one."""
         config = self._config
         try:
             found = await self._leader_client.call(
@@ -53,7 +56,7 @@ class ItemJobs:
         return _checked(request.job, found)
 
     async def first_lost(self, job: str) -> DoneBatch | None:
-        """Find the first item that has no result because its worker was lost."""
+        """Return the first reported item whose worker was lost, or None if there is none."""
         after = 0
         while True:
             page = await self.done(DoneRequest(job, after))

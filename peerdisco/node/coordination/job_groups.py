@@ -1,9 +1,11 @@
-"""`JobGroups`: the Raft groups of jobs on this node, and the coordinators of those that it leads.
+"""`JobGroups`: hosts this node's share of the jobs' Raft groups.
 
-It joins a group on request, and runs a coordinator while this node leads. It deletes a group when
-the job is over: when it is notified, or when a sweep finds that the job record says so. After a
-restart it reads each job record before it reopens the group. It also receives the calls that only a
-coordinator can serve, and responds with the leader if that is another node.
+A node joins a job's group on request, and runs a `Coordinator` whenever it leads the group.
+Requests for a coordinator arrive here, and are redirected if another node is the leader.
+
+The job record is the authority on whether a group should exist. A node deletes its copy of a group
+when it is notified that the job is over, or when a periodic sweep reads that in the record. After a
+restart, it reads each record before it reopens the group.
 """
 
 from __future__ import annotations
@@ -58,13 +60,13 @@ from peerdisco_election import CorruptLog, Group
 logger = logging.getLogger(__name__)
 
 FAULTS_MAX = 3
-"""Crashes of a job's coordinator on this node after which the job fails."""
+"""A job fails once its coordinator has crashed this many times on one node."""
 OVER_REMEMBERED_MAX = 4096
-"""Ended jobs that stay known, so that a late message does not start them again."""
+"""The number of ended jobs to remember, so that a late message cannot recreate their groups."""
 
 
 class _Role(enum.Enum):
-    """A node's role in a job: a voter of its group, or not; or the job is over."""
+    """What a job record says about this node: it is a voter, it is not, or the job is over."""
 
     VOTER = enum.auto()
     NON_VOTER = enum.auto()
@@ -73,9 +75,11 @@ class _Role(enum.Enum):
 
 @dataclass(slots=True)
 class _Hosted(JobGroup):
-    """A group on this node.
+    """This node's copy of one job's group.
 
-    `moved` rings when the leader or the coordinator changes; `faults` counts crashed coordinators.
+    Attributes:
+        moved: Rings when the leader or the coordinator changes.
+        faults: The number of times that the job's coordinator has crashed on this node.
     """
 
     moved: Bell = field(default_factory=Bell)
@@ -89,9 +93,10 @@ class _Hosted(JobGroup):
 
 
 class JobGroups:
-    """All groups of jobs on this node.
+    """Manages all job groups on this node.
 
-    `on_over` is called when a job is over, and `on_archived` only on the node of its coordinator.
+    `on_over` is called on every node that learns that a job is over. `on_archived` is only called
+    on the node whose coordinator archived the job.
     """
 
     def __init__(
@@ -116,7 +121,7 @@ class JobGroups:
         ports.on_forgetting(self.job_records.forget)
         self._spawn: Spawn | None = None
         self.ended: Counter[str] = Counter()
-        """How many jobs have ended while this node coordinated them, by their phase."""
+        """The number of jobs that have ended while this node coordinated them, by phase."""
 
     async def run(self) -> None:
         """Maintain the groups until cancelled."""
@@ -133,13 +138,13 @@ class JobGroups:
         return None if hosted is None else (hosted.group.leader or "", hosted.group.voters)
 
     def active(self) -> list[str]:
-        """The unfinished jobs that this node coordinates."""
+        """Return the names of the unfinished jobs that this node coordinates."""
         return [job for job, one in self._hosted.items() if one.coordinator and not one.has_ended]
 
     # Joining and leaving groups.
 
     async def form(self, request: Form) -> Response:
-        """Join a group, unless it exists here already or its job is over."""
+        """Join a job's group. This does nothing if the node has joined or the job is over."""
         job = request.job
         if job in self._over:
             return Response(ResponseCode.UNKNOWN)
@@ -152,13 +157,14 @@ class JobGroups:
             )
         is_late = not (request.campaign or request.candidate or job in self._hosted)
         if is_late and await self.job_records.may_be_over(job):
-            # This node may have deleted the group, and its votes with it.
+            # This node may have deleted the group, and its votes with it. If it joined again,
+            # it could vote twice in one term.
             return Response(ResponseCode.UNKNOWN)
         try:
             async with self._forming.setdefault(job, asyncio.Lock()):
                 await self._join(request)
         except CorruptLog as error:
-            # A voter with a new log would have forgotten its votes.
+            # Do not replace the damaged log. A voter with a new log would have forgotten its votes.
             return Response(ResponseCode.DAMAGED, reason=str(error))
         finally:
             self._forming.pop(job, None)
@@ -197,13 +203,16 @@ class JobGroups:
         hosted.task = self._spawn(self._lead(hosted))
 
     async def over(self, job: str, *, may_keep: bool = False) -> None:
-        """Delete a job's group here, and through `on_over` its attempts and files; see `Over`."""
+        """Delete a finished job's group here, and have `on_over` delete its attempts and files.
+
+        See `Over` for `may_keep`.
+        """
         self._over[job] = None
         await self._leave(job)
         self._on_over(job, may_keep)
 
     async def _leave(self, job: str) -> None:
-        """Delete a group, but not the job: other nodes may continue it."""
+        """Delete this node's copy of a group. The job may continue on other nodes."""
         hosted = self._hosted.pop(job, None)
         if hosted is not None:
             if hosted.task is not None and hosted.task is not asyncio.current_task():
@@ -211,7 +220,7 @@ class JobGroups:
             await self._ports.groups.dissolve(PREFIX + job)
 
     async def _reopen(self) -> None:
-        """Reopen the groups in the store, each once its job record says that it is active."""
+        """Reopen the stored groups after a restart, retrying until all job records were read."""
         names = (name for name in self._ports.groups.names() if name.startswith(PREFIX))
         waiting = self._waiting = dict.fromkeys(names)
 
@@ -243,7 +252,8 @@ class JobGroups:
             try:
                 group = self._ports.groups.open(name, replica)
             except RAFT_ERRORS as error:
-                # The other voters have the log too. The damaged one stays for an operator.
+                # The other voters have the log too. Keep the damaged copy for an operator to
+                # inspect.
                 logger.warning("event=group_unreadable job=%s error=%s", job, error)
                 return True
             self._host(job, group, replica, record.wire)
@@ -257,18 +267,19 @@ class JobGroups:
         return _Role.VOTER if self._ports.me in record.voters else _Role.NON_VOTER
 
     async def _sweep(self) -> None:
-        """Delete groups whose jobs are over, or which moved to other nodes.
+        """Periodically delete the groups whose jobs are over or have moved to other nodes.
 
-        Only groups without a leader, and old ones (`JobGroup.doubtful_at`), are checked.
+        To save reads, a job record is only checked if the group seemed leaderless in two
+        consecutive sweeps, or is older than `JobGroup.doubtful_at`.
         """
         loop = asyncio.get_running_loop()
         while True:
             await asyncio.sleep(self._config.sweep_interval_s)
             doubtful = []
             for hosted in self._hosted.values():
-                # A voter notices that its leader is gone, unless it is too far behind to campaign;
-                # a node that is no voter never does. Nor does a leader whose followers have deleted
-                # the group: it just never commits.
+                # Having a known leader is not enough. A node that is not a voter, or is too far
+                # behind to campaign, never notices that its leader is gone. A leader whose
+                # followers have deleted the group does not notice either, and just never commits.
                 is_stuck = hosted.coordinator is not None and not hosted.coordinator.has_begun
                 is_led = hosted.group.leader is not None and not is_stuck
                 if is_led and self._ports.me in hosted.group.voters and hosted.group.has_caught_up:
@@ -282,6 +293,7 @@ class JobGroups:
             await each(doubtful, self._check)
 
     async def _check(self, hosted: _Hosted) -> None:
+        """Compare a group with its job record, and delete or repair the group accordingly."""
         try:
             role = self._role(await self.job_records.read(hosted.job))
             if role is _Role.VOTER and hosted.group.leader is None:
@@ -297,10 +309,12 @@ class JobGroups:
     async def _complete(self, hosted: _Hosted) -> None:
         """Ask the other voters to join a group that cannot elect a leader.
 
-        It may have been formed by a bare majority, of which one node is lost permanently. This is
-        safe only while the job record lists all voters of the group and none of them was ever
-        removed: then a node that has not joined has never voted in the group. A change of voters
-        may be in progress: the first leader may have died during it.
+        The group may have been formed by a bare majority, of which one node is now permanently
+        lost.
+
+        This is only safe if the job record lists all of the group's voters, and none of them was
+        ever removed. A node without the group has then never voted in it, so it cannot vote twice.
+        The voters include both configurations, because a leader may have died during a change.
         """
         record = await self.job_records.read(hosted.job)
         group = hosted.group
@@ -324,7 +338,7 @@ class JobGroups:
     # Leading.
 
     async def _lead(self, hosted: _Hosted) -> None:
-        """Run a coordinator whenever this node leads the group, until the job is closed."""
+        """Run a coordinator whenever this node leads the group, until the job is archived."""
         closed = False
         while not closed:
             while not hosted.group.is_leader:
@@ -353,7 +367,7 @@ class JobGroups:
         self._on_archived(hosted.replica.state.spec, hosted.replica.state.phase)
 
     async def _end_failed(self, hosted: _Hosted, error: Exception) -> None:
-        """End a job whose coordinators crash; the next coordinator archives it."""
+        """Fail a job whose coordinator keeps crashing. The next coordinator archives it."""
         while isinstance(error, ExceptionGroup):
             error = error.exceptions[0]
         reason = TaskError(ErrorKind.NODE, f"internal error in the job's coordinator: {error!r}")
@@ -364,7 +378,7 @@ class JobGroups:
             logger.info("event=ending_failed job=%s error=%s", hosted.job, failure)
 
     async def _announce_over(self, hosted: _Hosted, nodes: Sequence[str]) -> None:
-        """Notify nodes that the job is archived. Those that miss it find out by their sweep."""
+        """Notify nodes that the job is archived. A node that misses this finds out in its sweep."""
         request = Over(hosted.job, may_keep=bool(hosted.replica.state.resumable_until))
         others = dict.fromkeys(nodes)
         others.pop(self._ports.me, None)
@@ -442,7 +456,7 @@ class JobGroups:
         return JobSummaries((*jobs, *voterless.jobs), voterless.whole, changes)
 
     def _shown(self, hosted: _Hosted) -> JobStatus | None:
-        """A job's status, unless another node leads its group and reports it instead."""
+        """Return a job's status for listings, or None if another node leads and reports it."""
         if hosted.coordinator is not None:
             return hosted.coordinator.view()
         group = hosted.group
@@ -471,7 +485,7 @@ class JobGroups:
     def _serve_as_coordinator(
         self, method: Method[J, A], handler: Callable[[Coordinator, str, J], Awaitable[A]]
     ) -> None:
-        """Serve a method if the job's coordinator is here; otherwise respond with the leader."""
+        """Register a handler that runs if this node coordinates the job, and redirects if not."""
 
         async def respond(node: str, request: J) -> Response:
             hosted = self._hosted.get(request.job)
@@ -491,7 +505,7 @@ class JobGroups:
         calls.serve(self._ports.rpc, Method(method.name, method.request, Response), respond)
 
     async def _settled(self, hosted: _Hosted) -> None:
-        """Wait a little for an election to end."""
+        """Wait up to `settle_s` until another node leads, or this node's coordinator exists."""
         loop = asyncio.get_running_loop()
         deadline = loop.time() + self._config.settle_s
         while hosted.coordinator is None and hosted.group.leader in (None, self._ports.me):

@@ -1,9 +1,15 @@
-"""`Jobs`: submits, finds and stops jobs by name, whichever node coordinates them.
+"""`Jobs`: submits, finds and stops jobs by name, regardless of which node coordinates them.
 
-A submission is one pack and one name. A large pack is stored while the job record is created and
-the group formed. Then the coordinator receives the job, with a small pack, and once it has
-committed that, the submission is acknowledged. Every step may be repeated, on this node or another,
-and leads to the same job. Ended jobs are read from the archive.
+A submission has three steps:
+
+1. The job record is created, which claims the job's name and fixes its first voters.
+2. The voters are asked to form the job's Raft group. A large job pack is stored as a blob in
+   parallel with these two steps.
+3. The job is sent to the group's leader, with its pack if that is small. The submission is
+   acknowledged once the leader has committed it.
+
+Every step is idempotent, so a client may retry on any node and still gets the same job. Requests
+about a job that has been archived are answered from the archive.
 """
 
 from __future__ import annotations
@@ -79,16 +85,16 @@ from peerdisco_common.urls import PINNED_INPUTS_TAG
 logger = logging.getLogger(__name__)
 
 LOGGED = "log:"
-"""Precedes the id of a pack that is no blob: it is in its job's log, and later in the archive."""
+"""The prefix of a pack id if the pack is stored in the job's log and archive, not as a blob."""
 LISTED_FROM = 16
-"""For this many purges, a listing of the tags beside jobs is cheaper than looking for each."""
+"""When purging this many jobs, listing their auxiliary tags is cheaper than looking up each."""
 
 
 class Jobs:
     """Submits, finds, watches and removes jobs.
 
-    Methods raise NoSuchJob for unknown names, and JobUnreachable when no responsible node responds;
-    that is a JobLost when none is expected to.
+    Methods raise NoSuchJob for an unknown name, and JobUnreachable if no responsible node responds.
+    They raise its subclass JobLost if no response can be expected later either.
     """
 
     def __init__(self, ports: Ports, groups: JobGroups, config: CoordinationConfig) -> None:
@@ -104,10 +110,10 @@ class Jobs:
         self._submissions = asyncio.Semaphore(config.submissions_max)
         self._spawn: Spawn | None = None
         self.before_run_purge: Callable[[str], Awaitable[None]] | None = None
-        """Receives the name of an ended run that is about to be deleted. An error prevents that."""
+        """A hook that is called with a run's name before its purge. An error aborts the purge."""
 
     async def run(self) -> None:
-        """Run the tasks that outlive a call, until cancelled."""
+        """Host the background tasks that must outlive individual requests, until cancelled."""
         async with background() as spawn:
             self._spawn = spawn
             self.folders.serve(spawn)
@@ -120,9 +126,12 @@ class Jobs:
         return self._config.job.max_failed_inputs
 
     async def submit(self, pack: bytes) -> JobHandle:
-        """Accept a job. Once this returns, the job survives any failure of one node.
+        """Submit a job pack, and return once the job is committed in its Raft group.
 
-        Raises JobRefused when the pack is invalid, no node fits, or another job has the name.
+        With three or more voters, the job then survives the failure of any one node.
+
+        Raises JobRefused if the pack is invalid, no node can run the job, or another job has the
+        same name. After JobUnreachable, the job may have been accepted, and it is safe to retry.
         """
         try:
             spec = await self._ports.read_spec(pack)
@@ -143,18 +152,20 @@ class Jobs:
         assert self._spawn is not None
         try:
             async with asyncio.timeout(self._config.submit_timeout_s), self._submissions:
-                # A repeated submission is the same job, whatever has become of its nodes.
+                # If the job already has a record, this is a retry. It must not be refused just
+                # because the nodes that could run it have left since.
                 lack = await self._lack(spec)
                 if lack and not await self._job_records.read(spec.name):
                     raise NoNodeFits(lack)
-                # The group is formed even after a cancellation: a record without one is never
-                # removed.
+                # Forming the group continues even if this request is cancelled, because a record
+                # without a group would never be removed.
                 form = partial(self._formed, spec, hashlib.sha256(pack).digest())
                 may_log = supports(common_wire(self._ports.members.wires()), Feature.SMALL_JOBS)
                 start, record = await both(
                     partial(self._with_pack, spec, pack, may_log=may_log),
                     partial(outliving, self._spawn, form),
                 )
+                # The record fixes the wire version, which may be too old for a pack in the log.
                 if start.logged_pack and not supports(record.wire, Feature.SMALL_JOBS):
                     start = await self._with_pack(spec, pack, may_log=False)
                 if record.state is RecordState.DONE:
@@ -170,7 +181,10 @@ class Jobs:
         return JobHandle(spec.name, route.leader, route.voters)
 
     async def _lack(self, spec: JobSpec) -> str:
-        """Why no node, even a down or paused one, can run some stage; empty if all can run."""
+        """Return the reason why no node could run some stage, or an empty string.
+
+        Nodes that are down or paused count too, because they may return.
+        """
         if not needs_of(spec):
             return ""
         members = self._ports.members
@@ -204,9 +218,9 @@ class Jobs:
         return Start(spec.name, spec, (await blobs.put_bytes(pack, owner=spec.name)).id)
 
     async def _handle_of_ended(self, name: str) -> JobHandle:
-        """Return the handle of a job that has ended already; refuse a purged or abandoned one.
+        """Return the handle for a resubmitted job that has already ended.
 
-        The submission of an abandoned job was never acknowledged.
+        Raises JobRefused if the job was purged, or was abandoned before its submission completed.
         """
         try:
             status = (await self.archived(name)).status
@@ -220,10 +234,10 @@ class Jobs:
         return JobHandle(name)
 
     async def _formed(self, spec: JobSpec, digest: bytes) -> JobRecord:
-        """Create the job record and form the group, unless they exist; returns the record.
+        """Create the job record and form the Raft group if necessary, and return the record.
 
-        Only the first voters may be asked to form the group. Once a change of voters has begun,
-        there is a leader, and new voters read the configuration from the log.
+        Only the job's original voters may be asked to form the group. Once a membership change has
+        begun, the group has had a leader, and new voters must read the configuration from its log.
         """
         name = spec.name
         async with asyncio.timeout(self._config.submit_timeout_s):
@@ -243,11 +257,11 @@ class Jobs:
         return record
 
     async def _new_record(self, spec: JobSpec, digest: bytes) -> JobRecord:
-        """Make the record of a new job: choose the voters of its group, and its wire version.
+        """Choose a new job's voters and wire version, and return its record.
 
-        Above wire version 1, a majority must have announced that it supports the version, or the
-        group might never form: the first node after an upgrade or a power cut does not know yet
-        what the others support.
+        Above wire version 1, this waits until a majority of the voters have announced support for
+        the version. Otherwise the group might never form, because the first node to start after an
+        upgrade or a power cut does not yet know what the others support.
         """
         members, me = self._ports.members, self._ports.me
         backoff = self._config.backoff()
@@ -269,11 +283,14 @@ class Jobs:
             await asyncio.sleep(backoff.next())
 
     async def _form(self, name: str, voters: tuple[str, ...], wire: int) -> bool:
-        """Ask the voters to form the group; return whether a majority has joined.
+        """Ask the voters to form the group, and return True if a majority has joined.
 
-        The first voter starts an election at once. If that is this node, all join at the same time,
-        and the others vote for it in the same disk sync; else it joins last. If it does not
-        respond, the others must be a majority without it, and elect a leader a little later.
+        The first voter starts an election immediately. If that is this node, all voters join in
+        parallel, and the others store their vote for it in the same disk sync. Otherwise, the first
+        voter joins last, so that the others exist when it asks for votes.
+
+        If the first voter does not respond, the others must form a majority without it, and elect a
+        leader a little later.
         """
         enough = len(voters) // 2
         form = Form(name, voters, campaign=False, wire=wire)
@@ -294,7 +311,10 @@ class Jobs:
         return await self._form_followers(form, enough + 1) > enough
 
     async def _form_followers(self, request: Form, enough: int) -> int:
-        """Ask the followers to join; returns their count once enough have, or all responded."""
+        """Ask all voters but the first to join, and return how many have joined.
+
+        This returns as soon as `enough` have joined. The remaining calls finish in the background.
+        """
         followers = request.voters[1:]
         if not followers:
             return 0
@@ -327,9 +347,9 @@ class Jobs:
         return await self.wait(name, since=-1, timeout_s=0.0)
 
     async def wait(self, name: str, *, since: int, timeout_s: float) -> JobStatus:
-        """Return the status when its version exceeds `since`, the job ends, or on timeout.
+        """Return the status once its version exceeds `since`, the job ends, or the time is up.
 
-        A change of coordinator in the meantime takes longer, by `status_timeout_s` at most.
+        If the coordinator changes, this may take up to `status_timeout_s` longer than `timeout_s`.
         """
         request, route = StatusRequest(name, since, timeout_s), self.route(name)
         config = self._config
@@ -350,11 +370,11 @@ class Jobs:
             raise self._leader_client.unreachable(name, route) from None
 
     async def results(self, name: str) -> tuple[tuple[str, ...], ...]:
-        """A job's results, as lists of replica URLs; empty until it is ready."""
+        """Return the replica URLs of each of a job's results, or nothing until the job is ready."""
         return (await self.status(name)).results
 
     async def resumable_stages(self, name: str) -> Sequence[str]:
-        """The stages of which another job can take over tasks."""
+        """Return the names of the stages that have finished tasks for a resuming job to reuse."""
         status = await self._once_kept(name)
         try:
             return await self._finished.stages(status)
@@ -362,7 +382,7 @@ class Jobs:
             raise JobUnreachable(f"cannot read what job {name!r} has finished: {error}") from None
 
     def resume_obstacle(self, job: JobStatus) -> str:
-        """Why no new job can take over the tasks that this one has left; else empty."""
+        """Return the reason why a job's saved tasks can no longer be reused, or an empty string."""
         if not job.resumable_until:
             return ""
         is_outdated = job.wire < outputs_wire(1, common_wire(self._ports.members.wires()))
@@ -377,14 +397,14 @@ class Jobs:
         return status
 
     async def pack(self, name: str) -> bytes:
-        """A job's pack; empty if it was never stored. Also raises what the storage raises."""
+        """Return a job's pack, or empty bytes if it was never stored. May raise storage errors."""
         pack_id = (await self.status(name)).pack or (await self.archived(name)).pack
         if (logged := await self.logged_pack(name, pack_id)) is not None:
             return logged
         return await self._ports.blobs.read(pack_id, limit_bytes=PACK_BYTES_MAX) if pack_id else b""
 
     async def logged_pack(self, name: str, pack_id: str) -> bytes | None:
-        """A job's pack if it is in the log; None if the id is that of a blob."""
+        """Return a pack from the job's log or archive, or None if `pack_id` names a blob."""
         if not pack_id.startswith(LOGGED):
             return None
         try:
@@ -396,11 +416,11 @@ class Jobs:
         return pack
 
     async def list(self, prefix: str = "", *, after: str = "", limit: int = LIST_MAX) -> JobList:
-        """Jobs whose names begin with the prefix, active and archived ones, newest first."""
+        """Return active and archived jobs whose names start with `prefix`, newest first."""
         return await self.listing.page(prefix, after=after, limit=limit)
 
     async def active(self) -> Sequence[str]:
-        """The names of the active jobs that the responding nodes know, however old they are."""
+        """Return the names of all active jobs that the reachable nodes know of."""
         live, _ = await self.listing.live()
         return [job.name for job in live if job.status is JobPhase.ACTIVE]
 
@@ -415,12 +435,12 @@ class Jobs:
     # Ending.
 
     async def kill(self, name: str, *, by: str = "", cause: str = "") -> None:
-        """Stop a job; one that has ended stays as it is.
+        """Kill a job. This does not change the outcome of a job that has already ended.
 
         Args:
             name: The job's name.
-            by: The user who asks for this, for the job's events and this node's log.
-            cause: Without a user, a clause for the job's events that starts with "because".
+            by: The user who requested the kill, for the job's events and this node's log.
+            cause: If there is no user, a clause for the job's events that starts with "because".
         """
         if by:
             logger.info("event=job_kill_requested job=%r by=%r", name, by)
@@ -437,6 +457,7 @@ class Jobs:
                 await self._leader_client.call(calls.KILL, request, route)
 
     async def _kill_lost(self, name: str) -> None:
+        """Kill a job whose Raft group has lost its majority, by archiving it without the group."""
         try:
             record = await self._job_records.read(name)
             if record is None or record.state is not RecordState.ACTIVE:
@@ -452,19 +473,20 @@ class Jobs:
             ) from None
 
     async def purge(self, name: str, *, by: str = "") -> None:
-        """Kill a job and delete it, with all that only it holds; its results tag stays.
+        """Kill a job, and delete it along with the data that nothing else refers to.
 
-        Purging an unknown job succeeds, so that a purge can be repeated.
+        The tag with its saved results remains. Purging an unknown job succeeds, so that a purge can
+        be retried.
         """
         await self.purge_all([name], by=by)
 
     async def purge_all(
         self, names: Sequence[str], *, by: str = "", has_run_ended: bool = False
     ) -> None:
-        """Purge jobs together, so that they share calls and syncs; up to PURGES_MAX of them.
+        """Purge up to PURGES_MAX jobs as a batch, which shares network calls and disk syncs.
 
-        One that fails keeps no other from being purged; the first failure is raised at the end.
-        If `by` names a user, each purge is logged with that name.
+        A failure to purge one job does not stop the others, and the first failure is raised at the
+        end. If `by` names a user, each purge is logged with that name.
         """
         deleted: dict[str, tuple[tuple[int, JobRecord] | None, Sequence[str]]] = {}
         failures: list[JobUnreachable] = []
@@ -504,10 +526,14 @@ class Jobs:
             raise failures[0]
 
     async def _defer_purge(self, name: str, record: JobRecord, by: str) -> bool:
-        """Stop a job that an active run still needs, and leave its deletion to `end_run`."""
+        """If an active run still needs a job, only kill the job, and return True.
+
+        `end_run` deletes the job later.
+        """
         if not record.needed_by_run or record.state is RecordState.PURGED:
             return False
-        # The request is stored first, so either this call or `end_run` is sure to act on it.
+        # Store the request before checking the run. If the run ends concurrently, either `end_run`
+        # sees the request, or this call sees that the run has ended.
         await self._job_records.defer_purge(name)
         if not await self._is_running(record.needed_by_run):
             return False
@@ -525,7 +551,10 @@ class Jobs:
     async def _end_for_purge(
         self, name: str, read: tuple[int, JobRecord] | None, by: str
     ) -> tuple[int, JobRecord] | None:
-        """Wait until a job is archived; return its record and version if it was already."""
+        """Kill a job and wait until it is archived.
+
+        Returns `read` if the job was already archived, or None because `read` is stale now.
+        """
         if self._groups.route(name) is None and read and read[1].state is RecordState.DONE:
             return read
         await self.kill(name, by=by)
@@ -533,7 +562,7 @@ class Jobs:
         return None
 
     async def _delete(self, name: str, *, is_alone: bool) -> Sequence[str]:
-        """Delete the tags and files of an ended job; return the owners of its blobs."""
+        """Delete an ended job's tags and files, and return the owner names of its blobs."""
         owners = [name, PINNED_INPUTS_TAG + name]
         if (job := await self._left_to_purge(name)) is not None:
             is_run = job.spec is None or job.spec.run is not None  # a lost job may have been a run
@@ -551,7 +580,7 @@ class Jobs:
         return owners
 
     async def _left_to_purge(self, name: str) -> ArchivedJob | None:
-        """The archived job that is to be purged; None if an earlier purge has deleted it."""
+        """Return the archived job, or None if an earlier purge has already deleted it."""
         try:
             return await self._archive.read(name)
         except LookupError:
@@ -564,7 +593,10 @@ class Jobs:
         return job.spec, await self._ports.blobs.read(job.pack, limit_bytes=PACK_BYTES_MAX)
 
     async def _drop_finished(self, status: JobStatus) -> None:
-        """Delete an archived job's finished tasks. Nodes that miss the notice sweep later."""
+        """Delete an archived job's resumable tasks, and tell the nodes to check its segments.
+
+        A node that misses the notification finds out in a later sweep.
+        """
         if not status.resumable_until:
             return
         await self._finished.drop(status)
@@ -590,7 +622,7 @@ class Jobs:
     # Helpers.
 
     async def _formed_late(self, name: str) -> Route | None:
-        """Form the group of an interrupted submission; None if that is impossible."""
+        """Finish forming the group of an interrupted submission. Return its route, or None."""
         try:
             record = await self._job_records.read(name)
             founders = await self._job_records.founders(name)
@@ -601,6 +633,6 @@ class Jobs:
         return Route(founders[0], founders)
 
     def route(self, name: str) -> Route:
-        """Where a job's coordinator is, as far as this node knows."""
+        """Return the job's leader and voters if this node is in its group, or an empty route."""
         known = self._groups.route(name)
         return Route() if known is None else Route(*known)

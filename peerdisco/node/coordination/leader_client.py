@@ -1,9 +1,11 @@
-"""`LeaderClient`: finds the leader of a job's group and calls it.
+"""`LeaderClient`: finds the leader of a job's group, and sends requests to it.
 
-It tries the last known leader, then the voters, in rounds with growing pauses until a deadline.
-When a whole round has failed, the job record is read: it may list new voters, or say that the job
-is over. A job is *lost* when most of its voters were removed, or have been down for
-`voters_lost_s`.
+Each round tries the last known leader and then the other voters, following redirects. After a
+failed round, the client reads the job record, which may list new voters or say that the job is
+over. Rounds are repeated with backoff until a deadline.
+
+A job is *lost* if most of its voters were removed from the cluster or have been down for
+`voters_lost_s`. Requests for a lost job fail without waiting for the deadline.
 """
 
 from __future__ import annotations
@@ -37,24 +39,24 @@ from peerdisco_dht.calls import A, Method
 logger = logging.getLogger(__name__)
 
 HOPS_MAX = 3
-"""Redirects followed within one round."""
+"""The maximum number of redirects that one round follows."""
 
 
 @dataclass(slots=True)
 class Route:
-    """The last known leader and voters of a job's group, and why the leader did not serve."""
+    """The last known leader and voters of a job's group, and the leader's reason for a refusal."""
 
     leader: str = ""
     voters: tuple[str, ...] = ()
     reason: str = ""
 
     def targets(self) -> list[str]:
-        """The nodes to call, best first, each once."""
+        """Return the nodes to try, starting with the leader."""
         return [node for node in dict.fromkeys((self.leader, *self.voters)) if node]
 
 
 class LeaderClient:
-    """Calls coordinators, and updates the `route` from their responses."""
+    """Calls the coordinators of jobs, and updates the caller's `Route` from the responses."""
 
     def __init__(self, ports: Ports, config: CoordinationConfig) -> None:
         self._ports = ports
@@ -73,16 +75,16 @@ class LeaderClient:
     ) -> A:
         """Call a method of a job's coordinator, and return its response.
 
-        The nodes of `route` are tried first; without one, those in the job record. `timeout_s`
-        covers all attempts, and defaults to `ask_timeout_s`. `call_timeout_s` covers one, and
-        defaults to half of that, which leaves time for another coordinator.
+        The nodes in `route` are tried first. Without a route, the voters come from the job record.
+        `timeout_s` limits all attempts together, and defaults to `ask_timeout_s`. `call_timeout_s`
+        limits each attempt, and defaults to half of `timeout_s` to leave time for a failover.
 
         Raises:
             JobOver: The job has ended and is archived.
             NoSuchJob: The job has no record, or was purged.
-            JobLost: Most of its voters are lost.
+            JobLost: Most of the job's voters are lost.
             JobRefused: The coordinator refused the request.
-            JobUnreachable: No response in time; the call may have taken effect.
+            JobUnreachable: No response arrived in time. The call may have taken effect.
         """
         body, timeout_s = encode(request), timeout_s or self._config.ask_timeout_s
         return await self._rounds(
@@ -97,7 +99,11 @@ class LeaderClient:
     async def heartbeat(
         self, job: str, request: Callable[[], Heartbeat], route: Route
     ) -> HeartbeatResponse:
-        """Like `call`, but each attempt sends a new heartbeat, so that none is outdated."""
+        """Send a heartbeat as `call` would, but build a new one for each attempt.
+
+        The coordinator ignores a heartbeat whose number it has seen, and a retry's list of running
+        attempts must be current.
+        """
         timeouts = self._config.ask_timeout_s, 2 * self._config.commit_timeout_s
         return await self._rounds(job, HEARTBEAT, lambda: encode(request()), route, *timeouts)
 
@@ -139,7 +145,7 @@ class LeaderClient:
         return [node for node in away if node in removed or node not in awaited]
 
     def unreachable(self, job: str, route: Route) -> JobUnreachable:
-        """The error that says why no coordinator responds, as far as this node knows."""
+        """Build the error that explains why no coordinator responds, as far as this node knows."""
         if self.is_lost(route.voters):
             return JobLost(self._loss(job, route.voters))
         if route.reason:
@@ -176,7 +182,7 @@ class LeaderClient:
     async def _round(
         self, method: str, request: Callable[[], bytes], route: Route, timeout_s: float
     ) -> bytes | None:
-        """Call each possible leader once; return the response's body, or None if none served."""
+        """Try each possible leader, and return the first successful response's body, or None."""
         alive = self._ports.members.alive()
         targets = sorted(route.targets(), key=lambda node: node not in alive)
         hops = 0

@@ -1,8 +1,9 @@
-"""`Needed`: finds the jobs that a bulk purge must spare, since something still reads them.
+"""`Needed`: finds the jobs that a bulk purge must spare, because something still reads them.
 
-A purge keeps the blobs that other tags name, so saved results, outputs and cache entries need no
-care. What it would break are references that hold no blob: the inputs of a job that is not archived
-yet, the job that it resumes, and entries of tags that are links to a job.
+A purge keeps the blobs that other tags refer to, so saved results, outputs and cache entries are
+safe anyway. Three kinds of reference do not protect their data, and a purge would break them: the
+inputs of a job that is not archived yet, the job that it resumes, and tag entries that link to a
+job.
 """
 
 from __future__ import annotations
@@ -39,17 +40,17 @@ DELETED_WITH_JOB = (OOB_TAG, JOB_TAG, INPUT_TAG)
 
 @dataclass(frozen=True, slots=True)
 class _Reads:
-    """What a job reads of others: jobs by name, and blobs that it does not hold itself."""
+    """A job's dependencies: the names of other jobs, and the blobs that it does not hold itself."""
 
     jobs: frozenset[str] = frozenset()
     blobs: frozenset[str] = frozenset()
 
 
 class Needed:
-    """One search for needed jobs; it reads the pack of each job once.
+    """One search for needed jobs, which caches what it has read from their job packs.
 
-    Methods give the reason for each needed job. They raise JobUnreachable and storage failures
-    when anything cannot be read, since that might be what needs a job.
+    The methods return a reason for each needed job. If anything cannot be read, they raise
+    JobUnreachable or a storage error, because the unreadable job or tag might need one of the jobs.
     """
 
     def __init__(self, ports: Ports, jobs: Jobs) -> None:
@@ -58,7 +59,7 @@ class Needed:
         self._reads: dict[str, _Reads] = {}
 
     async def by_tags(self, names: Sequence[str]) -> dict[str, str]:
-        """The jobs among these that a tag links to. This reads all tags of users."""
+        """Return the given jobs that a tag links to. This reads all user tags."""
         wanted, tags = frozenset(names), self._ports.tags
         needed: dict[str, str] = {}
 
@@ -79,7 +80,10 @@ class Needed:
         return needed
 
     async def by_jobs(self, names: Sequence[str]) -> dict[str, str]:
-        """Find the given jobs that another job reads or resumes, unless that one is given too."""
+        """Return the given jobs that an unarchived job reads or resumes.
+
+        Readers that are themselves among `names` do not count, unless they turn out to be needed.
+        """
         live, whole = await self._jobs.listing.live_names()
         if not whole:
             raise JobUnreachable("cannot list all active jobs, since not all nodes respond")
@@ -91,6 +95,7 @@ class Needed:
         while readers:
             more = await self._read_by(readers, [name for name in names if name not in needed])
             needed |= {name: f"job {reader} needs it" for name, reader in more.items()}
+            # A job that is spared stays, so the jobs that it reads must be spared too.
             readers = [name for name in more if name in every and name in self._reads]
         return needed
 
@@ -132,7 +137,7 @@ class Needed:
 
 
 def _jobs_in(url: str) -> Iterator[str]:
-    """The parts of a URL that may be the name of a job whose purge would break it."""
+    """Yield the parts of a URL that might name a job whose purge would break the URL."""
     if url.startswith(TAG):
         tag = url.rpartition("/")[2]
         yield from (tag.removeprefix(kind) for kind in DELETED_WITH_JOB if tag.startswith(kind))

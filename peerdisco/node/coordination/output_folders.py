@@ -1,8 +1,8 @@
-"""`OutputFolders`: removes what a job that has not committed its output has left in the folder.
+"""`OutputFolders`: removes the uncommitted files that a job left in its output directory.
 
-A node that could have run the job's writing tasks does that (`runner/discarding.py`). If none
-can, the purge goes on: a store that is gone must not keep a job forever, and the next commit into
-that folder removes the files.
+The removal runs on a node that could have run the job's writing tasks (`runner/discarding.py`). If
+no node succeeds, the purge continues anyway, because a store that no longer exists must not make a
+job impossible to purge. The next commit into that directory removes the files.
 """
 
 from __future__ import annotations
@@ -37,17 +37,17 @@ from peerdisco_common.urls import FILE, JOB_TAG
 logger = logging.getLogger(__name__)
 
 NODES_MAX = 3
-"""How many nodes are asked in turn: one may lack a library, or be of an earlier release."""
+"""The number of nodes to try, because a node may lack a library or run an earlier release."""
 WAIT_S = 10.0
-"""How long a purge waits for the removal, which then goes on without it."""
+"""How long a purge waits for the removal. After that, the removal continues in the background."""
 CALL_S = 2 * WAIT_S
 
 ReadJob = Callable[[str], Awaitable[tuple[JobSpec | None, bytes]]]
-"""Reads the spec and the pack of an archived job."""
+"""A function that returns the specification and the pack of an archived job."""
 
 
 class OutputFolders:
-    """Asks nodes to clear folders, and does so on request."""
+    """Asks nodes to clean up output directories, and serves such requests on this node."""
 
     def __init__(self, ports: Ports, job_records: JobRecords, read_job: ReadJob) -> None:
         self._ports = ports
@@ -57,7 +57,7 @@ class OutputFolders:
         self._spawn: Spawn | None = None
 
     def serve(self, spawn: Spawn) -> None:
-        """Take requests from now on."""
+        """Start serving `Discard` requests."""
 
         async def respond(_node: str, request: Discard) -> Response:
             has_failed = asyncio.Event()
@@ -68,9 +68,10 @@ class OutputFolders:
         calls.serve(self._ports.rpc, calls.DISCARD, respond)
 
     async def clear(self, job: ArchivedJob) -> None:
-        """Remove what only this job holds, once its entries are dropped. Raises storage failures.
+        """Remove a purged job's files, unless saved tasks still refer to them.
 
-        That includes the parts written by purged jobs that this job has resumed.
+        This includes the files of purged jobs that this job resumed. Call it after the job's own
+        saved tasks were dropped. Raises storage errors.
         """
         spec = job.spec
         if spec is None or not is_folder(spec.output):
@@ -83,7 +84,7 @@ class OutputFolders:
             await self._ask(spec, Discard(spec.name, tuple(unneeded)))
 
     def ended(self, spec: JobSpec | None, phase: JobPhase) -> None:
-        """Abort an archived job's unfinished uploads, which an object store would bill."""
+        """Abort an archived job's unfinished uploads, for which an object store would charge."""
         if spec is None or self._spawn is None or phase is JobPhase.READY:
             return
         if is_folder(spec.output) and not spec.output.startswith(FILE):
@@ -109,9 +110,11 @@ class OutputFolders:
         return not await self._finished.needed_until(record)
 
     async def _is_forgotten(self, writer: str, resumer: JobStatus) -> bool:
-        """Whether a writer without a record was purged here, and is not another cluster's job.
+        """Return True if `writer`, which has no job record, was purged from this cluster.
 
-        It ran here if its resumer did, which a restored one has not, and found its parts here.
+        It might instead belong to another cluster, whose files must not be removed. It is known to
+        have run here if `resumer` ran here and reused its files. A job that was only restored from
+        a backup has no record, and did not run here.
         """
         return (
             resumer.stages[-2].reused > 0

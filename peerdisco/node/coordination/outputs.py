@@ -1,9 +1,11 @@
 """`OutputReader`: lets attempts read the outputs that other jobs keep on their nodes.
 
-The URL of such an output identifies its version, but not its node: its job's coordinator knows the
-node, and recomputes a lost output. An attempt that misses one ends, to free its slot for the
-recomputation. If the output comes back in another version, reading it fails: the reader may have
-had part of the first.
+A `job://` URL identifies a version of an output, but not its current location. The producing job's
+coordinator knows the location, and recomputes the output if it is lost. An attempt that finds an
+output missing ends instead of waiting, so that its slot is free for the recomputation.
+
+If the recomputed output differs from the original, reading the old URL fails, because the reader
+may already have consumed part of the original.
 """
 
 from __future__ import annotations
@@ -58,16 +60,16 @@ from peerdisco_common.codec import BadMessage, encode
 from peerdisco_common.urls import JOB, blob_id
 
 STORED_BYTES_MAX = 3 * SIDE_BYTES_MAX // 2
-"""Maximum size of a task's side results with their keys: what a worker accepts as one frame."""
+"""The maximum size of side results and their keys, which a worker must accept as one frame."""
 TOO_LARGE = f"those with this prefix take more than {STORED_BYTES_MAX >> 20} MiB together"
 JOINED_MAX = 4
-"""For how many prefixes a node remembers the side results, since each of its workers asks."""
+"""The number of prefix lookups whose results are cached, because every worker repeats them."""
 CONTRIBUTIONS_MAX = 64
-"""For how many names a node remembers the blobs with their contributions."""
+"""The number of contribution versions whose blob URLs are cached."""
 
 
 class OutputReader:
-    """Finds outputs of jobs for this node."""
+    """Locates job outputs and reads side results for the attempts on this node."""
 
     def __init__(self, ports: Ports, config: CoordinationConfig) -> None:
         self._execution = ports.execution
@@ -79,7 +81,7 @@ class OutputReader:
         self._contributions: BoundedDict[str, Sequence[str]] = BoundedDict(CONTRIBUTIONS_MAX)
 
     async def run(self, assignment: Assignment, devices: tuple[int, ...] = ()) -> Outcome:
-        """Run an attempt on these GPUs, first locating any inputs that other jobs keep."""
+        """Locate any inputs that other jobs keep, then run the attempt on the GPUs `devices`."""
         if not any(map(_is_kept, assignment.inputs)):
             return await self._execution.run(assignment, devices)
         try:
@@ -108,7 +110,7 @@ class OutputReader:
         return RECOMPUTING
 
     async def locate(self, url: str, *, recomputes: bool = True) -> Input | None:
-        """Find where an output is now; None while it is lost. Raises LookupError."""
+        """Return an output's current location, or None while it is lost. Raises LookupError."""
         places = await self._places([url], recomputes=recomputes)
         if places and len(places) > 1:  # only jobs below wire version 3 have several
             raise LookupError(f"{url} stands for {len(places)} files, which only a job can read")
@@ -123,7 +125,7 @@ class OutputReader:
         *,
         recomputes: bool = True,
     ) -> KeptOutputs:
-        """The outputs of a stage. Raises LookupError and JobUnreachable."""
+        """List the outputs of a job's stage. Raises LookupError or JobUnreachable."""
         found = await self._ask(OutputsRequest(job, stage, tuple(tasks), tuple(lost), recomputes))
         listed: dict[int, list[KeptOutput]] = {}
         gone: dict[int, str] = {}
@@ -139,6 +141,7 @@ class OutputReader:
             except OSError:  # the output is recomputed once its node is known to be dead
                 unreached.append(one.task)
 
+        # For a task with many outputs, the log only has a summary. Its node has the full index.
         unlisted = [one for one in found.outputs if one.output.count]
         await each(unlisted, read_index)
         if recomputes and (gone or unreached):
@@ -152,7 +155,7 @@ class OutputReader:
         return msgspec.structs.replace(found, outputs=outputs, complete=is_complete)
 
     async def bundle(self, job: str, stage: int, bundle: str) -> BundleContents | None:
-        """Ask a job's coordinator what a bundle contains; None if it does not say."""
+        """Ask a job's coordinator for a bundle's contents. Return None if they are unavailable."""
         with suppress(JobOver, NoSuchJob, JobUnreachable, JobRefused, BadMessage):
             request = BundleRequest(job, stage, bundle)
             if (contents := await self._leader_client.call(calls.BUNDLE, request)).members:
@@ -172,7 +175,7 @@ class OutputReader:
             raise LookupError(f"job {job} keeps no outputs of this stage") from None
 
     async def side_result(self, assignment: Assignment, key: str) -> bytes | None:
-        """Read the `records` of a `SideResultFound`. Raises the errors of the storage."""
+        """Return the `records` for a `SideResultFound`, or None. Raises storage errors."""
         if key.startswith(MARK):
             return await self._contribution(assignment, Wanted.of(key))
         try:
@@ -186,7 +189,10 @@ class OutputReader:
         return joined
 
     async def _contribution(self, assignment: Assignment, wanted: Wanted) -> bytes:
-        """Read one blob of the very version that the task was told of, and that its key has."""
+        """Read one blob of a contribution, in exactly the version that the assignment named.
+
+        The task's cache key includes that version, so a newer one must not be substituted.
+        """
         if (urls := self._contributions.use(wanted.version)) is None:
             urls = await self._side_result_urls(assignment, MARK + wanted.name)
             if version_of(urls) != wanted.version:
@@ -219,9 +225,9 @@ class OutputReader:
         return await self._blobs.read(blob_id(url), limit_bytes=STORED_BYTES_MAX)
 
     async def report(self, url: str, place: Input, *, is_gone: bool) -> None:
-        """Report an unreadable output to its job. Raises LookupError unless it may come back.
+        """Report an unreadable output to its job. Raises LookupError if it cannot be recomputed.
 
-        An output that is only unreachable is recomputed once its node is known to be dead.
+        An output that is merely unreachable is only recomputed once its node is known to be dead.
         """
         address = output_address(url)
         try:
@@ -238,10 +244,10 @@ class OutputReader:
     async def _places(
         self, urls: Sequence[str], *, recomputes: bool = True
     ) -> list[tuple[str, Input]] | None:
-        """Locate outputs, and pair each place with its URL; None while one is being recomputed.
+        """Return (URL, location) pairs for outputs, or None while any is being recomputed.
 
-        A place's producer number is its position, so that an attempt can report which it could not
-        read. Raises LookupError.
+        Each location's producer number is its index in the result, so that an attempt can report
+        which ones it could not read. Raises LookupError.
         """
         wanted: dict[tuple[str, int], dict[str, OutputAddress]] = {}
         for url in urls:
@@ -263,7 +269,10 @@ class OutputReader:
     async def _find(
         self, addresses: Mapping[str, OutputAddress], *, recomputes: bool
     ) -> list[tuple[str, KeptOutput]] | None:
-        """The outputs of one stage that these URLs name, in exactly their versions."""
+        """Look up outputs of one stage, in exactly the versions that their URLs name.
+
+        Returns None if the caller should try again later, and raises LookupError if that is futile.
+        """
         job, stage, *_ = next(iter(addresses.values()))
         tasks = dict.fromkeys(address.task for address in addresses.values())
         try:
@@ -278,7 +287,7 @@ class OutputReader:
         missing = next((url for url, address in addresses.items() if address not in kept), None)
         if missing is None:
             return [(url, one) for url, address in addresses.items() for one in kept[address]]
-        # A reader that learns of a change asks for new URLs, so wait until those exist.
+        # A reader that is told of a change asks for new URLs, so do not tell it before they exist.
         if not found.ended_by and (found.is_unfinished or not found.complete):
             return None
         if not found.complete:
@@ -300,7 +309,7 @@ class OutputReader:
 
 
 def changed(job: str) -> str:
-    """The message for a URL whose version of an output no longer exists."""
+    """Return the error message for a URL whose version of an output no longer exists."""
     return (
         f"the outputs of job {job} have changed: some were lost, and its functions wrote other "
         "records when they ran again. Ask the job for its results again, and read them from the "
@@ -309,7 +318,7 @@ def changed(job: str) -> str:
 
 
 def _outputs_in(index: bytes, summary: KeptOutput) -> list[KeptOutput]:
-    """List all outputs of a task from its index; the job's log has only a summary."""
+    """Expand the summary of a task's outputs into the full list, using the task's index."""
     directory = summary.output.url.rpartition("/")[0]
     entries = (entry_at(index, position) for position in range(count_of(index)))
     outputs = (

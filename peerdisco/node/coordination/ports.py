@@ -1,4 +1,4 @@
-"""`Ports`: the other components that coordination uses, and the errors that they raise."""
+"""`Ports`: the other components that coordination depends on, and the errors that they raise."""
 
 from __future__ import annotations
 
@@ -19,25 +19,26 @@ from peerdisco_dht.versions.versioned_tags import VersionedTags
 from peerdisco_election import Groups, RaftError
 
 RAFT_ERRORS = (RaftError, OSError)
-"""What a Raft group raises: it has another leader, or a proposal was dropped or timed out."""
+"""The errors of a Raft group: another node leads, or a proposal was dropped or timed out."""
 STORAGE_ERRORS = (StorageError, OSError)
-"""What registers, blobs and tags raise. A missing blob or tag is also a LookupError."""
+"""The errors of registers, blobs and tags. A missing blob or tag is also a LookupError."""
 RAFT_OR_STORAGE_ERRORS = (RaftError, StorageError, OSError)
 
 
 @dataclass(frozen=True, slots=True)
 class Ports:
-    """Everything that coordination needs from other components; `node.py` passes it in.
+    """The dependencies of coordination, which `node.py` provides.
 
     Attributes:
         me: The id of this node.
-        wall_time: Seconds since the epoch, for display.
-        read_spec: Reads the plain header of a job pack; raises ValueError for anything else.
-        usable_bytes: How much more this node can store until its disk is low; -1 if unknown.
-        memo_store: Opens the remembered results of a name, for a job of an owner.
-        is_ephemeral: Whether this node only runs tasks.
-        on_forgetting: Takes a function to call before the names of purged jobs become free. It
-            must drop what is remembered of ended jobs by their names.
+        wall_time: Returns the current time in seconds since the epoch.
+        read_spec: Reads the specification from a job pack's header. Raises ValueError if the data
+            is not a valid pack.
+        usable_bytes: Returns how much more this node can store before its disk is low, or -1.
+        memo_store: Opens the store of memoized results with a given name, for a given job owner.
+        is_ephemeral: True if this node only runs tasks, and is never a voter.
+        on_forgetting: Registers a callback that runs before the names of purged jobs can be reused.
+            The callback must drop anything that is cached under the names of ended jobs.
     """
 
     me: str
@@ -59,6 +60,6 @@ class Ports:
     is_ephemeral: bool = False
     on_forgetting: Callable[[Callable[[], None]], None] = lambda _listener: None
     admit: Callable[[JobSpec], Awaitable[None]] | None = None
-    """Prepares for a new job. Raises MissingSecret."""
+    """A hook that runs before a new job is accepted. Raises MissingSecret."""
     end_run: Callable[[str, JobPhase], Awaitable[None]] | None = None
-    """Cleans up after a run, and does nothing for any other job; see `runs.py`."""
+    """Cleans up after a run has ended, and does nothing for other jobs. See `runs.py`."""

@@ -1,12 +1,11 @@
-"""`JobReplica`: one voter's copy of a job's state, as the state machine of the job's group.
+"""`JobReplica`: one voter's copy of a job's state, which is the Raft group's state machine.
 
-It decodes log entries, applies their events and reports the change. The rules are in
-`state/transitions/`.
+It decodes committed log entries and applies their events. The rules are in `state/transitions/`.
 
-A job that was restarted on a newer release may still have voters of an older one. These must
-neither receive what they cannot decode, nor continue the job with their own workers. So from then
-on every entry and snapshot says to them that the job died, and has the real contents in a field
-that they skip.
+A job that was restarted on a newer release may still have voters that run an older release. These
+must not receive events that they cannot decode, and must not continue the job with their own
+workers. After such a restart, every entry and snapshot therefore tells old voters that the job
+died, and carries the real contents in an extra field that they skip.
 """
 
 from __future__ import annotations
@@ -34,7 +33,7 @@ from peerdisco_common.codec import decode, encode
 from peerdisco_election import Group
 
 ENTRY_BYTES_MAX = 4 << 20
-"""Events that take more than this are split into several log entries, each valid by itself."""
+"""A larger batch of events is split into several log entries, each of which is valid by itself."""
 
 
 def command(events: Sequence[LogEvent]) -> bytes:
@@ -53,10 +52,12 @@ def commands(events: Sequence[LogEvent]) -> list[bytes]:
 
 @dataclass(slots=True)
 class JobGroup:
-    """The Raft group of a job on this node.
+    """A job's Raft group on this node, together with its replica.
 
-    `wire` is the version that all its voters support. From `doubtful_at` on, by the loop's clock,
-    they may have been cut off for so long that the job was killed without them.
+    Attributes:
+        wire: A wire version that all of the group's voters support.
+        doubtful_at: The event loop time from which the voters may have been cut off for long enough
+            that the job was killed without them (`voterless.py`).
     """
 
     job: str
@@ -67,21 +68,21 @@ class JobGroup:
 
 
 class JobReplica:
-    """The state machine that `election` replicates (see its `StateMachine`).
+    """Implements the `StateMachine` protocol of `election` for one job.
 
     Attributes:
-        state: The committed state. Read it; only `apply` and `restore` change it.
+        state: The committed state. Only `apply` and `restore` may change it.
     """
 
     def __init__(self, wire: int = WIRE, on_change: Callable[[], None] = lambda: None) -> None:
         self._wire = wire
         self._restarted_on = 0
-        """The wire version with which the job was restarted; 0 if it never was."""
+        """The wire version with which the job was restarted, or 0 if it was not."""
         self.state = JobState()
         self._on_change = on_change
 
     def entries(self, events: Sequence[LogEvent]) -> list[bytes]:
-        """Encode the next events as log entries, disguised for old voters after a restart."""
+        """Encode events as log entries. After a restart, they are hidden from old voters."""
         restarts = (event.wire for event in events if isinstance(event, JobRestarted))
         wire = max(restarts, default=self._restarted_on)
         if not wire:
@@ -90,7 +91,7 @@ class JobReplica:
         return [encode(JobLogEntry(died, wire, newer)) for newer in commands(events)]
 
     def apply(self, index: int, command: bytes) -> None:  # noqa: ARG002 - election's signature
-        """Apply a committed entry. Raises BadMessage when this version does not know its events."""
+        """Apply a committed entry. Raises BadMessage if this release does not know its events."""
         entry = decode(command, JobLogEntry)
         batch: EventBatch = entry
         if entry.newer and entry.wire <= self._wire:

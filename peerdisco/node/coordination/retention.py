@@ -1,8 +1,10 @@
-"""`Retention`: purges ended jobs that are too old or too many. It is off until a policy is set.
+"""`Retention`: purges ended jobs that exceed an age or count limit, once a policy is set.
 
-The policy is one register, so nodes cannot disagree about it. Only the node that starts garbage
-collections sweeps. A sweep purges nothing unless it has seen all jobs, knows which are needed
-(`needed.py`), and has no reason to doubt the clocks. Two nodes that both sweep do no harm.
+The policy is stored in one register, so that nodes cannot disagree about it. Sweeps run on the node
+that starts garbage collections, but it is harmless if two nodes sweep at once.
+
+A purge cannot be undone, so a sweep is cautious. It purges nothing unless it can list all jobs,
+knows which of them are still needed (`needed.py`), and has no reason to distrust the clocks.
 """
 
 from __future__ import annotations
@@ -34,17 +36,17 @@ REGISTER = "retention"
 TRIES_MAX = 8
 PAGE_MAX = 100_000
 READ_S = 600.0
-"""How long a sweep waits for one page of jobs, which its node may have to read first."""
+"""How long a sweep waits for one page of the job listing, which may have to be loaded first."""
 BATCH_MAX = PURGES_MAX
-"""Jobs that are purged before the policy, the clocks and the active jobs are checked again."""
+"""The number of jobs to purge before checking the policy, clocks and active jobs again."""
 PAUSE_SHARE = 50
 PAUSE_S_MAX = 1800.0
-"""The cap on the pause after a sweep that finds nothing: PAUSE_SHARE times its duration."""
+"""After an idle sweep, the pause is PAUSE_SHARE times the sweep's duration, up to this limit."""
 GAP_S = 3600.0
-"""A longer gap since the last sweep may mean that the clocks have jumped ahead."""
+"""If a sweep is overdue by more than this, the clocks may have jumped ahead."""
 DOUBT_SHARE = 10
 DOUBT_S_MAX = 86_400.0
-"""After a suspicious gap, sweeps wait 1/DOUBT_SHARE of it, up to this, for clocks to be set."""
+"""After such a gap, purging pauses for gap / DOUBT_SHARE, up to this, so clocks can be fixed."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,7 +72,7 @@ class RetentionConfig:
 
 
 class Limits(Message, frozen=True, array_like=True):
-    """The policy: an ended job is purged when it exceeds either limit. None is no limit."""
+    """A retention policy. An ended job is purged if it exceeds either limit. None is no limit."""
 
     age_s_max: float | None = None
     jobs_max: int | None = None
@@ -80,14 +82,14 @@ OFF = Limits()
 
 
 class RetentionState(Message, frozen=True, array_like=True):
-    """The value of the register: the policy, and what the latest sweep did.
+    """The value of the retention register: the policy, and the outcome of the latest sweep.
 
     Attributes:
-        seen_at: Wall time of the latest sweep, or of a later change of the policy.
-        swept_at: Wall time of the latest sweep; 0 if there was none under this policy.
-        spared: How many jobs the sweep kept because they are needed.
-        problem: Why the sweep ended early; empty if it did not.
-        doubted_until: Wall time before which nothing is purged, after a gap.
+        seen_at: The wall time of the latest sweep or policy change.
+        swept_at: The wall time of the latest sweep, or 0 if there was none under this policy.
+        spared: The number of expired jobs that the sweep kept because they are still needed.
+        problem: The reason why the sweep ended early, or empty if it completed.
+        doubted_until: The wall time before which nothing is purged, after a suspicious gap.
     """
 
     limits: Limits = OFF
@@ -106,16 +108,17 @@ class _Tally:
 
 
 class _Postponed(Exception):
-    """Purging is not safe now; the message says why."""
+    """Purging is not safe at the moment, for the reason in the message."""
 
 
 class Retention:
-    """The policy of the cluster, from any node. Its methods raise storage failures.
+    """Reads, changes and applies the cluster's retention policy. Methods raise storage errors.
 
     Args:
-        is_first: Whether this is the node that sweeps.
-        wrong_clocks: Notices about nodes whose clocks are out of sync.
-        update_warning: Called at each check, with whether this node sweeps and has no policy.
+        is_first: Returns True if this node is responsible for sweeping.
+        wrong_clocks: Returns notices about nodes whose clocks are out of sync.
+        update_warning: Is called at each check, with True if this node is responsible for sweeping
+            and no policy is set.
     """
 
     def __init__(
@@ -139,13 +142,13 @@ class Retention:
         return (await self._read())[1]
 
     async def set(self, limits: Limits) -> RetentionState:
-        """Replace the policy; `OFF` ends a sweep after its current batch."""
+        """Replace the policy. A sweep that is in progress stops after its current batch."""
         state = await self._change(lambda _: RetentionState(limits, self._ports.wall_time()))
         logger.info("event=retention_set age_s=%s jobs=%s", limits.age_s_max, limits.jobs_max)
         return state
 
     async def needed(self, names: Sequence[str]) -> dict[str, str]:
-        """The jobs among these that others need, with the reason. Also raises JobUnreachable."""
+        """Return the given jobs that are still needed, with reasons. May raise JobUnreachable."""
         needed = Needed(self._ports, self._jobs)
         linked = await needed.by_tags(names)
         return linked | await needed.by_jobs([name for name in names if name not in linked])
@@ -165,11 +168,11 @@ class Retention:
                     await self._uploads.sweep()
             except STORAGE_ERRORS as error:
                 logger.info("event=retention_unknown error=%s", error)
-            # A long pause while there is work would leave ever more for the next sweep.
+            # Only back off when idle. Otherwise, each pause would leave more for the next sweep.
             pause_s = min((1 if has_work else PAUSE_SHARE) * (loop.time() - began), PAUSE_S_MAX)
 
     async def sweep(self) -> bool:
-        """Purge what the policy says, and record how that went; False if there was nothing."""
+        """Purge the expired jobs and record the outcome. Return False if the sweep was idle."""
         state, loop = await self.state(), asyncio.get_running_loop()
         if state.limits == OFF:
             return False
@@ -182,9 +185,12 @@ class Retention:
         except (_Postponed, JobUnreachable, *STORAGE_ERRORS) as error:
             problem = str(error) or "a node did not respond in time"
             logger.warning("event=retention_postponed reason=%s", problem)
-        at = now + loop.time() - began  # so that the next sweep notices a jump during this one
+        # Advance by the monotonic clock, so that the next sweep notices if the wall clock jumped
+        # during this one.
+        at = now + loop.time() - began
         new = RetentionState(state.limits, at, at, tally.purged, tally.spared, problem)
         new = replace(new, doubted_until=doubted_until)
+        # Do not overwrite a policy that was set during the sweep.
         await self._change(lambda current: new if current == state else current)
         return bool(tally.purged or problem)
 
@@ -251,8 +257,9 @@ class Retention:
 def expired(
     ended: Sequence[ListedJob], limits: Limits, now: float, grace_s: float
 ) -> dict[str, str]:
-    """The ended jobs that exceed a limit, newest first, each with the reason."""
-    # The clocks of a job's coordinator and of its client must both say that it is old.
+    """Return the ended jobs that exceed a limit, newest first, each mapped to the reason."""
+    # Use the latest timestamp, so that a job only counts as old if the clocks of its coordinator
+    # and its client agree.
     ages = sorted(
         (now - max(job.ended, job.submitted, named_at(job.name)), job.name) for job in ended
     )
@@ -277,5 +284,5 @@ def _doubted_until(state: RetentionState, now: float, interval_s: float) -> floa
     gap_s = now - state.seen_at - interval_s
     if gap_s > GAP_S:
         return now + min(gap_s / DOUBT_SHARE, DOUBT_S_MAX)
-    # A doubt that ends too far ahead means that the clock was set back, so it is dropped.
+    # A deadline that is too far in the future means that the clock was set back, so drop it.
     return state.doubted_until if state.doubted_until <= now + DOUBT_S_MAX else 0.0

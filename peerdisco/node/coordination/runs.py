@@ -1,4 +1,4 @@
-"""Cleans up after a run: stops its attempts and its jobs, and applies the purges that waited."""
+"""Cleans up after a run: closes its journal, stops its jobs, and performs deferred purges."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from peerdisco_common.rest.runs import PurgedJob
 from peerdisco_common.rest.space import PURGES_MAX
 
 SUMMARIES_MAX = 100
-"""For how many of its newest purged jobs a run keeps a summary."""
+"""The maximum number of purged jobs for which a run keeps a summary. The newest are kept."""
 _OUTCOMES = {JobPhase.READY: "done", JobPhase.DEAD: "failed"}
 
 
@@ -37,7 +37,7 @@ async def end_run(ports: Ports, jobs: Jobs, run: str, phase: JobPhase) -> None:
     async def end_job(job: str) -> None:
         record = await records.read(job)
         if record is None:
-            # The submission may still be in transit. Taking its name makes it fail.
+            # The submission may still be in transit. Claiming the job's name makes it fail.
             record = await records.create(job, JobRecord(RecordState.PURGED, (), b""))
         if record.is_purge_due and record.state is not RecordState.PURGED:
             purges.append(job)

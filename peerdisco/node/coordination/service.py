@@ -1,4 +1,4 @@
-"""`Coordination`: all parts of this package, wired together for one node."""
+"""`Coordination`: assembles the components of this package for one node."""
 
 from __future__ import annotations
 
@@ -17,15 +17,15 @@ from peerdisco.node.coordination.scheduling.config import CoordinationConfig
 
 
 class Coordination:
-    """What a node needs to accept, coordinate and run jobs.
+    """The components with which a node accepts, coordinates and runs jobs.
 
     Attributes:
         jobs: Submits, finds and stops jobs by name.
         agent: Runs attempts on this node.
-        groups: The Raft groups of jobs on this node.
-        outputs: Reads outputs that jobs keep on the nodes that made them.
+        groups: Hosts the jobs' Raft groups on this node.
+        outputs: Locates the outputs that jobs keep on the nodes that produced them.
         details: Reads the tasks and attempts of jobs.
-        items: Adds items to jobs, and reads which are done.
+        items: Adds items to open jobs, and reports which items are finished.
     """
 
     def __init__(self, ports: Ports, config: CoordinationConfig | None = None) -> None:
@@ -41,7 +41,7 @@ class Coordination:
         self.items = ItemJobs(ports, config, self.jobs)
 
     async def run(self) -> None:
-        """Take part until cancelled. The rpc, groups and storage must be running."""
+        """Run all components until cancelled. RPC, Raft and storage must already be running."""
         async with asyncio.TaskGroup() as group:
             group.create_task(self.groups.run())
             group.create_task(self.agent.run())

@@ -1,6 +1,7 @@
-"""`StrayUploads`: deletes the tags of uploads that no purge will ever delete.
+"""`StrayUploads`: deletes the tags of uploaded inputs whose job was never submitted.
 
-A client tags its files just before it submits their job. If it dies in between, there is no job.
+A client tags its uploads just before it submits their job. If it dies in between, there is no job
+whose purge would delete them.
 """
 
 from __future__ import annotations
@@ -20,13 +21,16 @@ from peerdisco_dht import Conflict
 logger = logging.getLogger(__name__)
 
 SUSPECTS_MAX = 10_000
-"""Tags that one check remembers for the next; further ones wait for a later check."""
+"""The maximum number of tags that one check remembers. Any others wait for a later check."""
 _GENERATED = re.compile(r".+@[0-9a-f]+:[0-9a-f]+:[0-9a-f]+")
-"""The names that clients and nodes give to jobs."""
+"""Matches the job names that clients and nodes generate."""
 
 
 class StrayUploads:
-    """Checks every `interval_s` of this node's running time, which no calendar shortens."""
+    """Deletes an upload tag if it has no job and is unchanged in two consecutive checks.
+
+    Checks are `interval_s` apart by the monotonic clock, so a wrong wall clock cannot hasten them.
+    """
 
     def __init__(self, ports: Ports, interval_s: float) -> None:
         self._tags = ports.tags
@@ -37,7 +41,7 @@ class StrayUploads:
         """The versions of the tags that had no job at the last check."""
 
     async def sweep(self) -> None:
-        """Delete what was stray at the last check too, if one is due. Raises storage failures."""
+        """Run a check if one is due. Raises storage errors."""
         loop = asyncio.get_running_loop()
         if self._checked_at is None:
             self._checked_at = loop.time()

@@ -1,8 +1,10 @@
-"""`VoterlessJobs`: active jobs that no group reports, since most of their voters are down.
+"""`VoterlessJobs`: reports active jobs whose Raft groups have lost most of their voters.
 
-Only the job record is left of such a job, so the nodes that have a replica of it report the job, in
-lists and in the status of the cluster. It continues when its voters return. Once these are lost
-(`leader_client.py`), requests about it fail with `JobLost`, and a kill ends it without its group.
+Such a job has no coordinator, and only its job record is still available. The nodes that store a
+replica of the record therefore report the job in listings and in the cluster's status.
+
+The job continues if its voters return. Once they count as lost (`leader_client.py`), requests about
+the job fail with `JobLost`, and a kill ends the job without involving its group.
 """
 
 from __future__ import annotations
@@ -36,7 +38,7 @@ KILLED = "WARN: Job killed; its events and tasks were lost with the nodes that h
 
 
 class VoterlessJobs:
-    """Finds voterless jobs among the records on this node, and ends lost ones."""
+    """Finds voterless jobs among the job records on this node, and kills lost jobs on request."""
 
     def __init__(self, ports: Ports, config: CoordinationConfig) -> None:
         self._ports = ports
@@ -46,7 +48,7 @@ class VoterlessJobs:
         self._active = ports.registers.watch(PREFIX, active_record)
 
     async def run(self) -> None:
-        """Refresh the local records of voterless jobs, which may be stale, until cancelled."""
+        """Keep refreshing this node's possibly stale records of voterless jobs, until cancelled."""
         await self._active.load()
         changed = asyncio.Event()
         self._ports.members.subscribe(lambda _change: changed.set())
@@ -58,11 +60,11 @@ class VoterlessJobs:
                     await changed.wait()
 
     def groups(self) -> list[str]:
-        """The names of the Raft groups of the jobs without voters."""
+        """Return the names of the voterless jobs' Raft groups."""
         return sorted(PREFIX + job for job in self._found())
 
     def summaries(self) -> JobSummaries:
-        """What the records say about the jobs without voters."""
+        """Return listing rows for the voterless jobs, built from their records."""
         jobs = (
             ListedJob(job, record.owner, JobPhase.ACTIVE, record.submitted, is_voterless=True)
             for job, record in self._found().items()
@@ -79,9 +81,9 @@ class VoterlessJobs:
         }
 
     async def kill(self, job: str, record: JobRecord) -> None:
-        """Archive a lost job as killed. Raises storage failures, and can be repeated.
+        """Archive a lost job as killed. This is idempotent, and raises storage errors.
 
-        Voters that return after all read in the record that the job is over.
+        If the voters return later, they learn from the job record that the job is over.
         """
         try:
             await self._archive.read(job)  # the job may have ended just before its voters were lost

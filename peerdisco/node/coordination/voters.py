@@ -1,13 +1,18 @@
-"""Chooses and maintains the voters of a job's group: replaces dead ones, grows small groups.
+"""Chooses the voters of a job's Raft group, replaces dead voters, and grows small groups.
 
-A voter that was unreachable when the group was formed is asked again once it is alive: until it has
-joined, the group survives one failure less than its size suggests. Those that have acknowledged the
-leader's log are members, so a healthy group costs no calls.
+A voter that was unreachable when the group was formed is asked to join once it is alive. Until
+then, the group tolerates one failure less than its size suggests. Voters that acknowledge the
+leader's log have evidently joined, so maintaining a healthy group needs no extra calls.
 
-It is safe to fail between any two steps: the new voter joins, the job record lists the new voters
-beside the old ones, the group changes by joint consensus, and the record lists the new ones only. A
-voter that was replaced while it was away reads the record when it is back, and deletes the group.
-The next leader completes an unfinished change.
+A membership change has four steps, and the leader may fail between any two of them:
+
+1. The new voter joins the group.
+2. The job record is updated to list both the old and the new voters.
+3. The group changes its configuration by joint consensus (Raft paper, section 6).
+4. The old voters are removed from the job record.
+
+The next leader completes an unfinished change. A voter that was replaced while it was down reads
+the record when it returns, and deletes its copy of the group.
 """
 
 from __future__ import annotations
@@ -34,8 +39,8 @@ logger = logging.getLogger(__name__)
 FIRST_CALLS = (2, 4)
 """The numbers of the first checks at which a new leader may call other nodes.
 
-Check 1 is left out: the calls that form the group are often still in transit, and many jobs end
-before check 2.
+Check 1 is skipped, because the calls that form the group are often still in transit then, and many
+jobs end before check 2.
 """
 CALLS_EVERY = 8
 """After `FIRST_CALLS`, a leader may call at every check whose number is a multiple of this."""
@@ -49,14 +54,14 @@ def choose_voters(
     size: int,
     rng: random.Random,
 ) -> tuple[str, ...]:
-    """Choose `size` voters for a new group, fewer in a smaller cluster; the leader is first.
+    """Choose up to `size` voters for a new group, with the intended leader first.
 
-    `zones` has the nodes that store data. This node leads, unless it stores none and others do.
-    Ephemeral nodes are left out of `alive` and `known`, this one too.
+    This node leads, unless it stores no data and other nodes do. `zones` contains the nodes that
+    store data. The caller must omit ephemeral nodes from `alive` and `known`, including this one.
 
-    Nodes that seem dead at the moment count: they are chosen if need be, and the group forms as
-    soon as a majority is reachable. With one voter instead, the failure of one node would lose the
-    job, and no other node could start it while that one is unreachable.
+    Nodes that currently seem dead are chosen if there are not enough others, and the group forms as
+    soon as a majority is reachable. Falling back to a single voter would be worse: one failure
+    would lose the job, and no other node could start the job while that voter is unreachable.
     """
     mine = [me] if me in alive or me in known else []
     others = [node for node in alive if node != me]
@@ -77,11 +82,13 @@ def plan_voters(
     size: int,
     rng: random.Random,
 ) -> tuple[str, ...] | None:
-    """The voters that a group should have, or None when no change is needed or possible.
+    """Return the voters that a group should have, or None if no change is needed or possible.
 
-    `missing` are the voters that count as dead. They are replaced, and just removed only from a
-    group that is larger than `size` and than the cluster. Some voters of a zone that has the
-    majority are replaced too, once there are enough nodes in other zones.
+    `missing` lists the voters that are considered dead. They are normally replaced, and are only
+    removed without replacement if the group is larger than both `size` and the cluster.
+
+    If one zone has a majority of the voters, some of them are replaced too, once other zones have
+    enough nodes. Otherwise, the loss of that zone would stop the job.
     """
     target = _attainable(size, len(alive))
     taken = Counter(zones.get(node, node) for node in voters)
@@ -95,20 +102,21 @@ def plan_voters(
     filled = spread_voters(kept, candidates, zones, max(target, least))
     if {*filled} == {*voters} or len(filled) < least or me not in filled:
         return None
+    # An even number of voters needs a larger majority, but tolerates no more failures.
     if len(filled) % 2 == 0:
         return None
     return (me, *(node for node in filled if node != me))
 
 
 def _attainable(size: int, nodes: int) -> int:
-    """The size of a group among so many nodes: `size`, or else the largest odd number."""
+    """Return `size` if there are enough nodes, or else the largest odd number that fits."""
     return size if nodes >= size else max(1, nodes - 1 + nodes % 2)
 
 
 class VoterUpkeep:
-    """Maintains the voters of one group, on its leader.
+    """Maintains the voters of one group. It runs on the group's leader.
 
-    `is_new` says that the voters are those with which the group was formed.
+    Pass `is_new=True` if the group still has its original voters.
     """
 
     def __init__(
@@ -129,9 +137,9 @@ class VoterUpkeep:
         self._job_records = JobRecords(ports.registers, config.wire)
         self._missing_since: dict[str, float] = {}
         self._unfit: dict[str, None] = {}
-        """Living nodes whose copy of the group's log is damaged: they cannot be voters."""
+        """Live nodes that cannot be voters, such as those whose copy of the log is damaged."""
         self._settled = is_new
-        """Whether the job record lists the group's voters and no others."""
+        """True if the job record is known to list exactly the group's voters."""
 
     async def run(self) -> None:
         """Check the group at intervals until cancelled."""
@@ -163,16 +171,17 @@ class VoterUpkeep:
         return self._config.voters or self._ports.members.group_size()
 
     def _seems_complete(self) -> bool:
-        """Whether all voters are alive, as at the last check, and no more are wanted.
+        """Return True if the group is full, and all voters are alive as at the previous check.
 
-        A node leads hundreds of groups, and a full check looks at what all nodes support.
+        This shortcut matters because a node may lead hundreds of groups, and a full check examines
+        the wire versions of all nodes.
         """
         voters, alive = self._group.voters, self._ports.members.alive()
         is_full = len(voters) >= self._size() and all(node in alive for node in voters)
         return is_full and not self._missing_since and not self._unfit
 
     async def _complete(self, alive: Sequence[str]) -> None:
-        """Ask the living voters that do not follow the leader to join the group."""
+        """Ask the live voters that are not following this leader to join the group."""
         known = (self._ports.me, *self._group.followers)
         for node in self._group.electorate:
             if node in known or node not in alive:
@@ -183,7 +192,7 @@ class VoterUpkeep:
                 logger.info("event=form_failed job=%s node=%s error=%s", self._job, node, error)
 
     def _missing(self, alive: Sequence[str], now: float) -> list[str]:
-        """Voters that have not been alive for a while."""
+        """Return the voters that have been absent from `alive` for at least `voter_missing_s`."""
         since = self._missing_since
         self._missing_since = {
             node: since.get(node, now) for node in self._group.voters if node not in alive
@@ -192,7 +201,7 @@ class VoterUpkeep:
         return [node for node, at in self._missing_since.items() if now - at >= limit]
 
     async def _is_record_outdated(self) -> bool:
-        """Whether the job record lists other voters than the group, after an interrupted change."""
+        """Return True if an interrupted change has left the wrong voters in the job record."""
         try:
             record = await self._job_records.read(self._job)
         except RAFT_OR_STORAGE_ERRORS as error:
@@ -202,14 +211,15 @@ class VoterUpkeep:
         return not self._settled
 
     async def _change(self, voters: tuple[str, ...]) -> bool:
-        """Replace the voters; return whether the group and the job record agree in the end.
+        """Change the group's voters, and return True if the job record matches them afterwards.
 
-        Meanwhile the record lists the old ones too: if one of them restarts before the change is
-        committed, it must not delete the group, which still needs it. Those of an earlier change
-        that failed stay listed too: while no voter was removed, a group that lost its leader may
-        still be completed, see `JobGroups`.
+        Voters from an earlier change that failed stay in the record until this change is committed.
+        As long as no voter was removed, a group that loses its leader can still be repaired by
+        `JobGroups._complete`.
         """
         logger.info("event=change_voters job=%s voters=%s", self._job, ",".join(voters))
+        # The record must list the old voters until the change is committed. Otherwise, one that
+        # restarts would delete its copy of the group while the group still needs its vote.
         old_and_new = tuple(dict.fromkeys((*voters, *self._group.voters)))
         try:
             for node in voters:
@@ -226,7 +236,7 @@ class VoterUpkeep:
             return False
 
     async def _form(self, node: str, voters: tuple[str, ...] = ()) -> bool:
-        """Ask a node to join. `voters` is needed only while the group has its first voters."""
+        """Ask a node to join. Pass `voters` only while the group has its original voters."""
         group = self._group
         floor, wire = group.known_commit, self._wire
         form = Form(

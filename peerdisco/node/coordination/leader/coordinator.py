@@ -208,7 +208,7 @@ class Coordinator:
         """
         self._finalizer.released.set()
         core = await self._ready()
-        # The job is moving its output files into place. A kill now could leave half of them moved.
+        # A kill while output files are being moved into place could leave half of them moved.
         if core.delays_kill(self._ports.wall_time()):
             deadline = asyncio.get_running_loop().time() + self._config.settle_s
             await self._until(lambda: core.ended, deadline)

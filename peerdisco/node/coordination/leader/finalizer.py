@@ -234,10 +234,9 @@ class Finalizer:
         await each(state.logged_results, self._store)
         if self._writes_tag and (error := await replace_output_tag(state, self._ports)):
             now = self._ports.wall_time()
+            # The log already says READY. Only `ResultsWithheld` lets another end follow.
             await self._commit(
-                # The log already says READY. Only `ResultsWithheld` lets another end follow.
-                ResultsWithheld(error.message, now),
-                JobEnded(JobPhase.DEAD, (), error, now),
+                ResultsWithheld(error.message, now), JobEnded(JobPhase.DEAD, (), error, now)
             )
             return
         if record.status.saved:

@@ -127,7 +127,7 @@ def _common_inputs(state: JobState, stage: int) -> tuple[bytes, bytes]:
     if stage not in state.cached.common_inputs:
         putters = (state.task(key) for key in sorted(state.with_side_results) if key[0] < stage)
         put = [task.side_results.url for task in putters if task.side_results]
-        # Drop duplicates, so that an additional task with the same side results changes no key.
+        # Drop duplicates, so that another task may store the same side results without a miss.
         if supports(state.wire, Feature.DATASETS):
             put = list(dict.fromkeys(reversed(put)))
         outputs: list[str] = []
