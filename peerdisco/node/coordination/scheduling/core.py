@@ -1,28 +1,33 @@
-"""`CoordinatorCore`: makes the decisions of the node that leads a job's Raft group.
+"""`CoordinatorCore`: the scheduling decisions for one job. Start reading at `turn`.
 
-Start reading at `CoordinatorCore.turn`. Scheduling is pull-based: a node sends a heartbeat that
-reports its finished attempts and requests more, and the response contains its new assignments. An
-*offer* only prompts a node to send a heartbeat.
+Each job has its own Raft group, and the group's leader is the job's *coordinator*. Nodes pull work:
+a node's heartbeat reports the attempts that have ended and asks for more tasks, and the response
+contains its new assignments. An *offer* invites a node to send a heartbeat.
 
-The driver passes requests to the core as they arrive, and then calls `turn`, which processes them
-together. `turn` returns the events to commit, the responses to send after the commit, and the nodes
-to offer work to.
+The coordinator works in *turns*. Heartbeats are queued between turns. A turn records the loss of
+dead nodes, processes the queued reports, opens the stages that can start, and assigns tasks. Each
+decision is a log event, which the core applies at once to its *draft*: a copy of the replicated
+state that is ahead of the log. Later decisions can therefore build on earlier ones without waiting
+for a commit. The driver, `leader/coordinator.py`, commits the turn's events and only then sends the
+responses. (`batching.py` describes two kinds of event whose commit may be delayed.)
 
-The core works on a *draft*: the replicated state plus the events that are not committed yet. Each
-decision therefore sees the earlier ones without waiting for Raft. Suppose that node A reports the
-last map task of a job and has a free slot:
+Suppose that A coordinates a job, and B has just finished the last map task as attempt 20:
 
-1. `heartbeat` queues A's request.
-2. `_reconcile` records `AttemptEnded`, which completes the map stage in the draft.
-3. `_advance` sees that, and records `StageOpened` for the reduce stage.
-4. `_assign` chooses a reduce task for A, and records `Assigned`.
-5. The driver commits all three events together, and only then sends A its assignment.
+1. B's heartbeat reports attempt 20 and asks for one task.
+2. The turn records `AttemptEnded`. In the draft, the map stage is now complete.
+3. The same turn records `StageOpened` for the reduce stage, and `Assigned` for attempt 21 on B.
+4. The driver commits all three events as one log entry, and then sends attempt 21 to B.
 
-If a commit fails, the draft may contain events that the log does not. The driver must then discard
-the core and create a new one.
+If A fails and the entry is lost, B has received no response, so it repeats its report to the next
+coordinator. If A fails after the commit but before the response, the next coordinator finds attempt
+21 in the log. B's next heartbeat does not list that attempt, so it is recorded as lost and its task
+is assigned again. In neither case does the map task run twice.
 
-This module is pure: it does no I/O. See `leader/coordinator.py` for the driver, `scheduler.py` for
-the choice of tasks, and `batching.py` for when commits may be delayed.
+After a failed commit, nobody knows whether the events will reach the log. The draft may then be
+wrong, so the core is discarded, and the next coordinator builds a new core from the log.
+
+This module is pure: it performs no I/O, and receives the current time as an argument.
+`scheduler.py` chooses which task a node receives.
 """
 
 from __future__ import annotations
