@@ -28,7 +28,6 @@ from peerdisco.node.coordination.state.messages import (
 )
 
 if TYPE_CHECKING:
-    from peerdisco.node.coordination.catalog.job_records import owner_of
     from peerdisco.node.coordination.ports import Ports
     from peerdisco.node.coordination.service import Coordination
 
@@ -50,10 +49,9 @@ __all__ = [
     "JobRefused",
     "NoNodeFits",
     "JobUnreachable",
-    "owner_of",
 ]
 
-_OF_NODES = {"Coordination": "service", "Ports": "ports", "owner_of": "job_records"}
+_OF_NODES = {"Coordination": "service", "Ports": "ports"}
 """Names that are imported lazily, so that inline jobs can use `state/` without node libraries."""
 
 if not TYPE_CHECKING:  # hidden from type checkers, so that they still report unknown names
