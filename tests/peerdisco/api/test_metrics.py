@@ -2,14 +2,17 @@
 
 import re
 from pathlib import Path
+from types import SimpleNamespace
 
 import msgspec
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
+from peerdisco.node.api.cluster import metrics
 from peerdisco.node.api.cluster.cluster import ClusterApi
 
 MANUAL = Path(__file__).parents[3] / "docs" / "reference" / "metrics.md"
+RULES = Path(__file__).parents[3] / "deploy" / "prometheus" / "alerts.yml"
 
 
 async def scrape(web):
@@ -36,6 +39,26 @@ async def test_the_manual_lists_exactly_the_metrics_that_exist(web):
     listed = re.findall(r"`(peerdisco_\w+)", MANUAL.read_text())
     only_after_failures = {"peerdisco_schedule_problem"}
     assert {name for name, *_ in await scrape(web)} | only_after_failures == set(listed)
+
+
+@pytest.mark.quick
+def test_each_schedule_problem_that_an_alert_selects_is_reported():
+    healthy = {"state": "active", "error": "", "paused": "", "held": ""}
+    problems = {
+        "healthy": {},
+        "failed": {"error": "KeyError"},
+        "paused": {"error": "KeyError", "paused": "by a user"},
+        "overdue": {"state": "overdue"},
+        "held": {"held": "the run has appended"},
+    }
+    views = [SimpleNamespace(name=name, **healthy | fields) for name, fields in problems.items()]
+    facts = SimpleNamespace(failed_schedules=1, overdue_schedules=1, held_schedules=1)
+    *_, family = metrics._schedules(facts, views)
+
+    reported = [(sample.labels["schedule"], sample.labels["state"]) for sample in family.samples]
+    selected = re.findall(rf'{family.name}{{state="(\w+)"}}', RULES.read_text())
+    assert reported == [("failed", "failed"), ("overdue", "overdue"), ("held", "held")]
+    assert sorted(selected) == ["failed", "held", "overdue"]
 
 
 @pytest.mark.quick

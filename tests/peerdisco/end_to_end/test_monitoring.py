@@ -169,7 +169,9 @@ def test_rules_and_dashboard_select_only_series_that_exist(watched):
         watched.ask("query", query=query)
     dashboard = DASHBOARD.read_text().replace('\\"', '"').replace("$job", "peerdisco")
     for selector in set(re.findall(r"peerdisco_\w+(?:\{.*?\})?", " ".join([*rules, dashboard]))):
-        watched.expect(selector)
+        # These nodes have no schedule with a problem, so `api/test_metrics.py` checks that metric.
+        if not selector.startswith("peerdisco_schedule_problem{"):
+            watched.expect(selector)
 
 
 @pytest.mark.needs_extra("curl")
