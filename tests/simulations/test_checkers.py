@@ -140,8 +140,15 @@ def test_a_node_that_overrates_its_machine_is_noticed(monkeypatch, blind, rule):
     # The largest task of the workload takes 1.5 GB, and must fit.
     places = (Place(memory_bytes=2 << 30), Place(memory_bytes=2 << 30, labels=("ssd",))) * 2
     work = (WorkloadSpec("resources"),)
-    schedule = Schedule(seed=8, nodes=4, places=places, duration_s=1.5, workloads=work, heal=False)
-    assert {rule} == {failure.name for failure in execute(schedule).failures}
+    # Only most seeds overload a node, and any change to the product's messages changes which do.
+    for seed in range(1, 9):
+        schedule = Schedule(
+            seed=seed, nodes=4, places=places, duration_s=1.5, workloads=work, heal=False
+        )
+        broken_rules = {failure.name for failure in execute(schedule).failures}
+        if broken_rules:
+            break
+    assert {rule} == broken_rules
 
 
 def test_no_checker_complains_about_tags_that_become_long(monkeypatch):
