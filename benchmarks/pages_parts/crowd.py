@@ -91,6 +91,14 @@ async def _nothing(*_: object, **__: object) -> None:
     pass
 
 
+def _override(owner: object, **attributes: object) -> None:
+    """Replace existing attributes, so that a renamed attribute is an error instead of a no-op."""
+    for name, value in attributes.items():
+        if not hasattr(owner, name):
+            raise AttributeError(f"{type(owner).__name__} has no {name}. Update this benchmark.")
+        setattr(owner, name, value)
+
+
 class Crowd:
     """Starts nodes that join the seed."""
 
@@ -140,17 +148,17 @@ class Crowd:
             return counted[0]
 
         count, counted = node.storage.health._counter.count, []
-        vars(node.storage.health._counter).update(count=count_once)
-        vars(node).update(_clients=nullcontext)
-        vars(node._clock).update(run=_nothing)
-        vars(node.membership).update(run=gossip_later)
-        vars(node.layout_group).update(_lead=_nothing)
-        vars(node.runner).update(_attempt=self._tasks.attempt, _discard=lambda _: None)
-        vars(node.runner._pool).update(supervise=_nothing)
-        vars(node.storage).update(kademlia=None)
-        vars(node.storage._repair).update(_scan=scan_nothing)
-        vars(node.storage.health._scrub).update(run=_nothing)
-        vars(node.storage.few_copies).update(load=_nothing)
+        _override(node.storage.health._counter, count=count_once)
+        _override(node, _serve_clients=nullcontext)
+        _override(node._clock, run=_nothing)
+        _override(node.membership, run=gossip_later)
+        _override(node.layout_group, _lead=_nothing)
+        _override(node.runner, _attempt=self._tasks.attempt, _discard=lambda _: None)
+        _override(node.runner._pool, supervise=_nothing)
+        _override(node.storage, kademlia=None)
+        _override(node.storage._repair, _scan=scan_nothing)
+        _override(node.storage.health._scrub, run=_nothing)
+        _override(node.storage.few_copies, load=_nothing)
 
 
 async def main(folder: str, seed: str, count: str, result: str) -> None:

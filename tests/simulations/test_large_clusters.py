@@ -137,8 +137,9 @@ def put_without_third_copy(large):
     blob = chunk_list_of(b"x").id
     writer, second, third = large.replicas(blob)
     storage = large.node(writer).storage
-    putter, begin = storage.blobs._putter, storage.blobs._putter._begin
-    putter._begin = lambda node, *rest: node == large.id_of(third) or begin(node, *rest)
+    putter = storage.blobs._putter
+    send = putter._start_sending
+    putter._start_sending = lambda node, *rest: node == large.id_of(third) or send(node, *rest)
     large.do(storage.blobs.put_bytes(b"x"), writer)
     large.do(storage.tags.append("new", [[f"blob:{blob}"]]), writer)
     assert {writer, second} == {*large.holders(blob)}
