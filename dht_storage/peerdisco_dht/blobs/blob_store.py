@@ -10,10 +10,8 @@ Nothing here contacts other nodes. For that, see `service.py`, `putting.py` and 
 
 from __future__ import annotations
 
-import asyncio
 import logging
-from collections.abc import AsyncIterator, Callable, Sequence
-from contextlib import asynccontextmanager
+from collections.abc import Callable, Sequence
 
 import msgspec
 
@@ -24,6 +22,7 @@ from peerdisco_dht.blobs.identity import (
     chunk_list_of,
     is_id,
 )
+from peerdisco_dht.blobs.keyed_locks import KeyedLocks
 from peerdisco_dht.blobs.leases import Leases
 from peerdisco_dht.blobs.messages import (
     BlobRow,
@@ -36,14 +35,13 @@ from peerdisco_dht.blobs.messages import (
 )
 from peerdisco_dht.blobs.moving import BlobFile, Steps
 from peerdisco_dht.blobs.pins import Pins, merge, owners_that_end, release
+from peerdisco_dht.blobs.spool import Spool
 from peerdisco_dht.context import StorageContext
-from peerdisco_dht.ports import NodeId, Write, Writer
+from peerdisco_dht.ports import NodeId, Write
 
 logger = logging.getLogger(__name__)
 
 INLINE_BYTES_MAX = 64 << 10
-BATCH_BYTES = 2 << 20
-"""Writes are buffered up to this size, because each one costs a thread switch."""
 ROWS = b"dht/blob/"
 CHUNKS = b"dht/chunks/"
 INLINE = b"dht/inline/"
@@ -61,39 +59,6 @@ Judgement = Callable[[str, BlobRow], tuple[Verdict, BlobRow]]
 
 class CorruptCopy(Exception):
     """A copy on this node does not match its hash; it was set aside."""
-
-
-class Spool:
-    """A temporary file that receives a blob's data until the blob is complete and verified."""
-
-    def __init__(self, path: str, writer: Writer) -> None:
-        self.path = path
-        self.writer = writer
-        self._waiting: list[bytes] = []
-        self._waiting_bytes = 0
-
-    async def write(self, parts: Sequence[bytes]) -> None:
-        """Append `parts` to the file. Small writes are buffered."""
-        self._waiting += parts
-        self._waiting_bytes += sum(map(len, parts))
-        if self._waiting_bytes >= BATCH_BYTES:
-            await self.flush()
-
-    async def finish(self) -> None:
-        """Sync and close the file."""
-        await self.flush()
-        await self.writer.sync()
-        await self.writer.close()
-
-    async def close(self) -> None:
-        await self.writer.close()
-
-    async def flush(self) -> None:
-        batch = self._waiting
-        self._waiting = []
-        self._waiting_bytes = 0
-        if batch:
-            await self.writer.write(batch)
 
 
 class BlobStore:
@@ -325,7 +290,7 @@ class BlobStore:
 
     async def settle(self) -> None:
         """Wait until all changes to blobs that are currently in progress are durable."""
-        await self._locks.settle()
+        await self._locks.wait_for_holders()
 
     async def judge(self, blob: str, judgement: Judgement) -> Verdict:
         """Call `judgement` on a blob's index entry under its lock, and carry out the verdict.
@@ -568,35 +533,6 @@ class BlobStore:
             logger.warning(f"event=remove_failed {path=} {error=}")
             return False
         return True
-
-
-class KeyedLocks:
-    """A separate asyncio lock for each key, which exists only while it is held or awaited."""
-
-    def __init__(self) -> None:
-        self._locks: dict[str, tuple[asyncio.Lock, int]] = {}
-
-    async def settle(self) -> None:
-        """Return when all current holders and waiters have released their locks."""
-        for key in list(self._locks):
-            if key in self._locks:
-                async with self.hold(key):
-                    pass
-
-    @asynccontextmanager
-    async def hold(self, key: str) -> AsyncIterator[None]:
-        lock, users = self._locks.get(key, (None, 0))
-        lock = lock or asyncio.Lock()
-        self._locks[key] = (lock, users + 1)
-        try:
-            async with lock:
-                yield
-        finally:
-            _, users = self._locks[key]
-            if users == 1:
-                del self._locks[key]
-            else:
-                self._locks[key] = (lock, users - 1)
 
 
 def file_path(blob: str) -> str:

@@ -27,7 +27,7 @@ from dataclasses import dataclass
 from msgspec.structs import replace
 
 from peerdisco_dht.blobs.acknowledgement import Durability, Targets, choose_targets
-from peerdisco_dht.blobs.blob_store import INLINE_BYTES_MAX, BlobStore, Spool
+from peerdisco_dht.blobs.blob_store import INLINE_BYTES_MAX, BlobStore
 from peerdisco_dht.blobs.identity import (
     BLOB_BYTES_MAX,
     CHUNK_BYTES,
@@ -39,6 +39,7 @@ from peerdisco_dht.blobs.messages import Copy, Keep, Role, Stored
 from peerdisco_dht.blobs.moving import FileWanted, Moved, Piece, hash_file
 from peerdisco_dht.blobs.pins import Pins, pin
 from peerdisco_dht.blobs.sending import Sender
+from peerdisco_dht.blobs.spool import Spool
 from peerdisco_dht.context import StorageContext
 from peerdisco_dht.errors import Limit, Unavailable
 from peerdisco_dht.layout.layout import NodeState

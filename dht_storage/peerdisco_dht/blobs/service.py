@@ -16,7 +16,7 @@ from contextlib import aclosing, asynccontextmanager, contextmanager, nullcontex
 from functools import partial
 
 from peerdisco_common.codec import BadMessage, decode, encode
-from peerdisco_dht.blobs.blob_store import INLINE_BYTES_MAX, BlobStore, Spool
+from peerdisco_dht.blobs.blob_store import INLINE_BYTES_MAX, BlobStore
 from peerdisco_dht.blobs.identity import (
     BLOB_BYTES_MAX,
     CHUNK_BYTES,
@@ -46,6 +46,7 @@ from peerdisco_dht.blobs.messages import (
 )
 from peerdisco_dht.blobs.moving import UNPACED, Steps
 from peerdisco_dht.blobs.replica_sets import ReplicaSets
+from peerdisco_dht.blobs.spool import Spool
 from peerdisco_dht.blobs.verification import Verifier
 from peerdisco_dht.calls import Method
 from peerdisco_dht.context import StorageContext

@@ -15,7 +15,8 @@ import math
 from collections import Counter
 
 from peerdisco_common.bounded import BoundedDict
-from peerdisco_dht.blobs.blob_store import BlobStore, CorruptCopy, KeyedLocks
+from peerdisco_dht.blobs.blob_store import BlobStore, CorruptCopy
+from peerdisco_dht.blobs.keyed_locks import KeyedLocks
 from peerdisco_dht.blobs.messages import Role
 from peerdisco_dht.blobs.moving import UNPACED, Steps
 from peerdisco_dht.pacing import Throttle

@@ -18,7 +18,7 @@ two copies, and its writer may die before it sends the third, so each replica co
 with the others a moment later. And a blob with one copy left gets a second on a *stand-in*, a node
 outside its replica set, without waiting for the layout to drop the dead replicas.
 
-A node outside the replica set gives up its copy once all replicas have theirs (`ExcessCopies`). A
+A node outside the replica set gives up its copy once all replicas have theirs (`excess.py`). A
 copy whose pins were all released elsewhere is deleted. Blobs in the trash are not repaired.
 """
 
@@ -26,8 +26,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import math
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 
 from msgspec.structs import replace
 
@@ -53,11 +52,12 @@ from peerdisco_dht.blobs.replica_sets import ReplicaSets
 from peerdisco_dht.blobs.sending import Sender
 from peerdisco_dht.context import StorageContext
 from peerdisco_dht.fanout import ask_all
-from peerdisco_dht.layout.layout import Layout, NodeState
+from peerdisco_dht.layout.layout import Layout
 from peerdisco_dht.pacing import Throttle
 from peerdisco_dht.ports import NodeId
 from peerdisco_dht.repair.backlog import Backlog, RepairProgress, Transfer
 from peerdisco_dht.repair.coverage import Coverage
+from peerdisco_dht.repair.excess import ExcessCopies
 from peerdisco_dht.repair.missing import CHECK, MissingCopies
 
 logger = logging.getLogger(__name__)
@@ -70,13 +70,6 @@ this node and its peers busy for a quarter of an hour."""
 SCAN_PAUSE_S_MAX = 6 * 3600.0
 TAKEN_OVER = 4
 """How many blobs an idle node takes over from other senders at a time."""
-
-EXCESS_WAITING_MAX = 10_000
-"""Maximum number of copies that wait for one replica to verify them. Repair finds the rest."""
-EXCESS_AT_A_TIME = 8
-"""How many copies a replica is asked to verify at a time. Eight DDFS chunks are up to 512 MB."""
-RECENTLY_READ_S = 86400.0
-"""A replica does not verify a copy again within this time, because that is slow."""
 
 
 class Repair:
@@ -638,114 +631,3 @@ class Repair:
 def _select(responses: Mapping[NodeId, Stored | None], outcome: Copy) -> dict[NodeId, Stored]:
     """Return the responses that report `outcome`, by node."""
     return {node: stored for node, stored in responses.items() if stored and stored.copy is outcome}
-
-
-class ExcessCopies:
-    """Gives up this node's copies of blobs that now belong on other nodes.
-
-    A node that is leaving deletes such copies, and any other node turns them into caches. Because
-    corruption can go unnoticed, the local copy may be the last good one. So one of the replicas
-    must verify its own copy first.
-
-    Args:
-        again: Called with each blob that must stay for now, so that repair checks it again.
-    """
-
-    def __init__(
-        self,
-        context: StorageContext,
-        blob_store: BlobStore,
-        sender: Sender,
-        replica_sets: ReplicaSets,
-        again: Callable[[str], None],
-    ) -> None:
-        self._context = context
-        self._blob_store = blob_store
-        self._sender = sender
-        self._replica_sets = replica_sets
-        self._check_again = again
-        self._waiting: dict[NodeId, dict[str, BlobRow]] = {}
-        self._has_work = asyncio.Event()
-        self._since = context.layouts.layout.since
-        self._settled_at = math.inf
-        context.layouts.subscribe(self._on_layout)
-
-    @property
-    def is_leaving(self) -> bool:
-        """True if this node is being drained, or has been retired from the storage layout."""
-        entry = self._context.layouts.layout.node(self._context.me)
-        return entry is not None and entry.state is not NodeState.UP
-
-    def add(self, blob: str, row: BlobRow, replica: NodeId) -> None:
-        """Queue a local copy to be given up once the node `replica` has verified its own copy."""
-        if row.role is Role.CACHE and not self.is_leaving:
-            return
-        waiting = self._waiting.setdefault(replica, {})
-        if len(waiting) < EXCESS_WAITING_MAX:
-            waiting[blob] = row
-            self._has_work.set()
-        else:
-            self._check_again(blob)
-
-    async def run(self) -> None:
-        """Remove excess copies until cancelled."""
-        self._settled_at = asyncio.get_running_loop().time()
-        while True:
-            await self._has_work.wait()
-            self._has_work.clear()
-            waiting = self._waiting
-            self._waiting = {}
-            async with asyncio.TaskGroup() as group:
-                for replica, rows in waiting.items():
-                    group.create_task(self._remove_all(replica, list(rows.items())))
-
-    def _on_layout(self, layout: Layout) -> None:
-        """Record when the replica sets changed, because earlier verifications no longer count."""
-        if layout.since != self._since:
-            self._since = layout.since
-            self._settled_at = asyncio.get_running_loop().time()
-
-    async def _remove_all(self, replica: NodeId, copies: Sequence[tuple[str, BlobRow]]) -> None:
-        for start in range(0, len(copies), EXCESS_AT_A_TIME):
-            some = copies[start : start + EXCESS_AT_A_TIME]
-            read = await self._request_verification(replica, some)
-            for blob, row in some:
-                # Meanwhile the copy may have been pinned, or this node may need it after all.
-                needed = self._context.me in self._replica_sets.nodes(blob, row.replicas)
-                if blob in read and not needed and self._blob_store.row(blob) == row:
-                    await self._remove(blob)
-                else:
-                    self._check_again(blob)
-            if not read:
-                await asyncio.sleep(self._context.config.retry_s)
-
-    async def _request_verification(
-        self, replica: NodeId, copies: Sequence[tuple[str, BlobRow]]
-    ) -> list[str]:
-        """Ask `replica` to verify its copies of some blobs, and return the intact ones' IDs.
-
-        If the call times out, the replica keeps reading, so a later request can succeed.
-        """
-        within_s = min(RECENTLY_READ_S, asyncio.get_running_loop().time() - self._settled_at)
-        holds = [
-            Hold(blob, row.pins, row.lease, row.replicas, read_within_s=within_s)
-            for blob, row in copies
-        ]
-        try:
-            responses = await self._sender.hold(replica, holds)
-        except (OSError, BadMessage):
-            return []
-        return [
-            hold.id
-            for hold, stored in zip(holds, responses, strict=True)
-            if stored.copy is Copy.HELD
-        ]
-
-    async def _remove(self, blob: str) -> None:
-        try:
-            await (
-                self._blob_store.drop(blob) if self.is_leaving else self._blob_store.demote(blob)
-            )
-        except OSError as error:  # this node's own disk or index has failed
-            logger.warning(f"event=excess_not_removed {blob=} {error=}")
-            self._check_again(blob)

@@ -5,10 +5,10 @@ from __future__ import annotations
 import asyncio
 
 from peerdisco_dht.blobs.acknowledgement import Targets
-from peerdisco_dht.blobs.blob_store import Spool
 from peerdisco_dht.blobs.messages import BlobRow, Keep, Trashed, Verdict, Where
 from peerdisco_dht.blobs.pins import Pins
 from peerdisco_dht.blobs.putting import BlobInfo, Putter, _Results
+from peerdisco_dht.blobs.spool import Spool
 from peerdisco_dht.collection import rules
 from peerdisco_dht.collection.rules import Decision, Generation
 from peerdisco_dht.repair.coverage import ScarceBlobs
