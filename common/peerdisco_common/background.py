@@ -51,8 +51,8 @@ async def both(first: Work[A], second: Work[B]) -> tuple[A, B]:
 
     The first exception cancels the other function, and is raised without an ExceptionGroup.
     """
-    one, two = await _together([first, second])
-    return cast("A", one), cast("B", two)
+    first_result, second_result = await _together([first, second])
+    return cast("A", first_result), cast("B", second_result)
 
 
 async def each(

@@ -139,7 +139,8 @@ def item_tally(job: JobSummary) -> str:
 def rate(per_s: float) -> str:
     """Format a rate in the shortest time unit in which it is at least 1: `8.3/s`, `30/min`."""
     units = (("s", per_s), ("min", per_s * 60), ("h", per_s * 3600))
-    unit, value = next((one for one in units if one[1] >= 1), units[-1 if per_s else 0])
+    fallback = units[-1] if per_s else units[0]
+    unit, value = next(((unit, value) for unit, value in units if value >= 1), fallback)
     return f"{value:,.{0 if value >= 10 else 1}f}/{unit}"
 
 
@@ -174,7 +175,7 @@ def call_limits(calls: CallsView) -> str:
         calls.max_calls and f"{many(calls.max_calls)} in all",
         calls.remember and f"remembered in {calls.remember}",
     )
-    return ", ".join(one for one in limits if one)
+    return ", ".join(limit for limit in limits if limit)
 
 
 def many(count: int) -> str:

@@ -109,14 +109,14 @@ def _base_verdict(
         # A suspected node may only be slow. Do not report an outage that depends on suspects.
         if margin < 0 and suspects and (survives_deaths or usual + len(suspects) >= 0):
             return _in_doubt(count, silent, suspects)
-        return _degraded(count, silent, margin, facts.lacking)
+        return _report_silent_nodes(count, silent, margin, facts.lacking)
     if len(stores) + len(facts.joining) < NODES_FOR_SAFETY:
         return _small(count, stores, facts)
     if len(stores) < NODES_FOR_SAFETY:
         what = f"waiting to store data on {few(facts.joining)}"
-        return _unsettled(count, [Lack(what=what, seconds=facts.joining_s)])
+        return _report_pending_copies(count, [Lack(what=what, seconds=facts.joining_s)])
     if margin < 1:
-        return _unsettled(count, facts.lacking)
+        return _report_pending_copies(count, facts.lacking)
     detail = (
         f"Every file has {min(facts.replicas, len(stores))} copies, and every job survives the "
         "loss of its coordinator."
@@ -238,7 +238,7 @@ def _incomplete(count: str, awaited: Sequence[str]) -> Verdict:
     )
 
 
-def _unsettled(count: str, lacks: Sequence[Lack]) -> Verdict:
+def _report_pending_copies(count: str, lacks: Sequence[Lack]) -> Verdict:
     """Return the verdict for when there are enough nodes, but data still has to be copied."""
     return Verdict(
         level=Level.WARNING,
@@ -266,9 +266,10 @@ def _in_doubt(count: str, silent: Sequence[MemberView], suspects: Sequence[Membe
     )
 
 
-def _degraded(
+def _report_silent_nodes(
     count: str, silent: Sequence[MemberView], margin: int, lacks: Sequence[Lack]
 ) -> Verdict:
+    """Return the verdict for when nodes do not respond, and `margin` more may be lost."""
     names = few([member.name or member.id[:8] for member in silent])
     headline = f"{count}, {len(silent)} not responding ({names})"
     if margin > 0:
@@ -316,7 +317,11 @@ def _small(count: str, stores: Sequence[MemberView], facts: ClusterFacts) -> Ver
 
 def summarize(facts: ClusterFacts, members: Sequence[MemberView]) -> ClusterView:
     """Return the cluster's verdict, together with its counts of nodes and slots."""
-    states = [one.state for one in members if one.state is MemberState.ALIVE or not one.ephemeral]
+    states = [
+        member.state
+        for member in members
+        if member.state is MemberState.ALIVE or not member.ephemeral
+    ]
     working = [member for member in members if member.state is MemberState.ALIVE]
     return ClusterView(
         facts=facts,

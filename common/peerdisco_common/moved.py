@@ -39,4 +39,4 @@ class _Finder:
     def exec_module(self, module: ModuleType) -> None:
         if home := self._homes.get(module.__name__):
             names = vars(import_module(home, self._package))
-            vars(module).update({name: one for name, one in names.items() if name[0] != "_"})
+            vars(module).update({name: value for name, value in names.items() if name[0] != "_"})

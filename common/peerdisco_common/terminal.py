@@ -91,7 +91,8 @@ class _EscapingBuffer(io.BufferedIOBase):
         return len(data)
 
     def flush(self) -> None:
-        text, self._held = self._held + self._decoder.decode(b"", final=True), ""
+        text = self._held + self._decoder.decode(b"", final=True)
+        self._held = ""
         self._show(text)
         self._terminal.flush()
 
@@ -116,7 +117,7 @@ def guard_terminal() -> None:
 def unguarded_terminal() -> Iterator[None]:
     """Suspend the escaping while a user's program runs, so that it can use colours."""
     streams = sys.stdout, sys.stderr
-    sys.stdout, sys.stderr = (getattr(one, "rich_proxied_file", one) for one in streams)
+    sys.stdout, sys.stderr = (getattr(stream, "rich_proxied_file", stream) for stream in streams)
     try:
         yield
     finally:

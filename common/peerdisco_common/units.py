@@ -35,9 +35,11 @@ def size(count: int) -> str:
         return UNKNOWN
     if count < 1000:
         return f"{count} B"
-    value, unit = count / 1000, 0
+    value = count / 1000
+    unit = 0
     while value >= 999.5 and unit < len(_DECIMAL_UNITS) - 1:
-        value, unit = value / 1000, unit + 1
+        value /= 1000
+        unit += 1
     digits = 0 if value >= 99.95 else 1
     return f"{value:.{digits}f} {_DECIMAL_UNITS[unit]}"
 

@@ -39,7 +39,8 @@ def choose_proxy(url: str, proxies: Mapping[str, str]) -> str:
 
     `proxies` maps the names of the environment variables, without `_proxy`, to their values.
     """
-    parts, exempt = urlsplit(url), proxies.get("no", "")
+    parts = urlsplit(url)
+    exempt = proxies.get("no", "")
     if not (proxy := proxies.get(parts.scheme) or proxies.get("all")):
         return ""
     site = f"{parts.hostname}:{parts.port or (443 if parts.scheme == 'https' else 80)}"
@@ -58,7 +59,8 @@ class _Route(urllib.request.HTTPSHandler):
 
     def __init__(self, proxies: Mapping[str, str], tls: Tls | None) -> None:
         super().__init__()
-        self._proxies, self._tls = proxies, tls
+        self._proxies = proxies
+        self._tls = tls
 
     def http_request(self, request: Request) -> Request:
         request = self.do_request_(request)

@@ -25,7 +25,8 @@ from peerdisco_common.rest.disco_urls import ALIAS, VOLUME, blob_of, disco_blob_
 
 DISCO_NAME_MAX = 511
 """The maximum length of a name for Disco's clients."""
-HOST, NAMED = "localhost", "name="
+HOST = "localhost"
+NAMED = "name="
 
 _REPLACED = re.compile(r"[^A-Za-z0-9_\-@:]")
 _NUMBER = re.compile(r"[0-9]{1,18}")
@@ -104,7 +105,7 @@ def stored_files(entries: Iterable[Sequence[str]]) -> Iterator[StoredFile]:
     whole: FileName | None = None
     for entry in entries:
         name = file_name(entry)
-        joined = _joined(whole, name)
+        joined = _join_chunks(whole, name)
         if run and joined is None:
             yield _stored_file(whole, run)
             run = []
@@ -120,17 +121,15 @@ def file_id(file: StoredFile) -> str:
     return blake2b(urls.encode(errors="surrogatepass"), digest_size=12).hexdigest()
 
 
-def _joined(before: FileName | None, after: FileName | None) -> FileName | None:
+def _join_chunks(before: FileName | None, after: FileName | None) -> FileName | None:
     """Return the combined name of two chunks, or None unless the second continues the first."""
     if before is None or after is None or before.part is None or after.part is None:
         return None
-    one, two = before.part, after.part
-    follows = one.first and (before.name, one.unit, one.last + 1) == (
-        after.name,
-        two.unit,
-        two.first,
-    )
-    return FileName(before.name, Part(one.unit, one.first, two.last)) if follows else None
+    is_same_file = before.name == after.name and before.part.unit == after.part.unit
+    is_adjacent = before.part.last + 1 == after.part.first
+    if not (before.part.first and is_same_file and is_adjacent):
+        return None
+    return FileName(before.name, Part(before.part.unit, before.part.first, after.part.last))
 
 
 def _stored_file(name: FileName | None, entries: Sequence[Sequence[str]]) -> StoredFile:
@@ -152,7 +151,7 @@ def file_name(entry: Sequence[str]) -> FileName | None:
     if is_whole:
         return FileName(real)
     unit, first, last = (*name.rpartition(":")[2].split("-"), "0", "0")[:3]
-    numbers = (int(each) if _NUMBER.fullmatch(each) else 0 for each in (first, last))
+    numbers = (int(text) if _NUMBER.fullmatch(text) else 0 for text in (first, last))
     return FileName(real, Part(unit, *numbers))
 
 
@@ -201,9 +200,9 @@ def printable_name(name: str) -> str:
 
 def _volume(name: str) -> str:
     try:
-        return NAMED + _QUOTED.sub(_quoted, name)
+        return NAMED + _QUOTED.sub(_quote_match, name)
     except UnicodeEncodeError:  # a lone surrogate: no file has one, but a program may pass it
-        return NAMED + _QUOTED.sub(_quoted, printable_name(name))
+        return NAMED + _QUOTED.sub(_quote_match, printable_name(name))
 
 
 @lru_cache(maxsize=1024)
@@ -211,5 +210,5 @@ def _unquoted(text: str) -> str:
     return unquote(text, errors="surrogateescape")
 
 
-def _quoted(run: re.Match[str]) -> str:
+def _quote_match(run: re.Match[str]) -> str:
     return quote(run[0], safe="", errors="surrogateescape")

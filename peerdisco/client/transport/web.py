@@ -10,7 +10,7 @@ from typing import IO, TYPE_CHECKING
 from urllib.request import Request, getproxies_environment
 
 from peerdisco_common.connection_errors import reason_of
-from peerdisco_common.proxies import parsed, proxy_for, via_proxy
+from peerdisco_common.proxies import proxy_for, to_encoded_url, via_proxy
 from peerdisco_common.web import open_web
 
 if TYPE_CHECKING:
@@ -28,7 +28,7 @@ def download(url: str, timeout_s: float) -> tuple[IO[bytes], int]:
 
 def get(url: str, timeout_s: float, headers: Mapping[str, str] = {}) -> HTTPResponse:
     """Send a GET to an `http(s)://` URL. Raises ValueError, and OSError naming the proxy."""
-    target = parsed(url)
+    target = to_encoded_url(url)
     proxy = proxy_for(target)
     request = Request(str(target), headers=dict(headers))  # noqa: S310 - http or https
     try:

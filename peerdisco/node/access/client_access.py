@@ -53,7 +53,7 @@ LOCAL_USERS_PATH = "local-users"
 
 
 class ClientAccess:
-    """The access rules of one node."""
+    """Issues tokens, and decides which requests to one node's client port are allowed."""
 
     def __init__(
         self, machine: Machine, config: NodeConfig, secret: ClusterSecret, tokens: TokenList
@@ -88,7 +88,12 @@ class ClientAccess:
         self, kind: TokenKind, life_s: float, *, read_only: bool = False, strict: bool = False
     ) -> tuple[str, TokenEntry]:
         """Sign a grant that is valid for `life_s` seconds; return it with its token list entry."""
-        purpose = JOIN_PURPOSE if kind is TokenKind.JOIN else READ_PURPOSE if read_only else PURPOSE
+        if kind is TokenKind.JOIN:
+            purpose = JOIN_PURPOSE
+        elif read_only:
+            purpose = READ_PURPOSE
+        else:
+            purpose = PURPOSE
         mark = STRICT_MARK if strict else b""
         nonce = mark + self._machine.entropy(8 - len(mark))
         grant = make_grant(self._secret, purpose, math.ceil(self.wall_time() + life_s), nonce)
@@ -100,10 +105,11 @@ class ClientAccess:
         """Return the list entry for a client or join token, or None if it is not this cluster's."""
         for purpose in (*ACCESS, JOIN_PURPOSE):
             if grant := read_grant(self._secret, purpose, grant_in(token)):
+                kind = TokenKind.JOIN if purpose == JOIN_PURPOSE else TokenKind.CLIENT
                 return TokenEntry(
-                    grant.id,
-                    (TokenKind.JOIN if purpose == JOIN_PURPOSE else TokenKind.CLIENT).value,
-                    grant.expires_at,
+                    id=grant.id,
+                    kind=kind.value,
+                    expires_at=grant.expires_at,
                     read_only=purpose == READ_PURPOSE,
                     strict=grant.is_strict,
                 )
@@ -124,8 +130,9 @@ class ClientAccess:
         if is_loopback(self._config.http_host):
             return f"http://:{grant}@{format_address(address)}"
         authority = fingerprint(authority_certificate(self._secret).public_bytes(Encoding.DER))
-        found, _ = self._read(grant)
-        spares = _open_ports(others)[:SPARE_ADDRESSES_MAX] if found and found.is_strict else []
+        parsed, _ = self._read(grant)
+        is_strict = parsed is not None and parsed.is_strict
+        spares = _list_open_ports(others)[:SPARE_ADDRESSES_MAX] if is_strict else []
         return str(Token(CLIENT_PREFIX, authority, grant, (address, *spares)))
 
     async def confirmed(self, token: str) -> str:
@@ -149,6 +156,7 @@ class ClientAccess:
         return grant_in(token)
 
     def _verify(self, token: str) -> Access:
+        """Return what a token allows, using only the cached revocation list."""
         local = self._config.local_token
         if local and hmac.compare_digest(token.encode(errors="replace"), local.encode()):
             return Access.ADMIN
@@ -157,25 +165,28 @@ class ClientAccess:
         return access if is_valid else Access.PUBLIC
 
     def _name_of(self, token: str) -> str:
+        """Return the name under which a token was issued, or "" if it has none or is invalid."""
         grant, _ = self._read(token)
         is_valid = grant is not None and self.wall_time() <= grant.expires_at
         return self.tokens.name_of(grant) if grant and is_valid else ""
 
     def _read(self, token: str) -> tuple[Grant | None, Access]:
+        """Check a client token's signature, and return its grant and the access that it gives."""
         for purpose, access in ACCESS.items():
             if grant := read_grant(self._secret, purpose, grant_in(token)):
                 return grant, access
         return None, Access.PUBLIC
 
 
-def _open_ports(members: Sequence[Member]) -> list[Address]:
+def _list_open_ports(members: Sequence[Member]) -> list[Address]:
     """Return the non-loopback client addresses of the members that support token revocation."""
-    facts = [facts_of(one.metadata.get(FACTS_KEY)) for one in members]
-    found = []
-    for one in facts:
-        with suppress(BadToken):
-            found += [parse_address(one.http, DEFAULT_HTTP_PORT)] if one.revokes else []
-    return [address for address in found if not is_loopback(address[0])]
+    addresses = []
+    for member in members:
+        facts = facts_of(member.metadata.get(FACTS_KEY))
+        if facts.revokes:
+            with suppress(BadToken):
+                addresses.append(parse_address(facts.http, DEFAULT_HTTP_PORT))
+    return [address for address in addresses if not is_loopback(address[0])]
 
 
 async def local_users(disk: Disk, setting: bool | None) -> LocalUsers:
@@ -207,7 +218,9 @@ def is_left_open(config: NodeConfig) -> bool:
 
 def left_open(living: Sequence[Member]) -> tuple[str, ...]:
     """Return a warning about nodes that admit all local users since an upgrade, or () if none."""
-    names = [name_of(one) for one in living if facts_of(one.metadata.get(FACTS_KEY)).left_open]
+    names = [
+        name_of(member) for member in living if facts_of(member.metadata.get(FACTS_KEY)).left_open
+    ]
     if not names:
         return ()
     warning = (
@@ -220,7 +233,7 @@ def left_open(living: Sequence[Member]) -> tuple[str, ...]:
 
 def open_to_network(living: Sequence[Member]) -> tuple[str, ...]:
     """Return a warning about nodes that serve remote Disco clients, or () if there are none."""
-    facts = {name_of(one): facts_of(one.metadata.get(FACTS_KEY)) for one in living}
+    facts = {name_of(member): facts_of(member.metadata.get(FACTS_KEY)) for member in living}
     names = [name for name, fact in facts.items() if fact.trusts_network]
     if not names:
         return ()

@@ -90,7 +90,8 @@ class SecretStore:
                     f"the cluster has no secret named {shown}. Store it with: "
                     f"peerdisco secret set {shown}"
                 )
-            if (value := self._decrypt(name, entries[name])) is None:
+            value = self._decrypt(name, entries[name])
+            if value is None:
                 raise MissingSecret(
                     f"the secret {name} was encrypted with an earlier cluster secret. Store it "
                     f"again with: peerdisco secret set {name}"
@@ -105,6 +106,7 @@ class SecretStore:
             return None
 
     async def _read(self) -> tuple[int, dict[str, _Entry]]:
+        """Return the register's version and the encrypted secrets by name."""
         found = await self._registers.read(KEY)
         return (found.version, decode(found.value, dict[str, _Entry])) if found else (0, {})
 
@@ -116,7 +118,8 @@ class SecretStore:
                 has_existed = entries.pop(name, None) is not None
                 if entry is not None:
                     entries[name] = entry
-                if len(stored := encode(entries)) > STORE_BYTES_MAX:
+                stored = encode(entries)
+                if len(stored) > STORE_BYTES_MAX:
                     raise Limit(
                         f"all secrets together can take {STORE_BYTES_MAX >> 10} KiB: remove some "
                         "with `peerdisco secret rm`"

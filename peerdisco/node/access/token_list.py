@@ -51,7 +51,7 @@ logger = logging.getLogger(__name__)
 
 
 class TokenEntry(Message, frozen=True, array_like=True):
-    """A token without its secret; the fields are those of `TokenView`."""
+    """The record of an issued token, without its secret. `TokenView` describes the fields."""
 
     id: str
     kind: str
@@ -105,10 +105,10 @@ class TokenList:
         age_s = self._now() - self._confirmed_at
         is_new = grant.is_strict and grant.id not in self._names  # issued by another node
         if (is_new or age_s > REFRESH_AFTER_S) and grant.id not in self._revoked:
-            self._want()
+            self._request_refresh()
             # Do not wait while reads are failing, or an outage would delay every request.
             if (is_new or age_s > WAIT_AFTER_S) and not self._is_failing:
-                await self._wait()
+                await self._wait_for_refresh()
         if grant.id in self._revoked:
             raise BadToken(f"the token {grant.id} has been revoked: ask for a new one")
         if not self.admits(grant):
@@ -129,7 +129,7 @@ class TokenList:
     async def entries(self) -> list[TokenEntry]:
         """Return the unexpired tokens, including revoked ones. Raises Unconfirmed."""
         entries = await self._change(lambda entries: entries, CHANGE_TIMEOUT_S)
-        return [one for one in entries if one.expires_at >= self._wall_time()]
+        return [entry for entry in entries if entry.expires_at >= self._wall_time()]
 
     async def add(self, entry: TokenEntry) -> None:
         """Add a token to the list.
@@ -138,17 +138,17 @@ class TokenList:
         is best effort and failures are ignored.
         """
         if entry.strict:
-            await self._change(lambda entries: _with(entries, entry), CHANGE_TIMEOUT_S)
+            await self._change(lambda entries: _add_entry(entries, entry), CHANGE_TIMEOUT_S)
         elif not self._is_failing:
             try:
-                await self._change(lambda entries: _with(entries, entry), WAIT_S)
+                await self._change(lambda entries: _add_entry(entries, entry), WAIT_S)
             except Unconfirmed:
-                self._want()  # a read shows whether the register is reachable again
+                self._request_refresh()  # a read shows whether the register is reachable again
 
     async def revoke(self, entry: TokenEntry) -> None:
         """Store the entry of a revoked token. Raises Unconfirmed or ListFull."""
         assert entry.revoked
-        await self._change(lambda entries: _with(entries, entry), CHANGE_TIMEOUT_S)
+        await self._change(lambda entries: _add_entry(entries, entry), CHANGE_TIMEOUT_S)
 
     async def run(self) -> None:
         """Refresh the cached list whenever a request asks for it, until cancelled.
@@ -171,11 +171,11 @@ class TokenList:
             else:
                 self._wanted.clear()
 
-    def _want(self) -> None:
+    def _request_refresh(self) -> None:
         self._wanted_at = self._now()
         self._wanted.set()
 
-    async def _wait(self) -> None:
+    async def _wait_for_refresh(self) -> None:
         try:
             async with asyncio.timeout(WAIT_S):
                 await self._tried.wait()
@@ -208,7 +208,7 @@ class TokenList:
         began_at = self._now()
         found = await self._registers.read(KEY)
         stored = decode(found.value, _Stored) if found else _Stored()
-        entries = [one for one in stored.entries if self._is_kept(one)]
+        entries = [entry for entry in stored.entries if self._is_kept(entry)]
         await self._remember(entries)
         # Date the copy from the start of the read, which may miss revocations made after that.
         self._confirmed_at = max(self._confirmed_at, began_at)
@@ -222,28 +222,31 @@ class TokenList:
         if not self._is_loaded and await self._disk.size(REVOKED_PATH) is not None:
             with contextlib.suppress(BadMessage):
                 saved = decode(await self._disk.read(REVOKED_PATH), _Stored)
-                self._revoked |= {one.id: one for one in saved.entries}
+                self._revoked |= {entry.id: entry for entry in saved.entries}
         self._is_loaded = True
 
     async def _remember(self, entries: list[TokenEntry]) -> None:
         """Update the cached names and revocations, and save any new revocations to disk."""
-        self._names = {one.id: one.name for one in entries if one.strict}
-        new = {one.id: one for one in entries if one.revoked and one.id not in self._revoked}
-        if new:
-            self._revoked = {key: one for key, one in self._revoked.items() if self._is_kept(one)}
-            self._revoked |= new
+        self._names = {entry.id: entry.name for entry in entries if entry.strict}
+        revoked = {
+            entry.id: entry for entry in entries if entry.revoked and entry.id not in self._revoked
+        }
+        if revoked:
+            unexpired = filter(self._is_kept, self._revoked.values())
+            self._revoked = {entry.id: entry for entry in unexpired} | revoked
             with contextlib.suppress(OSError):  # a full disk must not lock anybody out
                 await self._disk.write(REVOKED_PATH, encode(_Stored((*self._revoked.values(),))))
 
 
-def _with(entries: list[TokenEntry], entry: TokenEntry) -> list[TokenEntry]:
+def _add_entry(entries: list[TokenEntry], entry: TokenEntry) -> list[TokenEntry]:
     """Return the list with `entry` added, replacing any with the same id. Raises ListFull."""
-    others = [one for one in entries if one.id != entry.id]
-    plain = [one for one in others if not (one.strict or one.revoked)]
+    others = [other for other in entries if other.id != entry.id]
+    plain = [other for other in others if not (other.strict or other.revoked)]
     if not (entry.strict or entry.revoked):
-        alike = [one.id for one in plain if one.kind == entry.kind]
-        dropped = set(alike[: 1 - PLAIN_MAX])
-        return [*(one for one in others if one.id not in dropped), entry]
+        # A plain token works without its entry, so the oldest entries can make room.
+        same_kind = [other.id for other in plain if other.kind == entry.kind]
+        dropped = set(same_kind[: 1 - PLAIN_MAX])
+        return [*(other for other in others if other.id not in dropped), entry]
     count = len(others) - len(plain)
     is_listed = entry.strict and len(others) < len(entries)
     if count >= (REVOCATIONS_MAX if entry.revoked else ENTRIES_MAX) and not is_listed:

@@ -91,9 +91,11 @@ class Notifier:
         """Return all schedules with masked errors, and the time. Raises StorageError."""
         schedules = await self._scheduler.store.read()
         now = await self._scheduler.now()
-        return [self._masked(describe(name, each, now)) for name, each in schedules.items()], now
+        return [
+            self._mask_errors(describe(name, schedule, now)) for name, schedule in schedules.items()
+        ], now
 
-    def _masked(self, view: ScheduleView) -> ScheduleView:
+    def _mask_errors(self, view: ScheduleView) -> ScheduleView:
         mask = self._mask
         runs = tuple(replace(run, error=mask(run.error)) for run in view.runs)
         return replace(view, runs=runs, problem=mask(view.problem), held=mask(view.held))
@@ -112,7 +114,8 @@ class Notifier:
 
     def _find_able(self) -> list[str]:
         """Return the live storage nodes whose release has notifications, in the layout's order."""
-        members, wire = self.ports.members, Feature.NOTIFICATIONS.since
+        members = self.ports.members
+        wire = Feature.NOTIFICATIONS.since
         able = frozenset(supporting_nodes(members.alive(), members.wires(), wire))
         return [node.id for node in self._layout().nodes if node.id in able]
 
@@ -153,7 +156,8 @@ class Notifier:
         return core.observe(state, schedules, self._health(), now.earliest, self._config)
 
     async def _deliver(self) -> None:
-        pause_s, turn = 0.0, 0
+        pause_s = 0.0
+        turn = 0
         while True:
             await self._has_mail.wait()
             try:

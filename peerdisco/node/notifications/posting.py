@@ -19,7 +19,7 @@ import aiohttp
 import msgspec
 from yarl import URL
 
-from peerdisco_common.proxies import SCHEMES, parsed
+from peerdisco_common.proxies import SCHEMES, to_encoded_url
 from peerdisco_common.rest.webhook import Notification
 
 INVALID_URL = "the webhook's URL is invalid: it must look like https://host/path, without spaces"
@@ -42,7 +42,7 @@ def parse_url(text: str) -> URL:
     """Parse the URL of a webhook. Raises NotDelivered if it is invalid."""
     text = text.strip()
     with suppress(ValueError):
-        url = parsed(text)
+        url = to_encoded_url(text)
         is_one_word = text.isprintable() and " " not in text
         if is_one_word and url.scheme in SCHEMES and url.host and url.port:
             return url
@@ -53,7 +53,8 @@ async def post(
     url: URL, message: Notification, proxy_for: Callable[[URL], URL | None], timeout_s: float
 ) -> None:
     """Send a message as JSON, without following redirects. Raises NotDelivered."""
-    body, headers = msgspec.json.encode(message), {"Content-Type": "application/json"}
+    body = msgspec.json.encode(message)
+    headers = {"Content-Type": "application/json"}
     try:
         async with (
             asyncio.timeout(timeout_s),

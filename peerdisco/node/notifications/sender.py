@@ -65,7 +65,9 @@ class Sender:
         tried: set[str] = set()
         state = await self._store.read()
         for _ in range(outbox.WAITING_MAX):
-            report = next((each for each in state.outbox.waiting if each.id not in tried), None)
+            report = next(
+                (report for report in state.outbox.waiting if report.id not in tried), None
+            )
             if report is None or state.webhook is None:
                 break
             tried.add(report.id)

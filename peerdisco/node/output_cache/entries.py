@@ -93,7 +93,7 @@ class Heading:
     @classmethod
     def of(cls, tag: Tag) -> Heading:
         jobs = {name[len(JOB) :]: text for name, text in tag.attrs.items() if name.startswith(JOB)}
-        keep_s = max(map(_seconds, jobs.values()), default=IDLE_S)
+        keep_s = max(map(_parse_lifetime, jobs.values()), default=IDLE_S)
         return cls(tag.name, tag.owner, tag.attrs.get(STAGE, ""), tuple(jobs), keep_s)
 
 
@@ -107,7 +107,7 @@ class TagContents:
 
 
 class EntryTags:
-    """Reads and writes entries, from any node. Methods raise StorageError."""
+    """Reads and writes the cached outputs of tasks. Its methods raise StorageError."""
 
     def __init__(
         self, storage: Storage, wall_time: Callable[[], float], entropy: Callable[[int], bytes]
@@ -128,33 +128,41 @@ class EntryTags:
         """
         assert spec.reuse is not None
         tag = cache_tag(spec, stage)
-        found = await self._head(tag)
+        found = await self._read_head(tag)
         with suppress(OverQuota, NoSuchTag):  # the tasks warn when they cannot cache
             if found is None:
                 await self._storage.admit(tag, spec.owner)
-                await self._tags.append(tag, [], caller=await self._caller(tag, spec.owner))
-            await self._describe(tag, found, spec, stage, plain_name(spec.name), spec.reuse.cache_s)
+                await self._tags.append(tag, [], caller=await self._make_caller(tag, spec.owner))
+            await self._record_job(
+                tag, found, spec, stage, plain_name(spec.name), spec.reuse.cache_s
+            )
             if spec.reuse.resumes and not stage:
-                caller = await self._caller(tag, spec.owner)
+                caller = await self._make_caller(tag, spec.owner)
                 with suppress(Limit):  # the cuts of hundreds of named inputs may be too long
                     await self._tags.set_attribute(tag, CUTS, cuts_text(spec), caller=caller)
-        ends_at = found.modified + Heading.of(found).keep_s if found and found.entries else 0
-        is_empty = ends_at <= self._wall_time()
+        expires_at = 0.0
+        if found and found.entries:
+            expires_at = found.modified + Heading.of(found).keep_s
+        is_empty = expires_at <= self._wall_time()
         return await note_run(self._storage.registers, spec, stage, is_empty=is_empty)
 
     async def read(self, tag: str) -> dict[bytes, StoredTask]:
         """Return the unexpired, undamaged entries by key. A missing tag has no entries."""
-        if (contents := await self.contents(tag)) is None:
+        contents = await self.contents(tag)
+        if contents is None:
             return {}
         found: dict[bytes, StoredTask] = {}
         needed = 0
         async for entry in in_steps(contents.live):
-            if (stored := entry.stored()) is not None:
+            stored = entry.decode()
+            if stored is not None:
                 found[entry.key] = stored
                 needed += characters(entry.row)
         if contents.table.characters - needed > max(needed, WASTE_CHARACTERS_MIN):
             with suppress(StorageError):  # garbage collection deletes what was left out
-                await self._rewrite(contents, [one for one in contents.live if one.key in found])
+                await self._rewrite(
+                    contents, [entry for entry in contents.live if entry.key in found]
+                )
         return found
 
     async def add(self, tag: str, entries: Sequence[StoredTask]) -> None:
@@ -163,14 +171,16 @@ class EntryTags:
         Raises NotCached if the tag is gone or full, or a quota is exceeded.
         """
         now = self._wall_time()
-        new = [EncodedEntry.of(await self._with_blobs(tag, one), now) for one in entries]
+        new = [
+            EncodedEntry.of(await self._store_logged_results(tag, task), now) for task in entries
+        ]
         try:
             found, rows = await self._admit(tag, new)
         except NotCached:
             # The blobs were stored with the tag as their owner, but no entry will refer to them.
-            await self._release(tag, ids_in(url for one in new for url in one.blobs))
+            await self._release(tag, ids_in(url for entry in new for url in entry.blobs))
             raise
-        caller = await self._caller(tag, found.owner)
+        caller = await self._make_caller(tag, found.owner)
         if rows:
             await self._tags.append(tag, rows, owner=tag, missing_ok=True, caller=caller)
         if len(rows) < len(new):
@@ -179,8 +189,9 @@ class EntryTags:
     async def used(self, tag: str, keys: Iterable[bytes]) -> None:
         """Mark entries as used now, which restarts their lifetime."""
         rows = use_rows(keys, self._wall_time())
-        if rows and (found := await self._head(tag)) is not None:
-            await self._tags.append(tag, rows, caller=await self._caller(tag, found.owner))
+        found = await self._read_head(tag) if rows else None
+        if found is not None:
+            await self._tags.append(tag, rows, caller=await self._make_caller(tag, found.owner))
 
     async def keep(self, spec: JobSpec, stage: int, entries: Sequence[StoredTask]) -> None:
         """Save the finished tasks of a failed job's stage, so that the job can be resumed.
@@ -188,19 +199,22 @@ class EntryTags:
         They are kept for `spec.resumable_s` from now. The tag counts against quotas, but a quota
         never refuses it, because its bytes are already stored.
         """
-        tag, now = resume_tag(spec.name, stage), self._wall_time()
-        if rows := await _fitting(
-            [EncodedEntry.of(one, now) async for one in in_steps(entries)], 0
-        ):
+        tag = resume_tag(spec.name, stage)
+        now = self._wall_time()
+        encoded = [EncodedEntry.of(task, now) async for task in in_steps(entries)]
+        rows = await _select_fitting_rows(encoded, rows_before=0)
+        if rows:
             caller = Caller(name=spec.owner)
             await self._tags.replace(tag, rows, owner=tag, missing_ok=True, caller=caller)
-            await self._describe(tag, None, spec, stage, spec.name, spec.resumable_s)
+            await self._record_job(tag, None, spec, stage, spec.name, spec.resumable_s)
 
     async def drop(self, tag: str, *, if_version: int | None = None) -> list[EncodedEntry]:
         """Delete a tag and the blobs that have no other owner. Return its unexpired entries."""
-        contents, caller = None, await self._caller(tag)
+        contents = None
+        caller = await self._make_caller(tag)
         with suppress(Unavailable):  # a tag that has lost a segment must be removable too
-            if (contents := await self.contents(tag)) is None:
+            contents = await self.contents(tag)
+            if contents is None:
                 return []
         await self._tags.delete(tag, now=True, if_version=if_version, caller=caller)
         if contents is None:
@@ -218,34 +232,37 @@ class EntryTags:
         while after is not None:
             page = await self._tags.list(prefix, after=after, limit=NAMES_PER_PAGE)
             names += page.names
-            after, is_whole = page.next, is_whole and not page.missing
+            after = page.next
+            is_whole = is_whole and not page.missing
         return names, is_whole
 
     async def heading(self, tag: str) -> Heading | None:
         """Return a tag's metadata without reading its entries, or None if it does not exist."""
-        found = await self._head(tag)
+        found = await self._read_head(tag)
         return Heading.of(found) if found else None
 
     async def contents(self, tag: str) -> TagContents | None:
         """Read a tag with all its entries. Return None if it does not exist."""
         try:
-            found = await self._tags.get(tag, caller=await self._caller(tag))
+            found = await self._tags.get(tag, caller=await self._make_caller(tag))
         except NoSuchTag:
             return None
         table = Table()
         async for row in in_steps(found.urls):
-            table.take(row)
+            table.add(row)
         since = self._wall_time() - Heading.of(found).keep_s
-        return TagContents(found, table, [one for one in table.entries.values() if one.at > since])
+        return TagContents(
+            found, table, [entry for entry in table.entries.values() if entry.at > since]
+        )
 
     async def remove(self, tag: str, keys: Collection[bytes]) -> list[EncodedEntry]:
         """Remove entries and the blobs that nothing else needs. Return the removed entries."""
         for _ in range(REWRITES_MAX):
             contents = await self.contents(tag)
-            removed = [one for one in contents.live if one.key in keys] if contents else []
+            removed = [entry for entry in contents.live if entry.key in keys] if contents else []
             if contents is None or not removed:
                 return []
-            kept = [one for one in contents.live if one.key not in keys]
+            kept = [entry for entry in contents.live if entry.key not in keys]
             with suppress(Conflict):
                 await self._rewrite(contents, kept)
                 await self._release_rest(contents, kept)
@@ -258,29 +275,32 @@ class EntryTags:
         Returns the time at which the next entry expires and the lifetime of entries in seconds, or
         None if the tag no longer exists. Raises Conflict if the tag is changed concurrently.
         """
-        if (head := await self._head(tag)) is None:
+        head = await self._read_head(tag)
+        if head is None:
             return None
-        now, keep_s = self._wall_time(), Heading.of(head).keep_s
+        now = self._wall_time()
+        keep_s = Heading.of(head).keep_s
         # Every use modifies the tag, so this expiry holds even if the entries are unreadable.
         ends_at = head.modified + (keep_s if tag.startswith(RESUME_TAG) else max(keep_s, IDLE_S))
         if ends_at <= now:
             await self.drop(tag, if_version=head.version)
             return None
-        if (contents := await self.contents(tag)) is None:
+        contents = await self.contents(tag)
+        if contents is None:
             return None
         if len(contents.live) < contents.table.written:
             await self._rewrite(contents, contents.live)
             await self._release_rest(contents, contents.live)
-        return min((one.at for one in contents.live), default=now) + keep_s, keep_s
+        return min((entry.at for entry in contents.live), default=now) + keep_s, keep_s
 
-    async def _describe(
+    async def _record_job(
         self, tag: str, found: Tag | None, spec: JobSpec, stage: int, job: str, keep_s: float
     ) -> None:
         """Record the job and the stage in a tag's attributes.
 
         The job's attribute is written even if it is unchanged, because that marks the tag as used.
         """
-        caller = await self._caller(tag, spec.owner)
+        caller = await self._make_caller(tag, spec.owner)
         known = Heading.of(found) if found else None
         await self._tags.set_attribute(tag, JOB + job, repr(keep_s), caller=caller)
         if known is None or known.stage != spec.stages[stage].name:
@@ -289,16 +309,18 @@ class EntryTags:
         for name in others[: 1 - JOBS_MAX]:
             await self._tags.delete_attribute(tag, JOB + name, caller=caller)
 
-    async def _with_blobs(self, tag: str, stored: StoredTask) -> StoredTask:
+    async def _store_logged_results(self, tag: str, stored: StoredTask) -> StoredTask:
+        """Store a task's small results as blobs, because an entry outlives the job's log."""
         for data in stored.outcome.logged_results:
             await self._storage.blobs.put_bytes(data, owner=tag)
         return replace(stored, outcome=replace(stored.outcome, logged_results=()))
 
     async def _admit(self, tag: str, new: Sequence[EncodedEntry]) -> tuple[Tag, list[Row]]:
         """Check limits and quotas; return the tag and the rows that fit. Raises NotCached."""
-        if (found := await self._head(tag)) is None:
+        found = await self._read_head(tag)
+        if found is None:
             raise NotCached("the stage's cache was dropped, or a quota does not allow its tag")
-        rows = await _fitting(new, found.entries)
+        rows = await _select_fitting_rows(new, found.entries)
         try:
             await self._storage.admit(tag, found.owner, rows)
         except OverQuota as error:
@@ -307,8 +329,11 @@ class EntryTags:
         return found, rows
 
     async def _rewrite(self, contents: TagContents, kept: Sequence[EncodedEntry]) -> None:
-        name, rows = contents.tag.name, [one.row async for one in in_steps(kept)]
-        await self._tags.rewrite(name, rows, contents.tag.version, caller=await self._caller(name))
+        name = contents.tag.name
+        rows = [entry.row async for entry in in_steps(kept)]
+        await self._tags.rewrite(
+            name, rows, contents.tag.version, caller=await self._make_caller(name)
+        )
 
     async def _release_rest(self, contents: TagContents, kept: Sequence[EncodedEntry]) -> None:
         """Release the blobs that the tag named, except those of the entries that it keeps."""
@@ -328,13 +353,13 @@ class EntryTags:
         with suppress(StorageError):  # garbage collection deletes the rest
             await each(blobs, lambda blob: self._storage.blobs.delete(blob, owner=tag))
 
-    async def _head(self, tag: str) -> Tag | None:
+    async def _read_head(self, tag: str) -> Tag | None:
         try:
-            return await self._tags.get(tag, brief=True, caller=await self._caller(tag))
+            return await self._tags.get(tag, brief=True, caller=await self._make_caller(tag))
         except NoSuchTag:
             return None
 
-    async def _caller(self, tag: str, owner: str = "") -> Caller:
+    async def _make_caller(self, tag: str, owner: str = "") -> Caller:
         """Return credentials for a tag. Protected tags need a token that clients cannot read."""
         if not tag.startswith(PROTECTED_CACHE_TAG):
             return Caller(name=owner)
@@ -344,18 +369,22 @@ class EntryTags:
         return Caller(self._token, owner)
 
 
-async def _fitting(entries: Sequence[EncodedEntry], rows_before: int) -> list[Row]:
+async def _select_fitting_rows(entries: Sequence[EncodedEntry], rows_before: int) -> list[Row]:
     """Return the rows of the entries that fit into a tag that has `rows_before` rows."""
     rows: list[Row] = []
     async for entry in in_steps(entries):
-        count, size = rows_before + len(rows) + 1, characters(row := entry.row)
+        row = entry.row
+        count = rows_before + len(rows) + 1
+        size = characters(row)
         if count <= ROWS_MAX and size <= ROW_CHARACTERS_MAX and count * size <= TAG_CHARACTERS_MAX:
             rows.append(row)
     return rows
 
 
-def _seconds(text: str) -> float:
+def _parse_lifetime(text: str) -> float:
+    """Parse the lifetime in a job's attribute, or return the default if it is invalid."""
     with suppress(ValueError):
-        if not math.isnan(seconds := float(text)):
+        seconds = float(text)
+        if not math.isnan(seconds):
             return seconds
     return IDLE_S

@@ -9,7 +9,7 @@ from __future__ import annotations
 from contextlib import suppress
 
 from peerdisco.messages import JobSpec, Recipe
-from peerdisco.node.output_cache.names import hashed, plain_name
+from peerdisco.node.output_cache.names import hash_parts, plain_name
 from peerdisco_common.codec import BadMessage, Message, decode, encode
 from peerdisco_dht import Registers
 
@@ -34,9 +34,11 @@ async def note_run(registers: Registers, spec: JobSpec, stage: int, *, is_empty:
     `is_empty` tells whether the stage's cache has no entries. Raises Unavailable.
     """
     assert spec.reuse is not None
-    recipe, stage_name = spec.reuse.recipes[stage], spec.stages[stage].name
-    key = PREFIX + hashed(spec.owner, plain_name(spec.name), stage_name)
-    found, change = await registers.read(key), ""
+    recipe = spec.reuse.recipes[stage]
+    stage_name = spec.stages[stage].name
+    key = PREFIX + hash_parts(spec.owner, plain_name(spec.name), stage_name)
+    found = await registers.read(key)
+    change = ""
     if found is not None:
         with suppress(BadMessage):
             last = decode(found.value, LastRun)
@@ -45,19 +47,21 @@ async def note_run(registers: Registers, spec: JobSpec, stage: int, *, is_empty:
             if last.recipe.key != recipe.key:
                 parts = _changed_parts(last.recipe, recipe)
                 change = f"Changed in stage {stage_name} since job {last.job}: {parts}"
-            elif is_empty and not any(one.decisions for one in spec.stages[:stage]):  # it had tasks
+            # After a stage that makes decisions, this stage may never have had any tasks.
+            elif is_empty and not any(earlier.decisions for earlier in spec.stages[:stage]):
                 change = (
                     f"Stage {stage_name} is as in job {last.job}, but nothing of it is cached: "
                     "its outputs have expired, were dropped, or were never stored"
                 )
     # A lost compare-and-set is not retried. If two jobs start together, either may be the latest.
-    run = encode(LastRun(spec.name, recipe, change))
+    run = encode(LastRun(job=spec.name, recipe=recipe, change=change))
     await registers.compare_and_set(key, found.version if found else 0, run)
     return change
 
 
 def _changed_parts(before: Recipe, now: Recipe) -> str:
-    old, new = dict(before.parts), dict(now.parts)
+    old = dict(before.parts)
+    new = dict(now.parts)
     names = [name for name in old if name in new and old[name] != new[name]]
     names += [f"{name} (new)" for name in new if name not in old]
     names += [f"{name} (gone)" for name in old if name not in new]

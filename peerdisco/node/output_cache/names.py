@@ -23,7 +23,7 @@ def cache_tag(spec: JobSpec, stage: int) -> str:
     """Return a stage's cache tag. Jobs with the same owner and stage recipe share the tag."""
     assert spec.reuse is not None
     is_last = stage == len(spec.stages) - 1
-    name = hashed(spec.owner, spec.reuse.recipes[stage].key, stage, is_last)
+    name = hash_parts(spec.owner, spec.reuse.recipes[stage].key, stage, is_last)
     return (PROTECTED_CACHE_TAG if spec.protected_tags else CACHE_TAG) + name
 
 
@@ -48,6 +48,6 @@ def plain_name(job: str) -> str:
     return job.partition("@")[0]
 
 
-def hashed(*parts: object) -> str:
+def hash_parts(*parts: object) -> str:
     """Hash values of any length into a short part of a name."""
     return blake3(encode(parts)).hexdigest(HASH_BYTES)

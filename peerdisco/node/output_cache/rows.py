@@ -58,20 +58,23 @@ class EncodedEntry:
         files += [outcome.side_results] if outcome.side_results else []
         urls = dict.fromkeys([stored.blob, *(file.url for file in files)])
         size = sum(file.size for file in files)
-        data = _text(zlib.compress(encode(stored), 1))
-        return cls(stored.key, at, size, data, tuple(url for url in urls if url.startswith(BLOB)))
+        data = _to_base64(zlib.compress(encode(stored), 1))
+        blobs = tuple(url for url in urls if url.startswith(BLOB))
+        return cls(key=stored.key, at=at, size=size, data=data, blobs=blobs)
 
     @property
     def row(self) -> Row:
         return f"{STORED}:{self.at!r}:{self.size}:{self.key.hex()}:{self.data}", *self.blobs
 
-    def stored(self) -> StoredTask | None:
+    def decode(self) -> StoredTask | None:
         """Decode the entry. Return None if it is damaged."""
         with suppress(ValueError, zlib.error):
             stream = zlib.decompressobj()
             data = stream.decompress(b64decode(self.data), DECODED_BYTES_MAX)
-            if stream.eof and (stored := decode(data, StoredTask)).key == self.key:
-                return replace(stored, at=self.at)
+            if stream.eof:
+                stored = decode(data, StoredTask)
+                if stored.key == self.key:
+                    return replace(stored, at=self.at)
         return None
 
 
@@ -89,31 +92,35 @@ class Table:
         self.written = 0
         self._uses: dict[bytes, float] = {}
 
-    def take(self, row: Sequence[str]) -> None:
+    def add(self, row: Sequence[str]) -> None:
         """Add a row. Rows must be added newest first. A damaged row is skipped."""
         self.characters += characters(row)
         with suppress(ValueError):
             match row[0].split(":") if row else ():
                 case [kind, at, size, key, data] if kind == STORED:
                     entry = EncodedEntry(
-                        bytes.fromhex(key), _time(at), int(size), data, tuple(row[1:])
+                        key=bytes.fromhex(key),
+                        at=_parse_time(at),
+                        size=int(size),
+                        data=data,
+                        blobs=tuple(row[1:]),
                     )
-                    entry.at = max(entry.at, self._uses.get(_short(entry.key), 0.0))
+                    entry.at = max(entry.at, self._uses.get(_shorten_key(entry.key), 0.0))
                     self.entries.setdefault(entry.key, entry)
                     self.written += 1
                 case [kind, at, keys] if kind == USED:
-                    self._take_use(_time(at), b64decode(keys))
+                    self._add_use(_parse_time(at), b64decode(keys))
 
-    def _take_use(self, at: float, keys: bytes) -> None:
+    def _add_use(self, at: float, keys: bytes) -> None:
         for start in range(0, len(keys), USED_KEY_BYTES):
             self._uses.setdefault(keys[start : start + USED_KEY_BYTES], at)
 
 
 def use_rows(keys: Iterable[bytes], at: float) -> list[Row]:
     """Return the rows that record a use of these entries at time `at`."""
-    short = [_short(key) for key in keys]
+    short = [_shorten_key(key) for key in keys]
     return [
-        (f"{USED}:{at!r}:{_text(b''.join(short[start : start + USES_PER_ROW_MAX]))}",)
+        (f"{USED}:{at!r}:{_to_base64(b''.join(short[start : start + USES_PER_ROW_MAX]))}",)
         for start in range(0, len(short), USES_PER_ROW_MAX)
     ]
 
@@ -123,15 +130,16 @@ def characters(row: Sequence[str]) -> int:
     return sum(map(len, row))
 
 
-def _short(key: bytes) -> bytes:
+def _shorten_key(key: bytes) -> bytes:
     return key[:USED_KEY_BYTES].ljust(USED_KEY_BYTES)
 
 
-def _text(data: bytes) -> str:
+def _to_base64(data: bytes) -> str:
     return b64encode(data).decode()
 
 
-def _time(text: str) -> float:
-    if not math.isfinite(at := float(text)):
+def _parse_time(text: str) -> float:
+    at = float(text)
+    if not math.isfinite(at):
         raise ValueError(text)
     return at

@@ -128,7 +128,8 @@ class Calls:
             try:
                 yield
             finally:
-                self._tasks, streams = None, list(self._streams.values())
+                self._tasks = None
+                streams = list(self._streams.values())
                 for stream in streams:
                     assert stream.task is not None
                     stream.task.cancel()

@@ -73,7 +73,9 @@ class Links:
 
     async def _keep(self, peer: str) -> None:
         """Keep one link open, until reconnecting has failed RETRIES_MAX times."""
-        queue, backoff, failures = self._queues[peer], Backoff(RETRY_FIRST_S, RETRY_LAST_S), 0
+        queue = self._queues[peer]
+        backoff = Backoff(RETRY_FIRST_S, RETRY_LAST_S)
+        failures = 0
         loop = asyncio.get_running_loop()
         while failures < RETRIES_MAX:
             try:

@@ -28,7 +28,7 @@ from peerdisco.spec.input_versions import CHANGED, validator_of_headers, version
 from peerdisco.spec.moves import WebRange
 from peerdisco_common.addresses import format_address
 from peerdisco_common.connection_errors import reason_of
-from peerdisco_common.proxies import parsed, proxy_for, via_proxy
+from peerdisco_common.proxies import proxy_for, to_encoded_url, via_proxy
 from peerdisco_common.rest.errors import BadRequest
 from peerdisco_webui.http.wire import PLAIN, WINDOW_BITS, decompressed
 
@@ -357,7 +357,7 @@ def _retry_after(headers: Mapping[str, str]) -> float | None:
 
 def _parsed(url: str) -> URL:
     try:
-        return parsed(url)
+        return to_encoded_url(url)
     except ValueError as error:
         raise NoDocument(f"{url} is not a valid URL") from error
 

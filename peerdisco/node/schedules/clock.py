@@ -37,5 +37,6 @@ async def read_clocks(ports: Ports, storage_nodes: Sequence[str]) -> Now:
     if others and len(offsets) == 1:
         raise Unavailable("no other node responds, so the time cannot be confirmed")
     offsets.sort()
-    low, high = offsets[(len(offsets) - 1) // 2], offsets[len(offsets) // 2]
+    low = offsets[(len(offsets) - 1) // 2]
+    high = offsets[len(offsets) // 2]
     return Now(elapsed() + low, elapsed() + high)

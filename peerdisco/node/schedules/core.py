@@ -392,7 +392,9 @@ def describe_hold(hold: Hold) -> str:
 
 def describe(name: str, schedule: Schedule, now: Now) -> ScheduleView:
     """Return a schedule's settings and status, with its whole history, for display to users."""
-    definition, policy, hold = schedule.definition, schedule.policy, schedule.hold
+    definition = schedule.definition
+    policy = schedule.policy
+    hold = schedule.hold
     due = math.inf
     with suppress(ValueError):
         due = next_time(schedule, now)

@@ -70,7 +70,8 @@ def latest_due(cron: str, timezone: str, first: float, now: float) -> float:
 
     This is a binary search, so a year of missed minutes takes only a few steps.
     """
-    latest, limit = first, math.floor(now)
+    latest = first
+    limit = math.floor(now)
     while latest < limit:
         middle = int(latest + limit) // 2
         due = next_due(cron, timezone, middle)

@@ -19,7 +19,8 @@ REVOKED = "was revoked"
 
 def redefine(old: Schedule, new: Schedule, *, keeps_place: bool) -> Schedule:
     """Replace a schedule's definition and policy. An active run continues with the old program."""
-    before, after = old.definition, new.definition
+    before = old.definition
+    after = new.definition
     old = _replace_program(old, after)
     paused = new.paused if old.is_removed else new.paused or old.paused
     if not keeps_place:

@@ -275,7 +275,8 @@ class Scheduler:
 
         Every node builds the same job pack, so repeated submissions create only one job.
         """
-        run, definition = schedule.runs[0], schedule.active
+        run = schedule.runs[0]
+        definition = schedule.active
         assert definition is not None
         data = await self.ports.blobs.read(definition.pack, limit_bytes=jobpack.PACK_BYTES_MAX)
         pack = jobpack.parse(data, python=None)
@@ -294,7 +295,8 @@ class Scheduler:
         await self._jobs.submit(jobpack.repacked(data, pack, spec))
 
     async def _watch_during_run(self, schedule: Schedule, now: Now) -> Schedule:
-        tag, run = schedule.definition.when, schedule.runs[0].name
+        tag = schedule.definition.when
+        run = schedule.runs[0].name
         if not tag or schedule.owed:
             return schedule
         try:
