@@ -11,7 +11,7 @@ from click.testing import CliRunner
 from peerdisco_sim.campaign.execute import check, execute
 from peerdisco_sim.planted import BUGS, CANARY
 from peerdisco_sim.planted.command import canary, planted
-from peerdisco_sim.planted.search import SEEDS_MAX
+from peerdisco_sim.planted.search import LIKELY_SEEDS, SEEDS_MAX
 
 ASKED_FOR = (
     "missing-sync",
@@ -52,6 +52,7 @@ ASKED_FOR = (
 
 def test_everything_that_must_be_found_is_planted():
     assert set(ASKED_FOR) <= set(BUGS)
+    assert set(LIKELY_SEEDS) <= set(BUGS)
     assert SEEDS_MAX <= 300
 
 

@@ -18,6 +18,18 @@ from peerdisco_sim.run.arena import Arena
 SEEDS_MAX = 300
 PAST_S = 1.0
 
+LIKELY_SEEDS = {
+    "figure-8": 17,
+    "key-without-contributions": 8,
+    "key-without-producers": 14,
+    "lost-append": 4,
+    "revenant": 5,
+    "stale-decision": 6,
+    "unchecked-outputs": 13,
+}
+"""The seeds that last found the rarest bugs. Trying them first only saves time: if a change to the
+product makes such a seed pass, the search continues with all the others."""
+
 
 @dataclass(frozen=True, slots=True)
 class SearchResult:
@@ -46,7 +58,7 @@ def search(
     seeds_max: int = SEEDS_MAX,
     show: Callable[[Result], None] = lambda _: None,
 ) -> SearchResult:
-    """Run seeds from 1 on with the bug planted until it is found."""
+    """Run the seeds up to `seeds_max` with the bug planted, until one of them finds it."""
     cpu_s, seeds = 0.0, 0
     with closing(run_all(_runs(bug, seeds_max, planted=True), processes=processes)) as results:
         for result in results:
@@ -88,7 +100,9 @@ class _StopAt:
 
 
 def _runs(bug: Bug, seeds_max: int, *, planted: bool) -> Iterator[Run]:
-    return (_run(bug, seed, planted=planted) for seed in range(1, seeds_max + 1))
+    likely_seed = LIKELY_SEEDS.get(bug.name)
+    seeds = sorted(range(1, seeds_max + 1), key=lambda seed: seed != likely_seed)
+    return (_run(bug, seed, planted=planted) for seed in seeds)
 
 
 def _run(bug: Bug, seed: int, *, planted: bool) -> Run:
