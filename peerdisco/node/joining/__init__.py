@@ -1,1 +1,1 @@
-"""How a machine becomes a member of a cluster, and keeps its identity."""
+"""Makes a machine a member of a cluster, and maintains its identity across restarts."""

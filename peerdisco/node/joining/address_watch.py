@@ -40,10 +40,10 @@ async def follow_address(
 
 
 async def stop_if_duplicate(membership: Membership) -> None:
-    """Wait until gossip finds that this node must stop, because another node has the same ID.
+    """Wait until gossip finds another node with this node's ID, then raise ConfigurationError.
 
-    This raises ConfigurationError, which ends the node. If both nodes kept running, they could vote
-    twice under one ID, and requests for one node's data could reach the other node.
+    The error ends the node. If both nodes kept running, they could vote twice under one ID, and
+    requests for one node's data could reach the other node.
     """
     duplicate = await membership.must_stop()
     where = f" at {format_address(duplicate.address)}" if duplicate.address[0] else ""

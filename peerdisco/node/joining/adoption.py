@@ -1,9 +1,10 @@
-"""Which cluster a data directory belongs to, and how an empty one moves to another.
+"""Makes a data directory belong to a cluster, which is called *adopting* that cluster.
 
-A node whose cluster is empty may join another one. It then deletes all state of its own cluster,
-since the agreed state of two clusters must not mix. The intent is saved first, so that the next
-start can complete a change that a power failure interrupted. How a secret is obtained is in
-`joining.py`; how members find each other, in `seed_joiner.py`.
+A node whose own cluster has no data may join another cluster. It then deletes all state of its old
+cluster, because the Raft logs and layouts of two clusters must not mix. The intent is saved first,
+so that the next start can complete a change that a power failure has interrupted.
+
+`joining.py` obtains the new cluster's secret, and `seed_joiner.py` finds its members.
 """
 
 from __future__ import annotations
@@ -19,25 +20,25 @@ from peerdisco_common.codec import BadMessage, Message, decode, encode
 
 INTENT_PATH = "identity/adopting"
 JOINED_PATH = "identity/joined"
-"""The fingerprint in the token that the node joined by; it outlives a change of the secret."""
+"""This file stores the fingerprint from the node's join token. It survives a change of secret."""
 STORES = ("log", "index")
 BATCH_ROWS = 1000
 END = b"\xff"
-AGREEMENT = (b"dht/collection/", b"dht/layout", b"dht/scrub", b"raft/layout/")
-"""Prefixes of rows about nodes and maintenance, sorted; all other rows are data or jobs."""
+MAINTENANCE_PREFIXES = (b"dht/collection/", b"dht/layout", b"dht/scrub", b"raft/layout/")
+"""The key prefixes of rows about nodes and maintenance. All other rows are user data or jobs."""
 
 
 class Intent(Message, frozen=True, array_like=True):
-    """The cluster that the data directory is about to belong to: its secret and its seeds."""
+    """The secret and the seeds of the cluster that the data directory is about to belong to."""
 
     secret: bytes
     seeds: tuple[Address, ...]
 
 
 async def adopt(machine: Machine, secret: ClusterSecret, seeds: tuple[Address, ...]) -> None:
-    """Make the data directory belong to the cluster of the secret.
+    """Make the data directory belong to the cluster that has this secret.
 
-    Raises JoinRefused, and changes nothing, when it holds data of another cluster.
+    Raises JoinRefused, and changes nothing, if the directory contains data of another cluster.
     """
     if await load_secret(machine.disk) is not None and await holds_data(machine):
         raise JoinRefused(
@@ -50,7 +51,7 @@ async def adopt(machine: Machine, secret: ClusterSecret, seeds: tuple[Address, .
 
 
 async def finish_adoption(machine: Machine) -> None:
-    """Complete an interrupted adoption, if there is one; call before every start."""
+    """Complete an adoption whose intent is saved, if there is one. Call this before every start."""
     disk = machine.disk
     if await disk.size(INTENT_PATH) is None:
         return
@@ -78,33 +79,36 @@ async def finish_adoption(machine: Machine) -> None:
 
 
 async def has_joined_by(disk: Disk, token: Token) -> bool:
-    """Whether this node joined by a token of the same cluster, even if the secret has changed."""
+    """Return True if this node has joined with a token of the same cluster as `token`.
+
+    This remains true after the cluster's secret has changed.
+    """
     if await disk.size(JOINED_PATH) is None or await load_secret(disk) is None:
         return False
     return await disk.read(JOINED_PATH) == token.fingerprint.encode()
 
 
 async def note_joined_by(disk: Disk, token: Token) -> None:
-    """Remember that the token is from this node's cluster."""
+    """Record that this node has joined with a token, so that `has_joined_by` recognizes it."""
     await disk.write(JOINED_PATH, token.fingerprint.encode())
 
 
 async def holds_data(machine: Machine) -> bool:
-    """Whether the data directory holds data that would be lost by leaving the cluster."""
+    """Return True if the data directory contains data that leaving the cluster would lose."""
     for name in STORES:
         store = machine.open_store(name)
         try:
-            if _holds_data(store):
+            if _has_user_rows(store):
                 return True
         finally:
             await store.close()
     return False
 
 
-def _holds_data(store: MetadataStore) -> bool:
+def _has_user_rows(store: MetadataStore) -> bool:
     start = b""
     while rows := store.scan(start, END, limit=BATCH_ROWS):
-        if any(not key.startswith(AGREEMENT) for key, _ in rows):
+        if any(not key.startswith(MAINTENANCE_PREFIXES) for key, _ in rows):
             return True
         start = rows[-1][0] + b"\0"
     return False

@@ -96,16 +96,16 @@ def median_difference(differences: Iterable[float | None]) -> float:
 
 def warn_of_wrong_clocks(living: Sequence[Member]) -> tuple[str, ...]:
     """Return a tuple with a warning that names the nodes with wrong clocks, or an empty tuple."""
-    off = []
+    descriptions = []
     for member in living:
         ahead_s = clock_of(member.metadata.get(CLOCK_KEY)).ahead_s
         if ahead_s:
             side = "ahead" if ahead_s > 0 else "behind"
-            off.append(f"{name_of(member)} is {span(abs(ahead_s))} {side}")
-    if not off:
+            descriptions.append(f"{name_of(member)} is {span(abs(ahead_s))} {side}")
+    if not descriptions:
         return ()
     remedy = (
         "Set the time on these nodes, preferably with NTP: expiry of tokens and deleted tags "
         "depends on it."
     )
-    return (f"Clocks are out of sync: {few(off)}. {remedy}",)
+    return (f"Clocks are out of sync: {few(descriptions)}. {remedy}",)

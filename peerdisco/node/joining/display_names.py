@@ -26,7 +26,7 @@ RECENT_MAX = 4096
 
 
 class SavedNames(Message, frozen=True, array_like=True):
-    """The file that maps node IDs to display names."""
+    """The content of the file that maps node IDs to display names."""
 
     names: dict[str, str]
 

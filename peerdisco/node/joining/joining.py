@@ -1,9 +1,16 @@
-"""How a machine becomes a member: redeeming a join token.
+"""Exchanges a join token for the cluster secret, which makes a machine a member.
 
-The joiner reads the cluster's authority certificate over an unverified connection, compares its
-fingerprint with the one in the token, and only then presents the grant, over a connection that is
-verified against that certificate. In return it learns the cluster secret. An impostor learns
-nothing but the fingerprint; a joiner with a stale grant learns nothing at all.
+A join token contains the addresses of some nodes, the fingerprint of the cluster's CA certificate,
+and a signed *grant*. The new node redeems the token in three steps:
+
+1. It downloads the CA certificate from a node, over a TLS connection that it cannot verify yet.
+
+2. It compares the certificate's fingerprint with the fingerprint in the token.
+
+3. It sends the grant over a connection that is verified with that certificate, and receives the
+secret.
+
+An impostor therefore never sees the grant, and a node with an expired grant never sees the secret.
 """
 
 from __future__ import annotations
@@ -43,10 +50,10 @@ JOIN_TIMEOUT_S = 15.0
 
 TCP_TIMEOUT_S = 5.0
 REDEEM_TIMEOUT_S = 9.0
-"""The timeout for all addresses of a token together; the rest of `JOIN_TIMEOUT_S` is for UDP."""
+"""The timeout for all addresses of a token together. The rest of `JOIN_TIMEOUT_S` is for UDP."""
 
 HEAD_START_S = 0.25
-"""The delay before the next address is tried, so that a silent one does not use up the time."""
+"""The next address is tried after this delay, so that a silent address cannot use up the time."""
 
 CLOCKS_DIFFER_S = 60.0
 """The smallest difference between two machines' clocks that is reported."""
@@ -58,10 +65,10 @@ logger = logging.getLogger(__name__)
 
 
 class Admission(Message, frozen=True, array_like=True):
-    """The response to a valid grant.
+    """The response to a valid grant, which contains the cluster secret.
 
     Attributes:
-        clock: The responding node's wall time; 0 if unknown.
+        clock: The responding node's wall time, or 0 if it is unknown.
     """
 
     secret: bytes
@@ -69,10 +76,10 @@ class Admission(Message, frozen=True, array_like=True):
 
 
 class JoinRefusal(Message, frozen=True, array_like=True):
-    """Why a grant was not accepted.
+    """The response to a grant that was not accepted.
 
     Attributes:
-        clock: The responding node's wall time; 0 if unknown.
+        clock: The responding node's wall time, or 0 if it is unknown.
     """
 
     reason: str
@@ -84,12 +91,12 @@ def join_routes(
     wall_time: Callable[[], float],
     check: Callable[[Grant], Awaitable[None]] | None = None,
 ) -> web.RouteTableDef:
-    """The two routes of the peer port that need no proof of identity.
+    """Return the two routes through which new nodes join, which need no client certificate.
 
-    `check` raises BadToken for a revoked grant, and OSError if it cannot tell.
+    `check` must raise BadToken if a grant was revoked, and OSError if it cannot find that out.
     """
     routes = web.RouteTableDef()
-    certificate = _authority_of(secret)
+    certificate = _encode_authority(secret)
 
     @routes.get("/join/authority")
     async def authority(_: web.Request) -> web.Response:
@@ -98,10 +105,10 @@ def join_routes(
     @routes.post("/join/redeem")
     async def redeem(request: web.Request) -> web.Response:
         try:
-            grant = (await _whole(request.content)).decode(errors="replace")
-            genuine = check_grant(secret, JOIN_PURPOSE, grant, wall_time())
+            grant = (await _read_body(request.content)).decode(errors="replace")
+            verified = check_grant(secret, JOIN_PURPOSE, grant, wall_time())
             if check is not None:
-                await check(genuine)
+                await check(verified)
         except (ValueError, OSError) as error:
             status = 403 if isinstance(error, ValueError) else 503
             return web.Response(status=status, body=encode(JoinRefusal(str(error), wall_time())))
@@ -113,43 +120,44 @@ def join_routes(
 def join_token(
     secret: ClusterSecret, addresses: tuple[Address, ...], expires_at: float, nonce: bytes
 ) -> str:
-    """The string that lets another machine join until `expires_at` (wall time)."""
+    """Create a token that lets another machine join until the wall time `expires_at`."""
     return with_addresses(secret, make_grant(secret, JOIN_PURPOSE, expires_at, nonce), addresses)
 
 
 def with_addresses(secret: ClusterSecret, grant: str, addresses: tuple[Address, ...]) -> str:
-    """Build the join token that carries a grant and the nodes' addresses."""
-    certificate = _authority_of(secret)
+    """Build a join token from an existing grant and the addresses of some nodes."""
+    certificate = _encode_authority(secret)
     return str(Token(JOIN_PREFIX, fingerprint(certificate), grant, addresses))
 
 
 async def redeem_token(
     token: Token, wall_time: Callable[[], float], own: ClusterSecret | None = None
 ) -> ClusterSecret:
-    """Exchange a join token for its cluster's secret; a slow seed gets more time at each try.
+    """Exchange a join token for the secret of its cluster.
 
-    Returns `own` if this node's cluster is at the token's address, under a newer secret.
+    `own` is this node's current secret, if it has one. It is returned if the token's address
+    belongs to this node's cluster, which has changed its secret since the token was issued.
 
-    Raises JoinRefused when the cluster does not accept the token, and otherwise JoinFailed that
-    names each address and what happened there.
+    Raises JoinRefused if the cluster rejects the token. Any other failure raises a JoinFailed that
+    describes what happened at each address.
     """
     return await while_slow(
-        token.addresses, lambda number: _Redemption(token, wall_time, own, number).run()
+        token.addresses, lambda try_number: _Redemption(token, wall_time, own, try_number).run()
     )
 
 
 def is_for(token: Token, secret: ClusterSecret) -> bool:
-    """Whether the cluster of the secret issued the token; it may have expired long ago."""
-    certificate = _authority_of(secret)
+    """Return True if the cluster with this secret has issued a token, even an expired one."""
+    certificate = _encode_authority(secret)
     return token.fingerprint == fingerprint(certificate)
 
 
-class _Undecided(Exception):
-    """The node at the address cannot tell whether the token was revoked."""
+class _RevocationUnknown(Exception):
+    """The contacted node cannot find out whether the token was revoked."""
 
 
 class _Impostor(Exception):
-    """Another cluster is at the address."""
+    """The contacted node belongs to a different cluster than the token."""
 
 
 class _WrongPort(Exception):
@@ -157,16 +165,23 @@ class _WrongPort(Exception):
 
 
 class _Redemption:
-    """The attempts at all addresses of a token; the first response of its cluster decides."""
+    """One try to redeem a token at all its addresses. The cluster's first response is final.
+
+    Each further try has longer timeouts, for the sake of slow seeds.
+    """
 
     def __init__(
-        self, token: Token, wall_time: Callable[[], float], own: ClusterSecret | None, number: int
+        self,
+        token: Token,
+        wall_time: Callable[[], float],
+        own_secret: ClusterSecret | None,
+        try_number: int,
     ) -> None:
-        self._extra_s = (number - 1) * TCP_TIMEOUT_S
+        self._extra_s = (try_number - 1) * TCP_TIMEOUT_S
         self._token = token
         self._wall_time = wall_time
-        self._own = own
-        self._decision: ClusterSecret | JoinFailed | None = None
+        self._own_secret = own_secret
+        self._outcome: ClusterSecret | JoinFailed | None = None
         self._failures: dict[str, Exception] = {}
         self._tasks: list[asyncio.Task[None]] = []
 
@@ -177,14 +192,14 @@ class _Redemption:
                 asyncio.TaskGroup() as tasks,
             ):
                 self._tasks = [
-                    tasks.create_task(self._at_seed(seed, number * HEAD_START_S))
-                    for number, seed in enumerate(self._token.addresses)
+                    tasks.create_task(self._try_seed(seed, index * HEAD_START_S))
+                    for index, seed in enumerate(self._token.addresses)
                 ]
-        if isinstance(self._decision, ClusterSecret):
-            return self._decision
-        raise self._decision or _not_joined(self._failures)
+        if isinstance(self._outcome, ClusterSecret):
+            return self._outcome
+        raise self._outcome or _build_join_error(self._failures)
 
-    async def _at_seed(self, seed: Address, delay_s: float) -> None:
+    async def _try_seed(self, seed: Address, delay_s: float) -> None:
         await asyncio.sleep(delay_s)
         try:
             addresses = await resolve(seed)
@@ -192,20 +207,21 @@ class _Redemption:
             self._failures[format_address(seed)] = error
             return
         async with asyncio.TaskGroup() as tasks:
-            for number, address in enumerate(addresses):
+            for index, address in enumerate(addresses):
                 where = format_address(seed) + ("" if address == seed else f" at {address[0]}")
-                tasks.create_task(self._attempt(address, where, number * HEAD_START_S))
+                tasks.create_task(self._try_address(address, where, index * HEAD_START_S))
 
-    async def _attempt(self, address: Address, where: str, delay_s: float) -> None:
+    async def _try_address(self, address: Address, where: str, delay_s: float) -> None:
+        # This remains the reported failure if the overall timeout cancels the attempt.
         self._failures[where] = TimeoutError()
         await asyncio.sleep(delay_s)
         try:
             async with asyncio.timeout(TCP_TIMEOUT_S + self._extra_s):
-                self._decision = await self._redeem_at(address)
+                self._outcome = await self._redeem_at(address)
         except JoinFailed as error:
-            self._decision = self._decision or error
+            self._outcome = self._outcome or error
         except (
-            _Undecided,
+            _RevocationUnknown,
             _Impostor,
             _WrongPort,
             OSError,
@@ -220,42 +236,44 @@ class _Redemption:
     async def _redeem_at(self, address: Address) -> ClusterSecret:
         base = f"https://{format_address(address)}"
         async with aiohttp.ClientSession(auto_decompress=False) as session:
-            certificate = await _authority_at(session, base)
+            certificate = await _fetch_authority(session, base)
             if fingerprint(certificate) != self._token.fingerprint:
-                if self._own is not None and certificate == _authority_of(self._own):
-                    return self._own
+                if self._own_secret is not None and certificate == _encode_authority(
+                    self._own_secret
+                ):
+                    return self._own_secret
                 raise _Impostor
             async with session.post(
                 f"{base}/join/redeem",
                 data=self._token.grant.encode(),
-                ssl=_trusting(certificate),
+                ssl=_create_tls_context(certificate),
                 server_hostname=ANY_NODE,
             ) as response:
-                body = await _whole(response.content)
+                body = await _read_body(response.content)
                 if response.status == 503:
-                    raise _Undecided
-                return _admitted(body, response.status, self._wall_time())
+                    raise _RevocationUnknown
+                return _parse_admission(body, response.status, self._wall_time())
 
 
-async def _authority_at(session: aiohttp.ClientSession, base: str) -> bytes:
-    """The certificate that a peer port shows. Raises _WrongPort for any other response."""
+async def _fetch_authority(session: aiohttp.ClientSession, base: str) -> bytes:
+    """Download the CA certificate from a peer port. Raises _WrongPort for any other response."""
     try:
         url = f"{base}/join/authority"
         async with session.get(url, ssl=False, allow_redirects=False) as response:
-            certificate = await _whole(response.content)
+            certificate = await _read_body(response.content)
         x509.load_der_x509_certificate(certificate)
     except (aiohttp.ClientSSLError, aiohttp.ClientResponseError, ValueError):
         raise _WrongPort from None
     return certificate
 
 
-def _authority_of(secret: ClusterSecret) -> bytes:
+def _encode_authority(secret: ClusterSecret) -> bytes:
     return authority_certificate(secret).public_bytes(Encoding.DER)
 
 
-def _not_joined(failures: dict[str, Exception]) -> JoinFailed:
+def _build_join_error(failures: dict[str, Exception]) -> JoinFailed:
     """Build the error that lists what went wrong at each address."""
-    tried = "; ".join(f"{where}: {_described(error)}" for where, error in failures.items())
+    tried = "; ".join(f"{where}: {_describe_failure(error)}" for where, error in failures.items())
     tried = f"could not join: {tried}. "
     if any(isinstance(error, _Impostor) for error in failures.values()):
         return JoinRefused(
@@ -272,7 +290,7 @@ def _not_joined(failures: dict[str, Exception]) -> JoinFailed:
     )
 
 
-def _described(failure: Exception) -> str:
+def _describe_failure(failure: Exception) -> str:
     match failure:
         case _Impostor():
             return (
@@ -284,7 +302,7 @@ def _described(failure: Exception) -> str:
                 "is not the peer port of a node, but perhaps its client port or another "
                 "program; the token was not sent"
             )
-        case _Undecided():
+        case _RevocationUnknown():
             return "reaches no majority to confirm that the token is valid"
         case TimeoutError():
             return f"no TCP response within {TCP_TIMEOUT_S:.0f} s"
@@ -292,11 +310,12 @@ def _described(failure: Exception) -> str:
             return f"no TCP connection ({reason_of(failure)})"
 
 
-def _admitted(body: bytes, status: int, now: float) -> ClusterSecret:
+def _parse_admission(body: bytes, status: int, now: float) -> ClusterSecret:
+    """Return the secret in the response to a grant. Raises JoinRefused or JoinFailed otherwise."""
     try:
         if status == 200:
             admission = decode(body, Admission)
-            if difference := _clocks(admission.clock, now):
+            if difference := _describe_clock_difference(admission.clock, now):
                 logger.warning("clocks_differ %s", difference)
             return ClusterSecret(admission.secret)
         refusal = decode(body, JoinRefusal)
@@ -304,15 +323,15 @@ def _admitted(body: bytes, status: int, now: float) -> ClusterSecret:
         raise JoinFailed(
             f"cannot decode the cluster's response (HTTP {status}); it may run a newer version"
         ) from None
-    difference = _clocks(refusal.clock, now)
+    difference = _describe_clock_difference(refusal.clock, now)
     raise JoinRefused(
         f"the cluster refused the join: {refusal.reason}"
         + (f" ({difference})" if difference else "")
     )
 
 
-def _clocks(theirs: float, ours: float) -> str:
-    """A description of the difference between two wall times; empty if it is negligible."""
+def _describe_clock_difference(theirs: float, ours: float) -> str:
+    """Describe how far this machine's clock is from another node's, or return "" if it is close."""
     ahead = ours - theirs
     if not theirs or abs(ahead) < CLOCKS_DIFFER_S:
         return ""
@@ -321,7 +340,7 @@ def _clocks(theirs: float, ours: float) -> str:
     return f"this machine's clock is {hours} h {minutes} min {side} the other node's"
 
 
-async def _whole(content: aiohttp.StreamReader) -> bytes:
+async def _read_body(content: aiohttp.StreamReader) -> bytes:
     """Read a whole body. Raises ValueError if it exceeds `BODY_BYTES_MAX`."""
     try:
         await content.readexactly(BODY_BYTES_MAX + 1)
@@ -330,7 +349,7 @@ async def _whole(content: aiohttp.StreamReader) -> bytes:
     raise ValueError(f"response too long: expected at most {BODY_BYTES_MAX} bytes")
 
 
-def _trusting(authority: bytes) -> ssl.SSLContext:
+def _create_tls_context(authority: bytes) -> ssl.SSLContext:
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.minimum_version = ssl.TLSVersion.TLSv1_3
     context.load_verify_locations(cadata=authority)

@@ -1,9 +1,18 @@
-"""The Raft group that orders the storage layout, and how nodes learn of a new layout.
+"""Maintains the storage layout through a Raft group, and spreads each new layout to all nodes.
 
-The first node of a cluster founds the group alone. Its leader regularly checks the members and
-proposes what `peerdisco_dht.plan` returns: nodes that were alive long enough store data, nodes that
-did not respond for too long are removed, and the group itself grows to three or five voters. The
-other nodes learn the epoch of a new layout from gossip, and fetch it from a node that announces it.
+The layout lists the nodes that store data. The first node of a cluster founds the Raft group alone.
+Twice a second, the group's leader compares the layout with the members that gossip reports, and
+proposes the change that `peerdisco_dht.plan` returns. For example, when a second node joins:
+
+1. The leader waits until the node has been alive for `join_after_s`, and checks that it accepts TCP
+calls.
+
+2. The leader commits `AddNodes`, which increases the layout's epoch.
+
+3. The leader announces the epoch by gossip, and the other nodes fetch the layout from it.
+
+In the same way, the leader removes nodes that have been silent for too long, and grows the group
+itself to three or five voters.
 """
 
 from __future__ import annotations
@@ -60,25 +69,29 @@ from peerdisco_gossip import Member, MemberChanged, Membership, MemberState
 logger = logging.getLogger(__name__)
 
 DAMAGED = b"damaged"
-"""The response of a node that cannot keep the log, since its own is corrupt or it is ephemeral."""
+"""The response of a node that cannot store the log, because its log is corrupt or it is ephemeral.
+"""
 CALL_TIMEOUT_S = 5.0
 PROPOSE_TIMEOUT_S = 10.0
 UPKEEP_INTERVAL_S = 0.5
 LEADERLESS_S = 10.0
-"""Time without a leader after which a node that the layout does not list asks if it still votes."""
+"""After this long without a leader, a node that the layout omits asks whether it is still a voter.
+"""
 LIVING = (MemberState.ALIVE, MemberState.SUSPECT)
 ANNOUNCERS_SHARE = 32
-"""One in this many nodes announces the epoch of the newest layout: if all did, each change would
-cost as many gossip updates as there are nodes."""
+"""One in this many nodes announces the epoch of the newest layout.
+
+If all nodes did, each change of the layout would cost one gossip update per node.
+"""
 
 
 class Join(Message, frozen=True, array_like=True):
-    """Asks a node to keep a replica of the layout's log.
+    """Asks a node to start a replica of the layout's Raft log.
 
     Attributes:
-        recoveries: Recovery generation of the group; see `peerdisco_election.recovery`.
-        floor: Index and term of a committed entry. The node may have left the group before and lost
-            its log: it votes for no candidate that lacks this entry.
+        recoveries: The group's recovery generation (see `peerdisco_election.recovery`).
+        floor: The index and term of a committed entry. The node may have been a member before and
+            lost its log, so it must not vote for a candidate that lacks this entry.
     """
 
     recoveries: int = 0
@@ -86,11 +99,11 @@ class Join(Message, frozen=True, array_like=True):
 
 
 class ChangeResponse(Message, frozen=True, array_like=True):
-    """The outcome of a requested change.
+    """The response to a request to change the layout.
 
     Attributes:
-        refused: Why it was refused; empty when it is committed.
-        leads: Whether the responding node leads the group, so that this is final.
+        refused: Why the change was refused, or "" if it was committed.
+        leads: Whether the responding node is the leader. Only a leader's response is final.
     """
 
     refused: str = ""
@@ -98,7 +111,10 @@ class ChangeResponse(Message, frozen=True, array_like=True):
 
 
 class LayoutGroup:
-    """This node's part in agreeing on the layout."""
+    """Keeps this node's layout current, and maintains the layout while this node is the leader.
+
+    Every node has an instance, even if the node is not a member of the Raft group.
+    """
 
     def __init__(
         self,
@@ -119,17 +135,21 @@ class LayoutGroup:
         self._peers = peers
         self._membership = membership
         self._storage = storage
-        self._upkeep = upkeep
+        self._config = upkeep
         self._machine = LayoutMachine(storage.adopt)
-        self._since: dict[str, tuple[bool, float]] = {}
+        self._liveness: dict[str, tuple[bool, float]] = {}
+        """For each node, whether it is alive, and since when it has been in that state."""
         self._lost = LostNodes()
         self._has_changes = True
-        self._heard = asyncio.Event()
+        self._layout_news = asyncio.Event()
         self._leaderless_since: float | None = None
         self._mixed_until = -math.inf
-        """An outdated node that comes and goes must not resize all replica sets each time."""
-        self._unfit: dict[str, float] = {}
-        """Living nodes that cannot keep the log, with the time when each may be asked again."""
+        """Until this time, the cluster counts as running mixed releases.
+
+        Without this delay, an old node that comes and goes would resize all replica sets each time.
+        """
+        self._unfit_until: dict[str, float] = {}
+        """The live nodes that cannot store the log, with the time when each may be asked again."""
         peers.serve("layout/form", self._on_form)
         peers.serve("layout/is-out", self._on_is_out)
         peers.serve("layout/get", self._on_get)
@@ -138,57 +158,61 @@ class LayoutGroup:
         storage.subscribe(self._on_adopted)
 
     async def found(self) -> None:
-        """Create the layout's Raft group, with this node as the cluster's first."""
+        """Create the layout's Raft group, with this node as the first node of the cluster."""
         group = await self._groups.create(LAYOUT_GROUP, [self._me.id], self._machine, campaign=True)
         if self._stores:
             await self._propose(group, AddNodes((self._me,)))
         await self._propose(group, SetVoters((self._me.id,)))
 
     def reopen(self) -> bool:
-        """Continue with the group found in the store; False when this node is not in it."""
+        """Reopen the Raft group after a restart. Return False if this node has no log of it."""
         if LAYOUT_GROUP not in self._groups.names():
             return False
         try:
             self._groups.open(LAYOUT_GROUP, self._machine)
         except CorruptLog as error:
-            # The node works without it. The log stays, so that no second group is founded.
+            # The node can run without the log. The log is kept, so that no second group is founded.
             logger.warning("layout_log_damaged error=%s", error)
         return True
 
     async def run(self) -> None:
         """Fetch newer layouts, and while this node leads the group, keep the layout up to date."""
         async with asyncio.TaskGroup() as tasks:
-            tasks.create_task(self._follow())
+            tasks.create_task(self._follow_announcements())
             tasks.create_task(self._lead())
 
     async def known(self) -> None:
-        """Return as soon as this node has a layout."""
+        """Wait until this node has received a layout."""
         while self._storage.layout.epoch == 0:
-            self._heard.clear()
-            await self._heard.wait()
+            self._layout_news.clear()
+            await self._layout_news.wait()
 
     @property
     def join_after_s(self) -> float:
         """How long a node must be alive before it stores data."""
-        return self._upkeep.join_after_s
+        return self._config.join_after_s
 
     def has_left(self, node: str) -> bool:
-        """Whether a node is down, and known to hold nothing."""
+        """Return True if a node is down, and is known to store nothing."""
         member = self._membership.member(node)
         return member is not None and has_left(member, self._storage.layout)
 
     async def change(self, command: LayoutCommand) -> str:
-        """Have the leader commit a command; return why it was refused, or "" if it was not.
+        """Ask the leader to commit a change. Return why it was refused, or "" if it was committed.
 
-        Raises OSError when no leader can be reached, or when the outcome is unknown.
+        Raises OSError if no leader can be reached, or if the outcome is unknown.
         """
         if isinstance(command, RequestRegisterReplicas):
-            voters = self._storage.layout.voters  # these apply the command even if they are down
-            if old := self._outdated(also=voters):
-                return f"upgrade these nodes to 0.4.0 or later first: {few(old)}"
+            # Voters that are down count too, because they will apply the command when they return.
+            voters = self._storage.layout.voters
+            outdated = self._list_without_register_sets(also=voters)
+            if outdated:
+                return f"upgrade these nodes to 0.4.0 or later first: {few(outdated)}"
         is_return = isinstance(command, SetState) and command.state is NodeState.UP
-        if (is_return or isinstance(command, AddNodes)) and (old := self._against_joining()):
-            return f"upgrade these nodes to 0.5.0 or later first: {few(old)}"
+        if is_return or isinstance(command, AddNodes):
+            outdated = self._list_join_blockers()
+            if outdated:
+                return f"upgrade these nodes to 0.5.0 or later first: {few(outdated)}"
         reasons: list[str] = []
         for voter in dict.fromkeys([self._me.id, *self._storage.layout.voters]):
             try:
@@ -206,26 +230,34 @@ class LayoutGroup:
             f"the layout's Raft group has no leader at the moment ({'; '.join(reasons)})"
         )
 
-    def _outdated(self, also: Sequence[str] = ()) -> list[str]:
-        """The names of the living nodes, and of `also`, that keep registers with blobs."""
-        members = (m for m in self._membership.members() if m.state in LIVING or m.id in also)
+    def _list_without_register_sets(self, also: Sequence[str] = ()) -> list[str]:
+        """Return the names of the live nodes whose release has no replica sets for registers.
+
+        The nodes in `also` are checked even if they are down.
+        """
+        members = (
+            member
+            for member in self._membership.members()
+            if member.state in LIVING or member.id in also
+        )
         return [name_of(member) for member in members if lacks_register_sets(member)]
 
     def can_forget(self) -> bool:
-        """Whether all living nodes run a release that forgets registers."""
-        return not self._without_forgetting()
+        """Return True if all live nodes run a release that can remove registers' tombstones."""
+        return not self._list_without_forgetting()
 
-    def _without_forgetting(self) -> list[str]:
+    def _list_without_forgetting(self) -> list[str]:
         living = (member for member in self._membership.members() if member.state in LIVING)
         return [name_of(member) for member in living if lacks_forgetting(member)]
 
-    def _against_joining(self) -> list[str]:
-        """The names of the nodes because of which none may begin to store data.
+    def _list_join_blockers(self) -> list[str]:
+        """Return the names of the nodes whose old release keeps other nodes from storing data.
 
-        One that returns must wipe its registers if others were forgotten meanwhile. An earlier
-        release does not, and drops the news of that from the layouts that it passes on.
+        A node that returns to the layout must wipe its registers if tombstones were removed in the
+        meantime. An earlier release neither does that, nor preserves the record of the removal in
+        the layouts that it passes on.
         """
-        return self._without_forgetting() if self._storage.layout.forgetting.epoch else []
+        return self._list_without_forgetting() if self._storage.layout.forgetting.epoch else []
 
     async def _on_change(self, _: str, body: bytes) -> bytes:
         group = self._groups.get(LAYOUT_GROUP)
@@ -233,10 +265,10 @@ class LayoutGroup:
             return encode(ChangeResponse(leads=False))
         command: LayoutCommand = decode(body, LayoutCommand)  # type: ignore[arg-type]  # mypy has no type of union types
         try:
-            await self._resume(group)
+            await self._commit_current_layout(group)
             change = await group.propose(encode(command), timeout=PROPOSE_TIMEOUT_S)
             if isinstance(command, RequestRegisterReplicas | Forget):
-                await self._restate(group)
+                await self._restate_for_old_voters(group)
         except NotLeader:
             return encode(ChangeResponse(leads=False))
         except (Dropped, Unknown) as error:
@@ -253,33 +285,41 @@ class LayoutGroup:
 
     def _on_member(self, change: MemberChanged) -> None:
         member = change.member
-        is_new = member.id not in self._since and is_permanent(member, self._storage.layout)
+        is_new = member.id not in self._liveness and is_permanent(member, self._storage.layout)
         if is_new or member.state is not change.previous:
             self._has_changes = True
-        if self._epoch_of(change.member) > self._storage.layout.epoch:
-            self._heard.set()
+        if self._read_announced_epoch(change.member) > self._storage.layout.epoch:
+            self._layout_news.set()
 
-    async def _follow(self) -> None:
-        """Fetch the newest layout that is announced, from any node that can be reached.
+    async def _follow_announcements(self) -> None:
+        """Fetch each newer layout that gossip announces, until cancelled.
 
-        Nodes that announce it have it; most others have it too. Each node starts with a different
-        one, so that they do not all ask the first.
+        The nodes that announce the layout are asked first, but most other nodes have it too. Each
+        node starts with its own successor by ID, so that the requests are spread out.
         """
         while True:
-            await self._heard.wait()
-            self._heard.clear()
+            await self._layout_news.wait()
+            self._layout_news.clear()
             others = [
-                m for m in self._membership.members() if m.state in LIVING and m.id != self._me.id
+                member
+                for member in self._membership.members()
+                if member.state in LIVING and member.id != self._me.id
             ]
-            newest = max(map(self._epoch_of, others), default=0)
-            others.sort(key=lambda m: (self._epoch_of(m) < newest, m.id < self._me.id, m.id))
+            newest = max(map(self._read_announced_epoch, others), default=0)
+            others.sort(
+                key=lambda member: (
+                    self._read_announced_epoch(member) < newest,
+                    member.id < self._me.id,
+                    member.id,
+                )
+            )
             for member in others:
                 if self._storage.layout.epoch >= newest:
                     break
                 await self._fetch(member.id)
             if self._storage.layout.epoch < newest:
                 await asyncio.sleep(UPKEEP_INTERVAL_S)
-                self._heard.set()
+                self._layout_news.set()
 
     async def _fetch(self, peer: str) -> None:
         try:
@@ -294,28 +334,28 @@ class LayoutGroup:
         if group is not None and group.is_leader:
             self._announce(layout)
         self._has_changes = True
-        self._heard.set()
+        self._layout_news.set()
 
     def _announce(self, layout: Layout) -> None:
-        """Announce the newest layout, unless enough living nodes do."""
+        """Announce a layout's epoch by gossip, unless enough live nodes already announce it."""
         if self._is_ephemeral:
             return
-        announcers = len(self._announcers(layout.epoch))
+        announcers = len(self._list_announcers(layout.epoch))
         if announcers * ANNOUNCERS_SHARE < len(self._membership.permanent()):
             self._membership.set_metadata(LAYOUT_KEY, b"%d" % layout.epoch)
 
-    def _announcers(self, epoch: int) -> list[Member]:
-        """Living, permanent nodes that announce this layout or a newer one."""
+    def _list_announcers(self, epoch: int) -> list[Member]:
+        """Return the live permanent nodes that announce this epoch or a later one."""
         return [
             member
             for member in self._membership.members()
             if member.state in LIVING
             and not member.is_ephemeral
-            and self._epoch_of(member) >= epoch
+            and self._read_announced_epoch(member) >= epoch
         ]
 
     @staticmethod
-    def _epoch_of(member: Member) -> int:
+    def _read_announced_epoch(member: Member) -> int:
         value = member.metadata.get(LAYOUT_KEY, b"0")
         return int(value) if value.isdigit() else 0
 
@@ -323,14 +363,15 @@ class LayoutGroup:
         return encode_layout(self._storage.layout)
 
     async def _on_form(self, _: str, body: bytes) -> bytes:
-        """Start a replica of the log; the leader sends the voters."""
-        if self._is_ephemeral:  # an earlier release's leader ignores `is_ephemeral`
+        """Start a replica of the log at the leader's request. The leader then sends the entries."""
+        # A leader of an earlier release does not know that this node is ephemeral.
+        if self._is_ephemeral:
             return DAMAGED
         self._leaderless_since = None
         group = self._groups.get(LAYOUT_GROUP)
         try:
             join = decode(body, Join)
-        except BadMessage:  # a node of an earlier version sends digits
+        except BadMessage:  # An earlier release sends digits instead of a message.
             join = Join()
         if group is not None and (group.superseded or group.recoveries < join.recoveries):
             # The group was recovered by force without this node, which starts with an empty log.
@@ -340,12 +381,15 @@ class LayoutGroup:
                 LAYOUT_GROUP, [], self._machine, recoveries=join.recoveries, floor=join.floor
             )
         except CorruptLog:
-            # A voter with an empty log would have forgotten its votes.
+            # Starting again with an empty log is unsafe, because this node would forget its votes.
             return DAMAGED
         return b""
 
     async def _on_is_out(self, peer: str, _: bytes) -> bytes:
-        """Confirm that the caller is not a voter. Only a leader does, and not during a change."""
+        """Respond with b"yes" if the caller is certainly not a voter.
+
+        Only the leader can be certain of that, and only while the voters are not changing.
+        """
         group = self._groups.get(LAYOUT_GROUP)
         if group is None or not group.is_leader or group.is_changing:
             return b""
@@ -354,42 +398,46 @@ class LayoutGroup:
     # -- leading the group
 
     async def _lead(self) -> None:
+        """Watch the members, and maintain the layout whenever this node leads. Runs forever."""
         loop = asyncio.get_running_loop()
-        grace_until = loop.time() + LEADERLESS_S  # time for this node to hear of a newer layout
+        # A restarted node first needs time to hear of a newer layout, which may have other voters.
+        grace_until = loop.time() + LEADERLESS_S
         while True:
             await asyncio.sleep(UPKEEP_INTERVAL_S)
             try:
-                await self._leave_when_out()
-                is_lost = self._groups.get(LAYOUT_GROUP) is None and loop.time() >= grace_until
-                if is_lost and self._storage.layout.voters == (self._me.id,):
+                await self._leave_if_removed()
+                has_lost_log = self._groups.get(LAYOUT_GROUP) is None and loop.time() >= grace_until
+                if has_lost_log and self._storage.layout.voters == (self._me.id,):
                     await self.recreate_log(confirmed=True)
             except (Dropped, OSError) as error:
                 logger.info("layout_not_left error=%s", error)
             group = self._groups.get(LAYOUT_GROUP)
-            leads = group is not None and group.is_leader
-            if not (leads or self._has_changes):
+            is_leader = group is not None and group.is_leader
+            if not (is_leader or self._has_changes):
                 continue
-            # Followers watch too: they may lead soon, and must know how long nodes were away.
+            # Followers track the members too. They may lead soon, and must then know how long each
+            # node has been down.
             if self._has_changes:
                 self._has_changes = False
                 self._announce(self._storage.layout)
             now = asyncio.get_running_loop().time()
-            members = self._views(now)
+            members = self._observe_members(now)
             self._lost.watch(self._storage.layout, members, now)
-            if group is None or not leads or self._is_orphaned(group):
+            if group is None or not is_leader or self._is_orphaned(group):
                 continue
             try:
                 await self._maintain(group, members)
             except (NotLeader, Dropped, Unknown, OSError) as error:
                 logger.info("layout_upkeep_delayed error=%s", error)
 
-    async def _leave_when_out(self) -> None:
-        """Leave a group that removed this node while it was partitioned.
+    async def _leave_if_removed(self) -> None:
+        """Leave the Raft group if it has removed this node during a network partition.
 
-        Otherwise the node would campaign forever. The leader must confirm the removal: the node may
-        be a voter again, and be needed, before the layout says so.
+        Otherwise this node would start elections forever. The leader must confirm the removal,
+        because this node may already be a voter again before the layout shows that.
         """
-        group, now = self._groups.get(LAYOUT_GROUP), asyncio.get_running_loop().time()
+        group = self._groups.get(LAYOUT_GROUP)
+        now = asyncio.get_running_loop().time()
         voters = self._storage.layout.voters
         if group is None or not self._is_orphaned(group):
             self._leaderless_since = None
@@ -397,31 +445,34 @@ class LayoutGroup:
         since = self._leaderless_since = self._leaderless_since or now
         if now - since < LEADERLESS_S:
             return
-        is_out = await self._is_out(voters)
+        is_out = await self._is_removal_confirmed(voters)
         if is_out and self._leaderless_since == since and self._is_orphaned(group):
             logger.info("layout_left voters=%s", ",".join(voters))
-            # Replace the machine first: an invitation may arrive while the old log is deleted.
+            # The state machine is replaced first, because an invitation may arrive while the old
+            # log is being deleted.
             self._machine = LayoutMachine(self._storage.adopt)
             await self._groups.dissolve(LAYOUT_GROUP)
         self._leaderless_since = None
 
     def _is_orphaned(self, group: Group) -> bool:
-        """Whether the layout omits this voter, and its group is leaderless or lags behind."""
+        """Return True if the layout omits this voter, whose group has no leader or lags behind."""
         if self._me.id in self._storage.layout.voters:
             return False
         return group.leader is None or 0 < self._machine.layout.epoch < self._storage.layout.epoch
 
     async def recreate_log(self, confirmed: bool) -> Recovery:
-        """Start a new log on this node from the layout that it has; without `confirmed`, only plan.
+        """Found the Raft group again on this node, starting from the node's current layout.
 
-        Use it when no log is left: the voters are lost permanently, or their logs are corrupt. The
-        epoch exceeds all earlier recovery generations, since each of them changed the voters, and
-        so the layout.
+        This is for the case that no log is left, because the voters are lost for good or their logs
+        are corrupt. Without `confirmed`, the recovery is only described.
         """
         if self._is_ephemeral:
             raise Dropped("an ephemeral node cannot keep the layout: keep a permanent node instead")
-        epoch, voters = self._storage.layout.epoch, self._storage.layout.voters
+        epoch = self._storage.layout.epoch
+        voters = self._storage.layout.voters
         lost = tuple(voter for voter in voters if voter != self._me.id)
+        # The epoch exceeds all earlier recovery generations, because each recovery has changed the
+        # voters and therefore the layout.
         recovery = Recovery(epoch + 1, epoch, 0, epoch, lost)
         if confirmed:
             logger.warning("layout_founded_again epoch=%d", epoch)
@@ -436,19 +487,19 @@ class LayoutGroup:
             )
         return recovery
 
-    async def _resume(self, group: Group) -> None:
-        """Commit the layout that is in force, if its entries were lost with a voter."""
+    async def _commit_current_layout(self, group: Group) -> None:
+        """Commit this node's layout to the log, if the log's entries were lost with a voter."""
         if self._machine.layout.epoch < self._storage.layout.epoch:
             await group.read_index(timeout=PROPOSE_TIMEOUT_S)
         if self._machine.layout.epoch < self._storage.layout.epoch:
             await self._propose(group, Resume(self._storage.layout))
 
-    async def _restate(self, group: Group) -> None:
-        """Repeat the layout in the log, for voters of earlier releases: they skip new commands."""
+    async def _restate_for_old_voters(self, group: Group) -> None:
+        """Commit the whole layout again, because voters of earlier releases skip newer commands."""
         if not self._machine.layout.has_register_sets:
             await self._propose(group, Resume(self._machine.layout))
 
-    async def _is_out(self, voters: Sequence[str]) -> bool:
+    async def _is_removal_confirmed(self, voters: Sequence[str]) -> bool:
         """Ask the voters whether one of them leads a group that excludes this node."""
         for voter in voters:
             try:
@@ -459,80 +510,84 @@ class LayoutGroup:
         return False
 
     async def _maintain(self, group: Group, members: Sequence[MemberView]) -> None:
-        await self._complete(group, members)
-        await self._resume(group)
+        """Propose the next change of the layout, if any, and then adjust the group's voters."""
+        await self._reinvite_lagging_voters(group, members)
+        await self._commit_current_layout(group)
         now = asyncio.get_running_loop().time()
         layout = self._machine.layout
         handed_over = bool(layout.previous) and await self._storage.handed_over(layout.since)
-        lost = self._lost.recent(now, self._upkeep)
-        is_mixed = bool(self._outdated())
+        lost = self._lost.recent(now, self._config)
+        is_mixed = bool(self._list_without_register_sets())
         if is_mixed and (layout.register_replicas or now < self._mixed_until):
-            self._mixed_until = now + self._upkeep.dead_after_s
-        is_closed = bool(self._against_joining())
+            self._mixed_until = now + self._config.dead_after_s
+        plan_members = members
+        if self._list_join_blockers():
+            plan_members = [replace(member, stores=False) for member in members]
         command = plan(
             layout,
-            [replace(one, stores=False) for one in members] if is_closed else members,
+            plan_members,
             now,
-            self._upkeep,
+            self._config,
             lost=lost,
             handed_over=handed_over,
             is_mixed=is_mixed or now < self._mixed_until,
         )
         if isinstance(command, AddNodes):
-            command = await self._within_reach(command.nodes, now)
+            command = await self._add_if_reachable(command.nodes, now)
         elif isinstance(command, SetRegisterReplicas) and not await self._all_respond(layout):
             command = None
         if command is not None:
             await self._propose(group, command)
         if layout.has_register_sets and not self._machine.layout.has_register_sets:
-            await self._restate(group)
-        able = self._electable(members, now)
-        size = max(self._upkeep.voters, layout.group_size)
-        voters = choose_voters(group.voters, able, now, replace(self._upkeep, voters=size))
+            await self._restate_for_old_voters(group)
+        candidates = self._list_voter_candidates(members, now)
+        size = max(self._config.voters, layout.group_size)
+        voters = choose_voters(group.voters, candidates, now, replace(self._config, voters=size))
         if set(voters) != set(group.voters):
             await self._change_voters(group, voters)
         if tuple(sorted(group.voters)) != tuple(sorted(self._machine.layout.voters)):
             await self._propose(group, SetVoters(tuple(sorted(group.voters))))
 
     async def _all_respond(self, layout: Layout) -> bool:
-        """Call all storing nodes before a resize: gossip may not know of a death yet."""
+        """Return True if all storage nodes respond now. Gossip may not know of a failure yet."""
 
         async def call(node: str) -> None:
             await self._peers.call(node, "layout/is-out", b"", timeout=CALL_TIMEOUT_S)
 
         try:
-            await each([one.id for one in layout.placement.candidates()], call)
+            await each([node.id for node in layout.placement.candidates()], call)
         except OSError as error:
             logger.info("layout_not_resized error=%s", error)
             return False
         return True
 
-    async def _within_reach(self, nodes: Sequence[StorageNode], now: float) -> AddNodes | None:
-        """Build the command that adds the reachable nodes; the others' waiting time restarts.
+    async def _add_if_reachable(self, nodes: Sequence[StorageNode], now: float) -> AddNodes | None:
+        """Return the command that adds those of the nodes that accept calls, or None if none do.
 
-        A live node may not accept calls: a firewall still admits responses to its own datagrams.
+        The waiting period of the other nodes starts again. A node can be alive in gossip and still
+        be unreachable, because a firewall lets the responses to the node's own datagrams through.
         """
 
-        async def takes_calls(node: StorageNode) -> bool:
+        async def accepts_calls(node: StorageNode) -> bool:
             try:
                 await self._peers.call(node.id, "layout/is-out", b"", timeout=CALL_TIMEOUT_S)
             except OSError as error:
                 where = format_address(self._membership.address_of(node.id) or ("?", 0))
                 logger.warning("no_data_for_unreachable address=%s (TCP) error=%r", where, error)
-                self._since[node.id] = (True, now)
+                self._liveness[node.id] = (True, now)
                 return False
             return True
 
-        responses = await asyncio.gather(*map(takes_calls, nodes))
+        responses = await asyncio.gather(*map(accepts_calls, nodes))
         reached = tuple(
             node for node, is_reachable in zip(nodes, responses, strict=True) if is_reachable
         )
         return AddNodes(reached) if reached else None
 
-    def _electable(self, members: Sequence[MemberView], now: float) -> list[MemberView]:
-        """The members, except those that an operator removed: they may be switched off.
+    def _list_voter_candidates(self, members: Sequence[MemberView], now: float) -> list[MemberView]:
+        """Return the members that may become voters, each with the zone that the layout records.
 
-        Each has its zone in the layout, which it may have inherited.
+        A node that an operator has removed is excluded, because it may be switched off at any time.
         """
         layout = self._machine.layout
         entries = {node.id: node for node in layout.nodes}
@@ -541,7 +596,7 @@ class LayoutGroup:
             replace(
                 member,
                 node=entries.get(member.node.id, member.node),
-                alive=member.alive and self._unfit.get(member.node.id, now) <= now,
+                alive=member.alive and self._unfit_until.get(member.node.id, now) <= now,
             )
             for member in members
             if member.node.id not in gone
@@ -549,27 +604,27 @@ class LayoutGroup:
         ]
 
     async def _change_voters(self, group: Group, voters: Sequence[str]) -> None:
-        """Let new voters keep the log first, then let them vote."""
+        """Change the group's voters, after each new voter has started a replica of the log."""
         for voter in voters:
             if voter not in group.voters:
                 try:
                     await self._invite(group, voter)
-                except OSError:  # choose another voter next time
-                    again = asyncio.get_running_loop().time() + self._upkeep.join_after_s
-                    self._unfit[voter] = max(again, self._unfit.get(voter, again))
+                except OSError:  # The next round chooses another voter.
+                    retry_at = asyncio.get_running_loop().time() + self._config.join_after_s
+                    self._unfit_until[voter] = max(retry_at, self._unfit_until.get(voter, retry_at))
                     raise
         await group.change_voters(voters, timeout=PROPOSE_TIMEOUT_S)
         logger.info("layout_voters voters=%s", ",".join(voters))
 
-    async def _complete(self, group: Group, members: Sequence[MemberView]) -> None:
-        """Repeat the invitation of living voters that lack committed entries.
+    async def _reinvite_lagging_voters(self, group: Group, members: Sequence[MemberView]) -> None:
+        """Repeat the invitation to each live voter that lacks committed entries.
 
-        A replaced voter may have left just when it became a voter again. Or its log may be corrupt,
-        which its response reveals.
+        A replaced voter may have left the group just as it became a voter again. A voter's log may
+        also be corrupt, which its response then reveals.
         """
         core = group.status().core
         living = [member.node.id for member in members if member.alive]
-        for voter in [node for node in living if self._unfit.get(node) != math.inf]:
+        for voter in [node for node in living if self._unfit_until.get(node) != math.inf]:
             if voter in group.electorate and core.match.get(voter, core.commit) < core.commit:
                 try:
                     await self._invite(group, voter)
@@ -580,7 +635,7 @@ class LayoutGroup:
         """Ask a node to start a replica of the log, unless it has one."""
         join = encode(Join(group.recoveries, group.known_commit))
         if await self._peers.call(node, "layout/form", join, timeout=CALL_TIMEOUT_S) == DAMAGED:
-            self._unfit[node] = math.inf
+            self._unfit_until[node] = math.inf
             raise ConnectionRefusedError(f"the layout's log on {node} is corrupt")
 
     async def _propose(self, group: Group, command: LayoutCommand) -> None:
@@ -589,32 +644,37 @@ class LayoutGroup:
         if change.refused:
             logger.warning("layout_refused command=%s reason=%s", command, change.refused)
         else:
-            kind, nodes = type(command).__name__, len(change.layout.nodes)
+            kind = type(command).__name__
+            nodes = len(change.layout.nodes)
             logger.info("layout_changed epoch=%d by=%s nodes=%d", change.layout.epoch, kind, nodes)
 
-    def _views(self, now: float) -> list[MemberView]:
-        """Permanent members and nodes of the layout, and how long each was alive or dead."""
+    def _observe_members(self, now: float) -> list[MemberView]:
+        """Return the permanent members and storage nodes, with how long each was up or down."""
         views = []
-        before, self._since = self._since, {}
+        previous = self._liveness
+        self._liveness = {}
+
+        def record(node: str, *, is_alive: bool) -> float:
+            """Record a node's state, and return since when the node has been in that state."""
+            was_alive, since = previous.get(node, (is_alive, now))
+            if was_alive != is_alive:
+                since = now
+            self._liveness[node] = (is_alive, since)
+            return since
+
         for member in self._membership.members():
             if not is_permanent(member, self._storage.layout):
                 continue
-            alive = member.state in LIVING
-            known = before.get(member.id)
-            if known is None or known[0] != alive:
-                known = (alive, now)
-            self._since[member.id] = known
+            is_alive = member.state in LIVING
+            since = record(member.id, is_alive=is_alive)
             facts = facts_of(member.metadata.get(FACTS_KEY))
             node = StorageNode(member.id, facts.zone, facts.capacity)
-            is_empty = not alive and bool(is_drained(member))
+            is_empty = not is_alive and bool(is_drained(member))
             is_upgraded = FACTS_KEY in member.metadata and not lacks_register_sets(member)
-            views.append(MemberView(node, alive, known[1], facts.stores, is_empty, is_upgraded))
+            views.append(MemberView(node, is_alive, since, facts.stores, is_empty, is_upgraded))
         for node in self._storage.layout.nodes:
-            if node.id not in self._since:
-                # Not seen since this node started, or forgotten.
-                known = before.get(node.id)
-                if known is None or known[0]:
-                    known = (False, now)
-                self._since[node.id] = known
-                views.append(MemberView(node, False, known[1], stores=True))
+            if node.id not in self._liveness:
+                # Gossip has not seen this node since the start, or has forgotten it.
+                since = record(node.id, is_alive=False)
+                views.append(MemberView(node, False, since, stores=True))
         return views

@@ -13,7 +13,8 @@ from peerdisco_common.addresses import Address
 from peerdisco_gossip import Datagrams
 
 CHANNEL = 3
-PING, PONG = b"?", b"!"
+PING = b"?"
+PONG = b"!"
 INTERVAL_S = 0.25
 
 

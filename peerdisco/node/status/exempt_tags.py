@@ -15,8 +15,10 @@ from peerdisco_common.codec import BadMessage, decode, encode
 from peerdisco_dht import Storage
 from peerdisco_gossip import Member, Membership
 
-SINGLE, DOUBLE, LOST = "single", "double", "lost"
-"""The keys in the gossip metadata, for tags with one replica, two replicas or a lost blob."""
+# These are keys in the gossip metadata, for tags with one replica, two replicas or a lost blob.
+SINGLE = "single"
+DOUBLE = "double"
+LOST = "lost"
 LOST_MAX = 2
 """How many lost blobs a node announces, each with the name of its tag."""
 NAMES_MAX = 4
@@ -42,10 +44,12 @@ async def announce_exempt_tags(storage: Storage, membership: Membership) -> None
         lost = nsmallest(LOST_MAX, storage.lost_blobs.found.items())
         announce(LOST, [f"{blob} in {_shorten(tag)}" for tag, blob in lost])
         for key, copies in ((SINGLE, 1), (DOUBLE, 2)):
-            names = nsmallest(NAMES_MAX, (tag for tag, has in tags.found.items() if has == copies))
+            matching = (tag for tag, wanted in tags.found.items() if wanted == copies)
+            names = nsmallest(NAMES_MAX, matching)
             announce(key, [*map(_shorten, names)])
-            for name in names if number % REFRESH_EVERY == 0 else ():
-                await tags.refresh(name)
+            if number % REFRESH_EVERY == 0:
+                for name in names:
+                    await tags.refresh(name)
         await asyncio.sleep(INTERVAL_S)
 
 

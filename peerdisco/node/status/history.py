@@ -113,7 +113,7 @@ class Sum:
         self._reached: dict[str, int] = {}
 
     def reached(self, node: str, until: int) -> int:
-        """Return the step of a node's last sample, or else the first step of the hour."""
+        """Return the step of a node's last added sample, or the step an hour before `until`."""
         return self._reached.get(node, until - STEPS_MAX)
 
     def add(self, node: str, samples: Iterable[UsageSample]) -> None:

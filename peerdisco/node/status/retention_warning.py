@@ -88,5 +88,5 @@ def find_retention_warning(living: Iterable[Member]) -> tuple[str, ...]:
     job_bytes = max((int(value) for value in values if value.isdigit()), default=0)
     if not job_bytes:
         return ()
-    held = size(job_bytes)
-    return (f"Ended jobs hold {held} of the disks, and nothing purges them: `{COMMAND}`.",)
+    used = size(job_bytes)
+    return (f"Ended jobs hold {used} of the disks, and nothing purges them: `{COMMAND}`.",)

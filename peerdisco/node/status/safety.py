@@ -79,13 +79,15 @@ def zone_facts(layout: Layout, living: Sequence[Member]) -> ZoneFacts | None:
         )
     elif names := [name for name, load in _collect_loads(living).items() if load.needs_zone]:
         obstacle = f"some files or Raft groups may depend on one zone, as reported by {few(names)}"
-    survives = all(each.survives(down) for each in (placement, *layout.previous))
+    survives = all(candidate.survives(down) for candidate in (placement, *layout.previous))
     dead = set(down) - {member.id for member in living}
     return ZoneFacts(
         count=count,
         obstacle=obstacle,
         survives_outage=survives,
-        survives_deaths=all(each.survives(dead) for each in (placement, *layout.previous)),
+        survives_deaths=all(
+            candidate.survives(dead) for candidate in (placement, *layout.previous)
+        ),
     )
 
 
@@ -161,7 +163,10 @@ def list_stuck_groups(living: Sequence[Member]) -> tuple[str, ...]:
 
 
 def unavailable_groups(layout: Layout, living: Sequence[Member]) -> tuple[str, ...]:
-    """Return the Raft groups without a majority, even the layout's if no node reports it."""
+    """Return the Raft groups without a majority.
+
+    The layout's group is included if most of its voters are down, even if no node reports it.
+    """
     groups = list_stuck_groups(living)
     alive = [member.id for member in living]
     votes = sum(voter in alive for voter in layout.voters)
@@ -176,7 +181,9 @@ def fewest_copies(living: Sequence[Member]) -> int:
 
 def _collect_loads(living: Sequence[Member]) -> Mapping[str, NodeLoad]:
     return {
-        name_of(each): load_of(each.metadata[LOAD_KEY]) for each in living if _has_reported(each)
+        name_of(member): load_of(member.metadata[LOAD_KEY])
+        for member in living
+        if _has_reported(member)
     }
 
 
@@ -185,7 +192,7 @@ def _has_reported(member: Member) -> bool:
 
 
 def _list_missing_reports(living: Sequence[Member]) -> Iterator[Lack]:
-    if silent := [name_of(each) for each in living if not _has_reported(each)]:
+    if silent := [name_of(member) for member in living if not _has_reported(member)]:
         yield Lack(what=f"no status received yet from {few(silent)}")
     if old := [name for name, load in _collect_loads(living).items() if load.since == UNREPORTED]:
         yield Lack(

@@ -1,4 +1,4 @@
-"""The schedules that need attention, which the scheduling node announces by gossip."""
+"""Encodes which schedules need attention, for the scheduling node to announce by gossip."""
 
 from __future__ import annotations
 
@@ -13,9 +13,9 @@ KEY = "schedules"
 
 
 class ScheduleAlerts(Message, frozen=True, array_like=True):
-    """The numbers of failed, overdue and held schedules, and the first few of their names.
+    """Counts the failed, overdue and held schedules, and names the first few of each kind.
 
-    A schedule that is held after a failed run counts as failed too, but is named only as held.
+    A schedule that is held after a failed run is also counted as failed, but is named only as held.
     """
 
     failed: int = 0

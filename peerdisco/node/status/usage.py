@@ -20,20 +20,20 @@ class Usage(Message, frozen=True, array_like=True):
     """A snapshot of one node's gauges and counters. Counters only grow until the node restarts.
 
     Attributes:
-        at: When this was measured. This and `started_at` are seconds since the epoch.
-        attempts_succeeded: Counter, like the two kinds of failures: a permanent one is an error of
-            the user's code that is not retried.
-        read_bytes: Counter of `Totals`, like `shuffled_bytes` and `result_bytes`.
-        stored_bytes: Counter of the copies of blobs that were written here.
-        jobs_active: The unfinished jobs that this node coordinates.
-        jobs_ready: Counter of jobs that ended under its coordinator, like `jobs_dead` and
-            `jobs_killed`.
-        elections_won: Counter, without the first election of each Raft group.
-        repair_blobs: Copies that the node has yet to send; `repair_bytes` is their size.
-        repaired_bytes: Counter of the copies that it has sent.
-        corrupt_blobs: Corrupt copies that the node has set aside and not replaced yet.
+        at: When the snapshot was taken. Like `started_at`, this is in seconds since the epoch.
+        attempts_failed_permanently: Counts the errors in users' code that are not retried.
+        read_bytes: Counts the input of successful attempts. `shuffled_bytes` and `result_bytes`
+            count their output for later stages and for results.
+        stored_bytes: Counts the bytes of the blob replicas that were written on this node.
+        jobs_active: The number of unfinished jobs that this node coordinates.
+        jobs_ready: Counts the jobs that succeeded while this node coordinated them. `jobs_dead` and
+            `jobs_killed` count the jobs that failed or were killed.
+        elections_won: Counts this node's Raft victories, except for each group's first election.
+        repair_blobs: How many replicas the node has yet to send. `repair_bytes` is their size.
+        repaired_bytes: Counts the bytes that the node has sent for repairs.
+        corrupt_blobs: How many corrupt replicas the node has set aside and not replaced yet.
         node_cpu_s: The daemon's CPU time. `MachineUsage` defines the fields up to `loop_lag_s`.
-        slots_busy_s: Counter of the seconds for which each slot was taken.
+        slots_busy_s: Counts the seconds for which slots were in use, summed over all slots.
     """
 
     at: float = 0.0

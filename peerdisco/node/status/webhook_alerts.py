@@ -1,4 +1,4 @@
-"""Undelivered notifications, which the notifying node announces to all nodes by gossip."""
+"""Encodes the number of undelivered notifications, for the sending node to announce by gossip."""
 
 from __future__ import annotations
 
@@ -11,11 +11,11 @@ from peerdisco_gossip import Member
 
 KEY = "webhook"
 ERROR_CHARACTERS_MAX = 400
-"""The errors are ASCII, and a gossip value has half a kilobyte at most."""
+"""A gossip value can take at most 512 bytes. Errors are ASCII, so each character is one byte."""
 
 
 class Undelivered(Message, frozen=True, array_like=True):
-    """The numbers of messages that are being retried and that were given up."""
+    """Counts the notifications that are being retried (`failing`) or were given up (`dropped`)."""
 
     failing: int = 0
     dropped: int = 0
@@ -33,13 +33,13 @@ class Undelivered(Message, frozen=True, array_like=True):
 
 
 def encode_undelivered(failing: int, dropped: int, error: str) -> bytes:
-    """Return the gossip value for these messages, which is empty if there are none."""
+    """Return the gossip value for these counts, which is empty if both are 0."""
     undelivered = Undelivered(failing, dropped, error[:ERROR_CHARACTERS_MAX])
     return encode(undelivered) if failing or dropped else b""
 
 
 def find_undelivered(living: Iterable[Member]) -> Undelivered:
-    """Return the undelivered messages that any of these nodes has announced."""
+    """Return the counts of undelivered notifications that any of these nodes has announced."""
     for value in filter(None, (member.metadata.get(KEY) for member in living)):
         with suppress(BadMessage):
             return decode(value, Undelivered)
