@@ -190,13 +190,13 @@ class Puts:
 @pytest.fixture
 def puts(monkeypatch):
     from peerdisco.node.api.storage.blobs import BlobsApi
-    from peerdisco.node.api.storage.bodies import size_of
+    from peerdisco.node.api.storage.bodies import count_body_bytes
 
     put, seen = BlobsApi.put, Puts()
 
     async def counted(source):
         async for piece in source:
-            seen.received += size_of(piece)
+            seen.received += count_body_bytes(piece)
             yield piece
 
     async def watched(api, source, **asked):

@@ -203,10 +203,10 @@ def _bytes(_context: click.Context, _option: click.Parameter, text: str | None) 
     if text is None:
         return None
     from peerdisco.errors import ConfigurationError
-    from peerdisco.node.startup.settings import number
+    from peerdisco.node.startup.settings import parse_number
 
     try:
-        return int(number("number of bytes", text, int))
+        return int(parse_number("number of bytes", text, int))
     except ConfigurationError as error:
         raise click.BadParameter(str(error)) from error
 

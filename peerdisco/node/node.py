@@ -31,9 +31,9 @@ from peerdisco.node.access.client_access import ClientAccess, is_left_open
 from peerdisco.node.access.secret_store import SecretStore
 from peerdisco.node.access.token_list import TokenList
 from peerdisco.node.api import Api
-from peerdisco.node.api.client_ports import client_ports
+from peerdisco.node.api.client_ports import serve_client_ports
 from peerdisco.node.api.cluster.settings import SettingsApi
-from peerdisco.node.api.masking import masked
+from peerdisco.node.api.masking import mask_credentials
 from peerdisco.node.coordination import Coordination, CoordinationConfig, Policy, Ports
 from peerdisco.node.coordination.catalog.job_records import is_over, owner_of
 from peerdisco.node.coordination.limits.tag_memo_store import TagMemoStore
@@ -437,7 +437,7 @@ class Node:
             self.scheduler,
             lambda: self.storage.layout,
             lambda: self.api.cluster.health(),
-            masked,
+            mask_credentials,
             partial(self.membership.set_metadata, webhook_alerts.KEY),
             config,
         )
@@ -610,7 +610,7 @@ class Node:
         """Return a context manager that serves the REST API and the web UI."""
         is_private = is_loopback(self.config.http_host)
         context = None if is_private else self._security.browser_context(self._hosts)
-        return client_ports(self.api, self.config, self._hosts, self.access, context)
+        return serve_client_ports(self.api, self.config, self._hosts, self.access, context)
 
     def _cancel_if_ephemeral(self, cluster_services: list[asyncio.Task[None]]) -> None:
         """Cancel an ephemeral node's services at once.

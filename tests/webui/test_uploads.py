@@ -53,7 +53,7 @@ def forgotten(whole_node):
     uploads = whole_node.node.api.blobs.uploads
     uploads._stored.clear()
     for name in list(uploads._running):
-        whole_node.do(uploads._give_up, name)
+        whole_node.do(uploads._abandon, name)
 
 
 @pytest.fixture

@@ -1,8 +1,13 @@
-"""The REST API of a node: one file for each subject, with its routes, responses and errors.
+"""The REST API of a node, with one module for each resource, such as jobs or tags.
 
-The rules for jobs, tags and groups are in their own packages. This one translates requests into
-calls there, and results and errors into the messages of `peerdisco_common.rest`. `client_ports.py`
-registers the routes with the web server, which has authorized each request that arrives here.
+The rules for jobs, tags and Raft groups are in their own packages. This package translates requests
+into calls to those packages, and translates results and errors into the messages of
+`peerdisco_common.rest`. The web server authorizes each request before it calls a handler.
+
+A method named `_handle_...` parses an HTTP request and builds the response. The public methods
+beside it take plain arguments, so that the web UI and Disco's API can call them too.
+
+`client_ports.py` registers the routes with the web server, and README.md lists all routes.
 """
 
 from __future__ import annotations
@@ -31,8 +36,8 @@ from peerdisco.node.api.disco.blobs import DiscoBlobs
 from peerdisco.node.api.disco.jobs import DiscoJobs
 from peerdisco.node.api.disco.nodes import DiscoNodes
 from peerdisco.node.api.disco.tags import DiscoTags
-from peerdisco.node.api.disco.wire import proxied
-from peerdisco.node.api.exporting import Exporting
+from peerdisco.node.api.disco.wire import add_proxy_prefix
+from peerdisco.node.api.exporting import ExportRunner
 from peerdisco.node.api.exports import ExportsApi
 from peerdisco.node.api.jobs.bad_records import BadRecordsApi
 from peerdisco.node.api.jobs.cache import CacheApi
@@ -71,22 +76,24 @@ from peerdisco_gossip import Membership
 from peerdisco_webui.http.routes import Route
 
 
-class Subject(Protocol):
+class Resource(Protocol):
     """A part of the API that has its own routes, such as jobs or tags."""
 
     def routes(self) -> tuple[Route, ...]:
-        """The routes of this part."""
+        """Return the routes that serve this resource."""
 
 
-S = TypeVar("S", bound=Subject)
+R = TypeVar("R", bound=Resource)
 
 
 class Api:
-    """All subjects, built from the components of a node. A new subject is one more line here.
+    """Builds the handlers of all REST resources from a node's components, and lists their routes.
+
+    The web UI reads its data through the attributes, such as `jobs` and `tags`.
 
     Args:
-        invitations: Issues join commands and client strings.
-        name_of: The display name of a node, by its id.
+        invitations: Builds join commands and connection strings for clients.
+        name_of: Returns the display name for a node ID.
     """
 
     def __init__(
@@ -119,20 +126,21 @@ class Api:
         notifier: Notifier,
     ) -> None:
         self._routes: list[Route] = []
-        add, jobs, outputs = self._add, coordination.jobs, coordination.outputs
+        add = self._add
+        jobs = coordination.jobs
         submissions = Submissions(machine.wall_time, machine.entropy, storage)
         cluster = ClusterApi(
-            identity,
-            config,
-            loads,
-            lambda: storage.layout,
-            lambda: tuple(map(name_of, storage.awaited())),
-            asyncio.get_running_loop().time,
-            name_of,
-            layout_group.join_after_s,
-            feed.since,
-            machine.build,
-            jobs.default_failed_inputs,
+            identity=identity,
+            config=config,
+            members=loads,
+            layout=lambda: storage.layout,
+            awaited=lambda: tuple(map(name_of, storage.awaited())),
+            now=asyncio.get_running_loop().time,
+            name_of=name_of,
+            join_after_s=layout_group.join_after_s,
+            since=feed.since,
+            build=machine.build,
+            default_failed_inputs=jobs.default_failed_inputs,
         )
 
         self.cluster = add(cluster)
@@ -152,20 +160,19 @@ class Api:
         self.runs = add(RunsApi(self.jobs, storage, identity.secret.cluster_id))
         self.space = add(SpaceApi(storage.tree, retention, self.tags))
         self._add_job_details(coordination, storage, name_of)
-        self.outputs = add(OutputsApi(outputs, runner.read_segment, runner.check_segment, peers))
-        self.exports = add(self._make_exports(machine, runner, coordination))
+        self._add_outputs(machine, runner, coordination, peers)
         self.rerun = add(RerunApi(storage, coordination, submissions.unique_name))
         self.cache = add(CacheApi(entries, coordination.details))
         self.raft = add(RaftApi(raft, name_of))
-        disco = DiscoJobs(jobs, self.jobs, outputs, storage, self.blobs, submissions, self.outputs)
-        self._add_disco(disco, machine, storage, access)
+        self._add_disco(machine, storage, access, coordination, submissions)
 
     def routes(self) -> tuple[Route, ...]:
+        """Return all routes. The routes that change data reject superseded attempts of a run."""
         return tuple(map(self.runs.add_fence, self._routes))
 
-    def _add(self, subject: S) -> S:
-        self._routes += subject.routes()
-        return subject
+    def _add(self, resource: R) -> R:
+        self._routes += resource.routes()
+        return resource
 
     def _add_secrets(
         self, secrets: SecretStore, notifier: Notifier, machine: Machine, node: str
@@ -186,23 +193,44 @@ class Api:
         self.bad_records = self._add(BadRecordsApi(coordination.jobs, storage.blobs))
         self.items = self._add(ItemsApi(coordination.items))
 
-    def _make_exports(self, machine: Machine, runner: Runner, jobs: Coordination) -> ExportsApi:
+    def _add_outputs(
+        self, machine: Machine, runner: Runner, coordination: Coordination, peers: Peers
+    ) -> None:
+        self.outputs: OutputsApi = self._add(
+            OutputsApi(coordination.outputs, runner.read_segment, runner.check_segment, peers)
+        )
         limits = with_overrides(machine.setting, "exports", ExportConfig())
-        exporting = Exporting(
+        export_runner = ExportRunner(
             machine.start_exporter, limits, self.blobs, self.outputs, runner.read_segment
         )
-        return ExportsApi(exporting, self.jobs, jobs, self.tags, self.blobs)
+        self.exports = self._add(
+            ExportsApi(export_runner, self.jobs, coordination, self.tags, self.blobs)
+        )
 
     def _add_disco(
-        self, jobs: DiscoJobs, machine: Machine, storage: Storage, access: ClientAccess
+        self,
+        machine: Machine,
+        storage: Storage,
+        access: ClientAccess,
+        coordination: Coordination,
+        submissions: Submissions,
     ) -> None:
-        """Add subjects of Disco's REST, whose clients may also address a node as their proxy."""
+        """Add Disco's REST API. Each route also gets a variant for clients that use a proxy."""
+        jobs = DiscoJobs(
+            jobs=coordination.jobs,
+            views=self.jobs,
+            outputs=coordination.outputs,
+            storage=storage,
+            blobs=self.blobs,
+            submissions=submissions,
+            segments=self.outputs,
+        )
         tags = DiscoTags(self.tags, self.storage, access.policy().verify)
-        subjects: tuple[Subject, ...] = (
-            DiscoBlobs(self.blobs, self.cluster.members, machine.wall_time, tags.who),
+        resources: tuple[Resource, ...] = (
+            DiscoBlobs(self.blobs, self.cluster.members, machine.wall_time, tags.identify_caller),
             tags,
             jobs,
             DiscoNodes(storage, self.cluster, self.nodes, self.storage, self.jobs),
         )
-        routes = [route for subject in subjects for route in subject.routes()]
-        self._routes += [*routes, *map(proxied, routes)]
+        routes = [route for resource in resources for route in resource.routes()]
+        self._routes += [*routes, *map(add_proxy_prefix, routes)]

@@ -1,7 +1,8 @@
-"""The ports for clients: the client port, and optionally one for Disco's clients.
+"""Opens the HTTP ports on which a node serves its clients.
 
-Disco's clients send no tokens and speak no TLS. On loopback the client port identifies them by
-their user; remote ones are served only if the operator trusts the network.
+Disco's clients send no tokens and do not support TLS. On loopback, the normal client port
+identifies them by their operating system user. Remote Disco clients need a second port, which is
+opened only if the operator trusts the network.
 """
 
 from __future__ import annotations
@@ -22,18 +23,22 @@ from peerdisco_webui.http.security import is_discos
 
 
 @asynccontextmanager
-async def client_ports(
+async def serve_client_ports(
     api: Api,
     config: NodeConfig,
     hosts: Collection[str],
     access: ClientAccess,
     context: ssl.SSLContext | None,
 ) -> AsyncIterator[None]:
-    """Serve REST and pages while the block runs. Raises ConfigurationError if a port is taken."""
+    """Serve the REST API and the web UI for the duration of the `async with` block.
+
+    `hosts` contains the names under which clients may address this node. `context` is the TLS
+    context, or None for plain HTTP. Raises ConfigurationError if a port cannot be opened.
+    """
     app = make_app(
         api,
         api.routes(),
-        services=[api.blobs.uploads.serve, api.exports.exporting.serve],
+        services=[api.blobs.uploads.serve, api.exports.runner.serve],
         wall_time=access.wall_time,
         hosts=hosts,
         authorize=access.policy(),
@@ -41,9 +46,12 @@ async def client_ports(
     )
     async with AsyncExitStack() as stack:
         await _listen(stack, app, config.http_host, config.http_port, context, option="--http")
-        place = config.listen_host or config.advertise[0]
-        if config.disco_clients is DiscoClients.TRUSTED_NETWORK and place != config.http_host:
-            disco = make_app(
+        network_host = config.listen_host or config.advertise[0]
+        if (
+            config.disco_clients is DiscoClients.TRUSTED_NETWORK
+            and network_host != config.http_host
+        ):
+            disco_app = make_app(
                 api,
                 api.routes(),
                 wall_time=access.wall_time,
@@ -51,7 +59,9 @@ async def client_ports(
                 authorize=access.public_policy(),
                 serves=is_discos,
             )
-            await _listen(stack, disco, place, config.http_port, None, option="--disco-clients")
+            await _listen(
+                stack, disco_app, network_host, config.http_port, None, option="--disco-clients"
+            )
         yield
 
 

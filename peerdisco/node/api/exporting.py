@@ -1,7 +1,10 @@
-"""`Exporting`: runs the processes that make previews and downloads, within limits.
+"""Runs the exporter processes that generate previews and downloads, and limits their number.
 
-These processes are not tasks, and take no slots. This module passes on their input and output
-without looking into either. Next: `exports.py` for the routes, and `peerdisco/exporter/`.
+The daemon never unpickles data, so a short-lived process converts it. That process is not a task,
+and uses no slot. It requests its input with `Open` and `Read` messages, and returns its output in
+`ExportPiece` messages. This module forwards those bytes without parsing the input.
+
+The routes are in `exports.py`, and the exporter itself is in `peerdisco/exporter/`.
 """
 
 from __future__ import annotations
@@ -20,7 +23,7 @@ from aiohttp import HttpVersion11, hdrs, web
 
 from peerdisco.machine import Exporter, StartExporter
 from peerdisco.node.api.jobs.outputs import RECOMPUTING, OutputsApi, ReadSegment
-from peerdisco.node.api.storage.blobs import BlobsApi, download_headers
+from peerdisco.node.api.storage.blobs import BlobsApi, build_download_headers
 from peerdisco.node.runner.config import ExportConfig
 from peerdisco.spec.export_messages import (
     READ_BYTES_MAX,
@@ -44,8 +47,10 @@ from peerdisco_webui.http.wire import slices
 CLIENT_CHECK_INTERVAL_S = 0.25
 PREVIEWS_WAITING_MAX = 16
 PREVIEWS_CACHED_MAX = 64
-RETRY_AFTER_S, RETRY_SLOW_AFTER_S = 10.0, 300.0
-"""How long until a preview is tried again: after a transient failure, and after a timeout."""
+RETRY_AFTER_S = 10.0
+"""How long a failed preview stays cached if the failure may be transient."""
+RETRY_SLOW_AFTER_S = 300.0
+"""How long a preview that has timed out stays cached."""
 PENDING = Preview(kind=PreviewKind.PENDING)
 MEDIA_TYPES = {
     "": "application/octet-stream",
@@ -62,15 +67,17 @@ LOST = (
 log = logging.getLogger(__name__)
 
 
-class Exported(NamedTuple):
-    """The data that a preview or a download is made of.
+class ExportInput(NamedTuple):
+    """Describes the data from which a preview or a download is generated.
 
     Attributes:
-        what: A description for error messages.
-        sources: Each is a URL, or the number and error of an item whose worker was lost.
-        name: The file name of a download without conversion.
-        stem: The file name, without extension, of a download in a format.
-        output: The tag or folder that a job wrote, if the sources only list the parts in it.
+        what: A description of the data, for error messages.
+        export: The request that is sent to the exporter process.
+        sources: The URLs to read. An item whose worker was lost has no URL, and is represented by
+            its number and its error message.
+        name: The file name of the download if the data is not converted.
+        stem: The file name without an extension, which is used if the data is converted.
+        output: The tag or folder that a job has written, if the sources only list its part files.
         recomputes: Whether reading may start the recomputation of lost temporary results.
     """
 
@@ -83,13 +90,13 @@ class Exported(NamedTuple):
     recomputes: bool = False
 
 
-class _Cached(NamedTuple):
+class _CachedPreview(NamedTuple):
     preview: Preview
     expires_at: float
 
 
-class Exporting:
-    """The exports of one node."""
+class ExportRunner:
+    """Generates this node's previews and downloads in exporter processes, and caches previews."""
 
     def __init__(
         self,
@@ -99,109 +106,124 @@ class Exporting:
         outputs: OutputsApi,
         read_segment: ReadSegment,
     ) -> None:
-        self._start = start
+        self._start_exporter = start
         self._config = config
-        self._reader = partial(_Reader, blobs=blobs, outputs=outputs, read_segment=read_segment)
-        self._previews = asyncio.Semaphore(config.previews_max)
-        self._downloads = asyncio.Semaphore(config.downloads_max)
-        self._cached: BoundedDict[str, _Cached] = BoundedDict(PREVIEWS_CACHED_MAX)
-        self._making: dict[str, asyncio.Event] = {}
+        self._create_reader = partial(
+            _SourceReader, blobs=blobs, outputs=outputs, read_segment=read_segment
+        )
+        self._preview_slots = asyncio.Semaphore(config.previews_max)
+        self._download_slots = asyncio.Semaphore(config.downloads_max)
+        self._cached: BoundedDict[str, _CachedPreview] = BoundedDict(PREVIEWS_CACHED_MAX)
+        self._pending: dict[str, asyncio.Event] = {}
         self._spawn: Spawn | None = None
 
     async def serve(self, _: web.Application) -> AsyncIterator[None]:
-        """Run the background tasks that make previews while the application serves."""
+        """Provide the task group that generates previews, while the web application runs."""
         async with background() as self._spawn:
             yield
 
     async def preview(
-        self, key: str, subject: Callable[[], Awaitable[Exported]], wait_s: float
+        self, key: str, find_input: Callable[[], Awaitable[ExportInput]], wait_s: float
     ) -> Preview:
-        """The preview of the content that a key names; pending if it takes longer than `wait_s`.
+        """Return the preview that is cached under `key`, and generate it first if necessary.
 
-        Concurrent callers share one preview, which is completed even if they stop waiting.
+        If the preview is not ready within `wait_s` seconds, the result is an expired preview or a
+        placeholder of the kind `PENDING`. Concurrent callers share one generation, which continues
+        even if they stop waiting. `find_input` is called only if a new preview is needed.
         """
         assert self._spawn is not None, "requests come while the application serves"
         cached = self._cached.use(key)
         if cached is None or cached.expires_at <= asyncio.get_running_loop().time():
-            if key not in self._making:
-                if len(self._making) >= PREVIEWS_WAITING_MAX:
+            if key not in self._pending:
+                if len(self._pending) >= PREVIEWS_WAITING_MAX:
                     return cached.preview if cached else PENDING
-                self._making[key] = asyncio.Event()
-                self._spawn(self._make(key, subject))
-            await set_within(self._making[key], wait_s)
+                self._pending[key] = asyncio.Event()
+                self._spawn(self._generate_preview(key, find_input))
+            await set_within(self._pending[key], wait_s)
             cached = self._cached.get(key)
         return cached.preview if cached else PENDING
 
-    async def _make(self, key: str, find: Callable[[], Awaitable[Exported]]) -> None:
+    async def _generate_preview(
+        self, key: str, find_input: Callable[[], Awaitable[ExportInput]]
+    ) -> None:
         pieces: list[ExportPiece] = []
-        limit_s, life_s = self._config.preview_timeout_s, float("inf")
+        limit_s = self._config.preview_timeout_s
+        cache_s = float("inf")
 
-        async def take(piece: ExportPiece) -> None:
+        async def collect(piece: ExportPiece) -> None:
             pieces.append(piece)
 
         try:
-            async with self._previews, asyncio.timeout(limit_s):
-                subject = await find()
-                export = msgspec.structs.replace(subject.export, is_preview=True)
-                await self._run(subject._replace(export=export), take)
+            async with self._preview_slots, asyncio.timeout(limit_s):
+                export_input = await find_input()
+                export = msgspec.structs.replace(export_input.export, is_preview=True)
+                await self._run_exporter(export_input._replace(export=export), collect)
             preview = msgspec.json.decode(pieces[0].data, type=Preview)
-            preview = msgspec.structs.replace(preview, output=subject.output)
-        except Exception as error:  # a failed preview must not end the service
+            preview = msgspec.structs.replace(preview, output=export_input.output)
+        # A failed preview must not end the task group, which all previews share.
+        except Exception as error:
             is_slow = isinstance(error, TimeoutError)
             if not isinstance(error, errors.ApiError | OSError):
                 log.exception("preview_failed")
             if not isinstance(error, errors.NotConvertible):
-                life_s = RETRY_SLOW_AFTER_S if is_slow else RETRY_AFTER_S
+                cache_s = RETRY_SLOW_AFTER_S if is_slow else RETRY_AFTER_S
             message = f"a preview takes more than {limit_s:g} seconds" if is_slow else str(error)
             preview = Preview(kind=PreviewKind.NONE, message=message)
         finally:
-            self._making.pop(key).set()
-        self._cached.put(key, _Cached(preview, asyncio.get_running_loop().time() + life_s))
+            self._pending.pop(key).set()
+        self._cached.put(key, _CachedPreview(preview, asyncio.get_running_loop().time() + cache_s))
 
-    async def download(self, request: web.Request, subject: Exported) -> web.StreamResponse:
-        """Stream a download. After its first byte, any failure breaks the connection."""
-        response, config = web.StreamResponse(), self._config
+    async def download(self, request: web.Request, export_input: ExportInput) -> web.StreamResponse:
+        """Stream a download to the client.
 
-        async def take(piece: ExportPiece) -> None:
+        A failure before the first byte is raised. A later failure aborts the connection, because
+        the status has already been sent.
+        """
+        response = web.StreamResponse()
+        config = self._config
+
+        async def send_piece(piece: ExportPiece) -> None:
             if not response.prepared:
-                name = f"{subject.stem}.{FORMATS[piece.form]}" if piece.form else ""
-                response.headers.update(download_headers(name or subject.name))
+                name = f"{export_input.stem}.{FORMATS[piece.form]}" if piece.form else ""
+                response.headers.update(build_download_headers(name or export_input.name))
                 response.headers[hdrs.CONTENT_TYPE] = MEDIA_TYPES[piece.form]
                 response.headers[hdrs.CACHE_CONTROL] = "no-store"
                 if piece.is_last:
                     response.content_length = len(piece.data)
                 if request.method == hdrs.METH_HEAD:
-                    raise _Done
+                    raise _DownloadFinished
                 await response.prepare(request)
             for part in slices(piece.data):
                 async with asyncio.timeout(config.stall_timeout_s):
                     await response.write(part)
 
         async def run() -> None:
-            async with self._turn(), asyncio.timeout(config.download_timeout_s):
-                await self._run(subject, take)
-            raise _Done
+            async with self._acquire_download_slot(), asyncio.timeout(config.download_timeout_s):
+                await self._run_exporter(export_input, send_piece)
+            raise _DownloadFinished
 
         try:
-            with suppress(_Done):
-                await both(run, lambda: _watch(request))
+            with suppress(_DownloadFinished):
+                await both(run, lambda: _watch_for_disconnect(request))
         except Exception as error:
             if not response.prepared:
                 if isinstance(error, TimeoutError):
-                    message = f"exporting {subject.what} takes too long; read it in Python"
+                    message = f"exporting {export_input.what} takes too long; read it in Python"
                     raise errors.Unavailable(message) from None
                 raise
             is_bug = not isinstance(error, OSError | errors.ApiError)
             level = logging.DEBUG if isinstance(error, ConnectionError) else logging.WARNING
-            log.log(level, f"download_broken of={subject.what!r} error={error!r}", exc_info=is_bug)
-            _break(request)
+            log.log(
+                level, f"download_broken of={export_input.what!r} error={error!r}", exc_info=is_bug
+            )
+            _abort_connection(request)
         return response
 
     @asynccontextmanager
-    async def _turn(self) -> AsyncIterator[None]:
+    async def _acquire_download_slot(self) -> AsyncIterator[None]:
         try:
             async with asyncio.timeout(self._config.queue_timeout_s):
-                await self._downloads.acquire()
+                await self._download_slots.acquire()
         except TimeoutError:
             raise errors.Unavailable(
                 f"this node is making {self._config.downloads_max} other downloads: retry later, "
@@ -210,28 +232,33 @@ class Exporting:
         try:
             yield
         finally:
-            self._downloads.release()
+            self._download_slots.release()
 
-    async def _run(self, subject: Exported, take: Callable[[ExportPiece], Awaitable[None]]) -> None:
-        """Run an exporter process, and return after it has sent its last piece."""
-        reader = self._reader(subject)
-        async with self._start(self._config.memory_bytes_max) as process:
-            await process.send(encode(subject.export))
+    async def _run_exporter(
+        self, export_input: ExportInput, on_piece: Callable[[ExportPiece], Awaitable[None]]
+    ) -> None:
+        """Run an exporter process, serve its reads, and pass its output to `on_piece`."""
+        reader = self._create_reader(export_input)
+        async with self._start_exporter(self._config.memory_bytes_max) as process:
+            await process.send(encode(export_input.export))
             while True:
-                match message := await self._receive(process, subject.what):
+                message = await self._receive(process, export_input.what)
+                match message:
                     case Open():
                         await process.send(encode(await reader.open(message.source)))
                     case Read():
                         await process.send(await reader.read(message))
                     case ExportPiece():
-                        await take(message)
+                        await on_piece(message)
                         if message.is_last:
                             return
                     case Refusal():
                         if message.trace:
-                            log.warning(f"export_failed what={subject.what!r}\n{message.trace}")
+                            log.warning(
+                                f"export_failed what={export_input.what!r}\n{message.trace}"
+                            )
                         raise errors.NotConvertible(
-                            f"cannot read {subject.what}: {message.message}"
+                            f"cannot read {export_input.what}: {message.message}"
                         )
                     case _:
                         assert_never(message)
@@ -248,22 +275,24 @@ class Exporting:
         return message
 
 
-class _Done(Exception):
-    """Raised when a download has succeeded, to end the task that watches its client."""
+class _DownloadFinished(Exception):
+    """Raised when a download has succeeded, to cancel the task that watches for a disconnect."""
 
 
-async def _watch(request: web.Request) -> None:
-    """Raise when the client has gone, since aiohttp does not cancel the handler then."""
+async def _watch_for_disconnect(request: web.Request) -> None:
+    """Raise ConnectionResetError when the client disconnects, which aiohttp does not do."""
     while request.transport is not None and not request.transport.is_closing():  # noqa: ASYNC110
         await asyncio.sleep(CLIENT_CHECK_INTERVAL_S)
     raise ConnectionResetError("the client has gone")
 
 
-def _break(request: web.Request) -> None:
-    """End a response so that it cannot look complete."""
-    if (transport := request.transport) is None:
+def _abort_connection(request: web.Request) -> None:
+    """Abort the connection, so that the client notices that the response is incomplete."""
+    transport = request.transport
+    if transport is None:
         return
-    if request.version < HttpVersion11:  # in HTTP/1.0 only a reset marks a failure
+    # In HTTP/1.0, closing the connection ends the body normally. Only a reset marks a failure.
+    if request.version < HttpVersion11:
         with suppress(OSError, AttributeError):
             linger = struct.pack("ii", 1, 0)
             transport.get_extra_info("socket").setsockopt(
@@ -272,55 +301,68 @@ def _break(request: web.Request) -> None:
     transport.abort()
 
 
-class _Reader:
-    """Reads the sources of one export."""
+class _SourceReader:
+    """Reads blobs and temporary results on behalf of one exporter process."""
 
     def __init__(
-        self, subject: Exported, blobs: BlobsApi, outputs: OutputsApi, read_segment: ReadSegment
+        self,
+        export_input: ExportInput,
+        blobs: BlobsApi,
+        outputs: OutputsApi,
+        read_segment: ReadSegment,
     ) -> None:
-        self._subject = subject
+        self._input = export_input
         self._blobs = blobs
         self._outputs = outputs
         self._read_segment = read_segment
         self._segments: dict[str, str] = {}
 
     async def open(self, number: int) -> Opened:
-        url = self._subject.sources[number]
+        """Return the size of the source with this index, or the error that replaces the source."""
+        url = self._input.sources[number]
         if not isinstance(url, str):
             return Opened(0, url)
         if url.startswith(BLOB):
             return Opened((await self._blobs.stat(blob_id(url))).size)
-        async with aclosing(self._read_segment(await self._segment(url), 0)) as pieces:
+        async with aclosing(self._read_segment(await self._locate_segment(url), 0)) as pieces:
             return Opened(int.from_bytes(await anext(pieces), "big"))
 
-    async def read(self, wanted: Read) -> bytes:
-        url, data = self._subject.sources[wanted.source], bytearray()
+    async def read(self, request: Read) -> bytes:
+        """Return a byte range of a source. Raises Unavailable if the source ends early."""
+        url = self._input.sources[request.source]
+        data = bytearray()
         assert isinstance(url, str)
-        assert wanted.size <= READ_BYTES_MAX
+        assert request.size <= READ_BYTES_MAX
         if url.startswith(BLOB):
             async with self._blobs.open(
-                blob_id(url), offset=wanted.offset, size=wanted.size
-            ) as got:
-                async for piece in got:
+                blob_id(url), offset=request.offset, size=request.size
+            ) as pieces:
+                async for piece in pieces:
                     data += piece
         else:
-            async with aclosing(self._read_segment(await self._segment(url), wanted.offset)) as got:
-                await anext(got)  # the first 8 bytes are its size
-                while len(data) < wanted.size and (more := await anext(got, None)) is not None:
-                    data += more
-        if len(data) < wanted.size:
-            raise errors.Unavailable(f"cannot read {self._subject.what}: {url} has ended early")
-        return bytes(data[: wanted.size])
+            async with aclosing(
+                self._read_segment(await self._locate_segment(url), request.offset)
+            ) as pieces:
+                await anext(pieces)  # The first 8 bytes contain the segment's size.
+                while len(data) < request.size:
+                    next_piece = await anext(pieces, None)
+                    if next_piece is None:
+                        break
+                    data += next_piece
+        if len(data) < request.size:
+            raise errors.Unavailable(f"cannot read {self._input.what}: {url} has ended early")
+        return bytes(data[: request.size])
 
-    async def _segment(self, url: str) -> str:
+    async def _locate_segment(self, url: str) -> str:
+        """Return the URL of the segment that currently stores a temporary result."""
         if not url.startswith(JOB):
             raise errors.NotConvertible(
-                f"cannot read {self._subject.what}: {url:.200} is not stored in the cluster; "
+                f"cannot read {self._input.what}: {url:.200} is not stored in the cluster; "
                 "use `result_iterator`"
             )
         if url not in self._segments:
-            place = await self._outputs.locate(url, recomputes=self._subject.recomputes)
-            if place is None:
-                raise errors.Unavailable(RECOMPUTING if self._subject.recomputes else LOST)
-            self._segments[url] = place
+            segment = await self._outputs.locate(url, recomputes=self._input.recomputes)
+            if segment is None:
+                raise errors.Unavailable(RECOMPUTING if self._input.recomputes else LOST)
+            self._segments[url] = segment
         return self._segments[url]

@@ -1,4 +1,4 @@
-"""Converts errors of the storage into errors of the API."""
+"""Converts the errors of the storage layer into API errors, which have an HTTP status."""
 
 from __future__ import annotations
 
@@ -41,8 +41,11 @@ _TRANSLATIONS: tuple[tuple[type[Exception], Callable[[str], errors.ApiError]], .
 
 
 @contextlib.contextmanager
-def translated(what: str = "") -> Iterator[None]:
-    """Convert errors of the storage into those of the API; `what` describes the resource."""
+def translate_storage_errors(what: str = "") -> Iterator[None]:
+    """Re-raise any storage error from the `with` block as the corresponding ApiError.
+
+    `what` names the resource, as in "the tag list", for the message about unreachable replicas.
+    """
     try:
         yield
     except Unavailable as error:
@@ -52,8 +55,10 @@ def translated(what: str = "") -> Iterator[None]:
         raise errors.Unavailable(
             f"cannot reach enough replicas of {what}; retry when more nodes are back"
         ) from error
-    except tuple(ours for ours, _ in _TRANSLATIONS) as error:
-        theirs = next(made for ours, made in _TRANSLATIONS if isinstance(error, ours))
-        raise theirs(str(error)) from error
+    except tuple(error_type for error_type, _ in _TRANSLATIONS) as error:
+        build_error = next(
+            build for error_type, build in _TRANSLATIONS if isinstance(error, error_type)
+        )
+        raise build_error(str(error)) from error
     except StorageError as error:
         raise errors.Unavailable(str(error)) from error

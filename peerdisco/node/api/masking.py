@@ -1,7 +1,8 @@
-"""Hides the credentials of URLs in what REST and the pages say about a job.
+"""Hides credentials in the URLs that the REST API and the web UI show for a job.
 
-A job's state keeps its URLs whole, since its tasks need them, so each view masks its texts. The
-harmless parts of a query stay: they may be all that tells two inputs apart.
+A job's state contains complete URLs, because its tasks need them. Each response must therefore mask
+its own strings. Harmless query parameters remain visible, because they may be the only difference
+between two inputs.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ Mask = Callable[[str], str]
 
 MASK = "***"
 PLAIN_CHARACTERS_MAX = 15
-"""A longer value in a query may be a credential, whatever its name."""
+"""A query value that is longer than this is masked, whatever its parameter is called."""
 
 _LOGIN = re.compile(
     r"""(?<!\braw)(?<!\btag)(?<!\bjob)(?<!\bddfs)://  # names of tags and jobs have : and @
@@ -27,35 +28,39 @@ _LOGIN = re.compile(
     re.VERBOSE,
 )
 _REST_OF_LOGIN = re.compile(r"(?<=\*{12})[^\s/@*][^\s/@]{0,256}(?=@)")
-"""A worker masks the scheme of any URL that begins like one of the job's secrets."""
+"""Matches the rest of a password whose beginning a worker has already masked as a job secret."""
 _QUERY = re.compile(r"(/[^\s/?]*\?)(\S+)")
 """Matches a query, also after a bare path, which is how libraries quote URLs in errors."""
 _CREDENTIAL = re.compile(r"sig|key|token|secret|pass|pw|cred|auth|code|session|mac", re.IGNORECASE)
 _PUNCTUATION = ".,:;)]>'\""
 
 
-def masked(text: str) -> str:
-    """A text with `***` for the logins of its URLs, and for what may be secret in their queries."""
+def mask_credentials(text: str) -> str:
+    """Replace the logins of URLs, and any query values that may be secret, with `***`."""
     if "://" in text:
         text = _LOGIN.sub(f"://{MASK}", text)
     if MASK in text:
         text = _REST_OF_LOGIN.sub(MASK, text)
-    return _QUERY.sub(_masked_query, text) if "?" in text else text
+    return _QUERY.sub(_mask_query, text) if "?" in text else text
 
 
-def mask_for(request: web.Request) -> Mask:
-    """Choose a caller's mask: none if it may read the pack, so it can use failed inputs' URLs."""
-    return str if may_write(request) else masked
+def choose_mask(request: web.Request) -> Mask:
+    """Return the function that masks strings for the caller of a request.
+
+    A caller with write access can read the job pack anyway, so nothing is hidden from that caller,
+    who can then use the URLs of failed inputs.
+    """
+    return str if may_write(request) else mask_credentials
 
 
-def _masked_query(found: re.Match[str]) -> str:
-    query = found[2].rstrip(_PUNCTUATION)
-    return found[1] + "&".join(map(_masked_pair, query.split("&"))) + found[2][len(query) :]
+def _mask_query(match: re.Match[str]) -> str:
+    query = match[2].rstrip(_PUNCTUATION)
+    return match[1] + "&".join(map(_mask_parameter, query.split("&"))) + match[2][len(query) :]
 
 
-def _masked_pair(pair: str) -> str:
-    name, equals, value = pair.partition("=")
-    if not value.strip("="):  # a bare value, perhaps in padded Base64
-        return MASK if len(name) > PLAIN_CHARACTERS_MAX else pair
+def _mask_parameter(parameter: str) -> str:
+    name, equals, value = parameter.partition("=")
+    if not value.strip("="):  # This is a value without a name, perhaps in padded Base64.
+        return MASK if len(name) > PLAIN_CHARACTERS_MAX else parameter
     is_secret = len(value) > PLAIN_CHARACTERS_MAX or _CREDENTIAL.search(name)
-    return f"{name}{equals}{MASK}" if is_secret else pair
+    return f"{name}{equals}{MASK}" if is_secret else parameter

@@ -1,1 +1,1 @@
-"""A node as a process: its options, its data directory, its signals."""
+"""Starts a node as a process: checks its options, locks its data directory, handles signals."""

@@ -1,4 +1,8 @@
-"""Keeps `identity/client` valid while a node with an open port runs; see `host/own_client.py`."""
+"""Keeps a valid connection string in the file `identity/client` while a node runs.
+
+A node whose client port is not on loopback requires a token even from local programs, which read
+the token from this file (see `host/own_client.py`).
+"""
 
 from __future__ import annotations
 
@@ -16,15 +20,18 @@ if TYPE_CHECKING:
     from peerdisco.node.node import Node
 
 RENEW_AFTER_S = 86400.0
-"""The token is renewed at this age, so a reader gets one with nearly its whole life ahead."""
+"""The token is renewed at this age, so that a reader gets a token that is far from expiring."""
 CHECK_INTERVAL_S = 10.0
 
 logger = logging.getLogger(__name__)
 
 
 @contextmanager
-def client_file(root: Path) -> Iterator[Callable[[Node], None]]:
-    """Yield a callback for the ready node that writes and renews the file, or raises OSError."""
+def maintain_client_file(root: Path) -> Iterator[Callable[[Node], None]]:
+    """Yield a callback that writes the client file once the node is ready.
+
+    The file is then renewed until the `with` block ends. The callback may raise OSError.
+    """
     with ExitStack() as stack:
 
         def start(node: Node) -> None:
@@ -44,13 +51,15 @@ def _write(node: Node, root: Path) -> str:
 
 
 async def _renew(node: Node, root: Path, client: str) -> None:
-    """Replace the token when it is old, or was revoked."""
-    verify, now = node.access.policy().verify, node.access.wall_time
+    """Replace the token in the file whenever it is old or has been revoked, until cancelled."""
+    verify = node.access.policy().verify
+    now = node.access.wall_time
     written_at = now()
     while True:
         await asyncio.sleep(CHECK_INTERVAL_S)
         if now() > written_at + RENEW_AFTER_S or not verify(client):
             try:
-                client, written_at = _write(node, root), now()
+                client = _write(node, root)
+                written_at = now()
             except OSError as error:
                 logger.warning("client_string_not_renewed error=%s", error)

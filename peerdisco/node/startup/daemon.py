@@ -1,8 +1,8 @@
-"""The daemon: one node as a process, from its options to its last signal.
+"""Runs one node as a process, from its command-line options until a signal stops it.
 
-`run` is what the command `peerdisco` calls and blocks until the node has stopped; `start_embedded`
-runs a one-node cluster in a thread of a client's process. The components of a node are
-in `node.py`; the checks before its start, in `startup.py`.
+The command `peerdisco` calls `run`, which blocks until the node has stopped. `start_embedded`
+instead runs a one-node cluster in a thread of a client's process. The checks before a node starts
+are in `startup.py`, and the node's components are in `node.py`.
 """
 
 from __future__ import annotations
@@ -57,17 +57,17 @@ from peerdisco.node.access.client_access import local_users
 from peerdisco.node.joining.adoption import finish_adoption
 from peerdisco.node.joining.seed_joiner import known_addresses
 from peerdisco.node.node import Node, run_node
-from peerdisco.node.startup.capacity import embedded_options, with_capacity
-from peerdisco.node.startup.client_file import client_file
-from peerdisco.node.startup.invitation import Invitation, accept, read_invitation
+from peerdisco.node.startup.capacity import configure_capacity, read_embedded_options
+from peerdisco.node.startup.client_file import maintain_client_file
+from peerdisco.node.startup.invitation import Invitation, accept_invitation, read_invitation
 from peerdisco.node.startup.settings import parse_settings, setting_lookup
 from peerdisco.node.startup.startup import (
     check_names,
+    choose_node_name,
     choose_ports,
-    claimed,
-    expected_name,
-    machine_names,
-    node_name,
+    claim_directory,
+    list_machine_names,
+    predict_node_name,
 )
 from peerdisco.security.socket_owner import kernel_reports_users
 from peerdisco.security.tokens import (
@@ -93,31 +93,31 @@ EMBEDDED_STOP_TIMEOUT_S = 10.0
 
 @dataclass(frozen=True, slots=True)
 class Options:
-    """The options of the command line; None means automatic.
+    """The command-line options of a node. For a value of None, the node chooses by itself.
 
     Attributes:
-        join: A join token, or `-` to read it from standard input.
-        join_file: A file that holds a join token.
-        secret_file: A file that holds the cluster secret.
-        seeds: `HOST[:PORT],...` of nodes of the cluster.
-        listen: `HOST[:PORT]` of the peer port.
-        advertise: `HOST[:PORT]` where other nodes reach this one.
-        http: `HOST[:PORT]` of the client port.
-        slots: Tasks at a time.
-        memory: A size; see `capacity.py`, also for `gpus` and `labels`.
-        policy: Which job gets free slots.
+        join: A join token, or `-` to read the token from standard input.
+        join_file: The path of a file that contains a join token.
+        secret_file: The path of a file that contains the cluster secret.
+        seeds: The comma-separated `HOST[:PORT]` addresses of some nodes of the cluster.
+        listen: The `HOST[:PORT]` on which the node listens for other nodes.
+        advertise: The `HOST[:PORT]` at which other nodes reach this node.
+        http: The `HOST[:PORT]` on which the node listens for clients.
+        slots: How many tasks the node runs at once.
+        memory: The memory for tasks, such as "16G". `capacity.py` parses this, `gpus` and `labels`.
+        policy: The scheduling policy, which decides which job receives a free slot.
         stores: Whether the node offers its disk to DDFS.
-        ephemeral: Whether the node only runs tasks; implied by `exit_when_idle` and `exit_after`.
-        exit_when_idle: Seconds without work after which the node exits.
-        exit_after: Seconds after its start at which the node exits.
+        ephemeral: Whether the node only runs tasks. `exit_when_idle` and `exit_after` imply this.
+        exit_when_idle: The node exits after this many seconds without work.
+        exit_after: The node exits this many seconds after its start.
         zone: The node's failure domain.
-        settings: `NAME=VALUE` each; see `peerdisco.node.startup.settings`.
-        trust_local_users: Whether all users of this machine have the access of the node's own.
-        worker_user: Runs workers in other languages; empty for the node's own user.
-        has_environments: Whether the node builds the environments that jobs bring.
-        deploy_key: The file of the ssh key for the hosts that match `deploy_hosts`.
-        log_format: `text` or `json`.
-        describe: Lists these options with their origins.
+        settings: Strings of the form `NAME=VALUE`, which `settings.py` parses.
+        trust_local_users: Whether all users of this machine get the same access as the node's user.
+        worker_user: The user that runs workers in other languages, or "" for the node's own user.
+        has_environments: Whether the node builds the Python environments that jobs request.
+        deploy_key: The path of the SSH key for the hosts that match `deploy_hosts`.
+        log_format: Either `text` or `json`.
+        describe: Returns these options with the origin of each value, for display.
     """
 
     join: str | None = None
@@ -153,13 +153,16 @@ class Options:
 
 
 def run(options: Options) -> int:
-    """Run a node until a signal stops it; returns the exit code.
+    """Run a node until a signal stops it, and return the exit code.
 
-    Raises PeerdiscoError, with nothing started, when the node cannot run.
+    Raises PeerdiscoError if the node cannot start.
     """
     root = data_directory(options.data)
-    log = set_up_logging(options.log_level, options.log_format, expected_name(root, options.name))
-    python, sqlite = platform.python_version(), sqlite3.sqlite_version
+    log = set_up_logging(
+        options.log_level, options.log_format, predict_node_name(root, options.name)
+    )
+    python = platform.python_version()
+    sqlite = sqlite3.sqlite_version
     logger.info(
         "starting version=%s python=%s sqlite=%s build=%s", __version__, python, sqlite, own_build()
     )
@@ -167,7 +170,7 @@ def run(options: Options) -> int:
     manager = ServiceManager()
     setting = setting_lookup(parse_settings(options.settings))
     try:
-        with claimed(root):
+        with claim_directory(root):
             user = worker_user(options.worker_user, root) if options.worker_user else None
             with (
                 host_machine(
@@ -175,8 +178,10 @@ def run(options: Options) -> int:
                 ) as machine,
                 host_deployer(root, options.deploy_key, options.deploy_hosts) as deployer,
             ):
-                whole = replace(machine, log=log, options=options.describe, deployer=deployer)
-                return asyncio.run(_serve(whole, root, options, manager))
+                full_machine = replace(
+                    machine, log=log, options=options.describe, deployer=deployer
+                )
+                return asyncio.run(_serve(full_machine, root, options, manager))
     except OSError as error:
         raise PeerdiscoError(
             f"cannot start the node with data directory {root}: {error.strerror or error}."
@@ -190,32 +195,32 @@ async def _serve(machine: Machine, root: Path, options: Options, manager: Servic
     )
 
     def announce(node: Node) -> None:
-        keep_client_file(node)
-        _print(_welcome(node, root))
+        write_client_file(node)
+        _print(_build_welcome(node, root))
         manager.notify("READY=1")
         reduce_gc()
         keep_collecting_cycles()
         keep_releasing_memory()
 
-    stop_signals = _StopSignals(_this_task().cancel)
+    stop_signals = _StopSignals(_get_current_task().cancel)
     try:
         users = await local_users(machine.disk, options.trust_local_users)
         _check_worker_user(options, users)
-        others = await _network(machine, options, invitation)
-        config = replace(_configure(root, options, invitation, others), local_users=users)
-        await accept(invitation, machine, config)
-        if _finds_address(options) and not config.local:
+        others = await _wait_for_network(machine, options, invitation)
+        config = replace(_build_config(root, options, invitation, others), local_users=users)
+        await accept_invitation(invitation, machine, config)
+        if _must_detect_address(options) and not config.local:
             machine = replace(machine, own_host=own_host)
-        with client_file(root) as keep_client_file:
+        with maintain_client_file(root) as write_client_file:
             await _run_node(machine, config, announce)
     except asyncio.CancelledError:
-        if not stop_signals.asked:
+        if not stop_signals.is_stopping:
             raise
     return 0
 
 
 async def _run_node(machine: Machine, config: NodeConfig, on_ready: Callable[[Node], None]) -> None:
-    """Run a node, with a token for local programs if the kernel does not identify their user."""
+    """Run a node, with a token for local programs if the kernel cannot identify their user."""
     with contextlib.ExitStack() as stack:
         if is_loopback(config.http_host) and not kernel_reports_users(machine.from_own_user):
             config = replace(config, local_token=machine.entropy(LOCAL_TOKEN_BYTES).hex())
@@ -233,7 +238,7 @@ async def _run_node(machine: Machine, config: NodeConfig, on_ready: Callable[[No
 
 
 def _print(text: str) -> None:
-    """Print to standard output; a failure to do so does not stop the node."""
+    """Print to standard output. A failure is only logged, because it must not stop the node."""
     encoding = sys.stdout.encoding or "utf-8"
     try:
         print(text.encode(encoding, "replace").decode(encoding), flush=True)
@@ -241,18 +246,21 @@ def _print(text: str) -> None:
         logger.warning("welcome_not_printed error=%s", error)
 
 
-def _this_task() -> asyncio.Task[object]:
+def _get_current_task() -> asyncio.Task[object]:
     task = asyncio.current_task()
     assert task is not None
     return task
 
 
-async def _network(machine: Machine, options: Options, invitation: Invitation) -> list[Address]:
-    """If the node must find its own address, wait for a route, and return other nodes' addresses.
+async def _wait_for_network(
+    machine: Machine, options: Options, invitation: Invitation
+) -> list[Address]:
+    """Wait for a network route to the known nodes, and return their addresses.
 
-    A node that started before the network would announce a loopback address to other machines.
+    A node that started before the network was up would announce a loopback address to other
+    machines. If the options already specify the node's address, this returns an empty list at once.
     """
-    if not _finds_address(options):
+    if not _must_detect_address(options):
         return []
     others = [*invitation.addresses, *await known_addresses(machine.disk)]
     if not all(is_loopback(host) for host, _ in others):
@@ -260,17 +268,21 @@ async def _network(machine: Machine, options: Options, invitation: Invitation) -
     return others
 
 
-def _finds_address(options: Options) -> bool:
-    """Whether the node has to determine its own address."""
-    listen = _address(options.listen, "--listen", DEFAULT_PEER_PORT)
+def _must_detect_address(options: Options) -> bool:
+    """Return True if the options do not specify the address at which others reach this node."""
+    listen = _parse_address_option(options.listen, "--listen", DEFAULT_PEER_PORT)
     return not options.advertise and (listen is None or listen[0] in ALL_INTERFACES)
 
 
-def _configure(
+def _build_config(
     root: Path, options: Options, invitation: Invitation, others: Sequence[Address] = ()
 ) -> NodeConfig:
-    listen = _address(options.listen, "--listen", DEFAULT_PEER_PORT)
-    http = _address(options.http, "--http", DEFAULT_HTTP_PORT)
+    """Build the node's configuration from its options. Raises ConfigurationError.
+
+    `others` contains the addresses of known nodes, which help to detect this node's own address.
+    """
+    listen = _parse_address_option(options.listen, "--listen", DEFAULT_PEER_PORT)
+    http = _parse_address_option(options.http, "--http", DEFAULT_HTTP_PORT)
     check_names(options.name, options.zone, options.http)
     peer_port, http_port = choose_ports(root, listen, http)
     listen_host = listen[0] if listen else None
@@ -281,11 +293,11 @@ def _configure(
     advertised = (parse_address(options.advertise, peer_port)[0],) if options.advertise else ()
     is_ephemeral = bool(options.ephemeral or options.exit_when_idle or options.exit_after)
     config = NodeConfig(
-        name=node_name(root, options.name),
+        name=choose_node_name(root, options.name),
         advertise=advertise,
         listen_host=listen_host,
         peer_port=peer_port,
-        names=(*advertised, *machine_names(), *(host for host, _ in invitation.seeds)),
+        names=(*advertised, *list_machine_names(), *(host for host, _ in invitation.seeds)),
         http_host=http[0] if http else LOOPBACK,
         http_port=http_port,
         policy=options.policy,
@@ -298,10 +310,10 @@ def _configure(
         may_found=invitation.secret is not None and not is_ephemeral,
         local=is_loopback(advertise[0]),
         udp=UdpLibrary(options.udp),
-        disco_clients=_disco_clients(options, http),
+        disco_clients=_parse_disco_clients(options, http),
         deploy_hosts=options.deploy_hosts,
     )
-    return with_capacity(
+    return configure_capacity(
         config, options.slots, memory=options.memory, gpus=options.gpus, labels=options.labels
     )
 
@@ -322,8 +334,8 @@ def _check_worker_user(options: Options, users: LocalUsers) -> None:
         )
 
 
-def _disco_clients(options: Options, http: Address | None) -> DiscoClients:
-    """Which of Disco's clients to serve. Raises ConfigurationError."""
+def _parse_disco_clients(options: Options, http: Address | None) -> DiscoClients:
+    """Return which of Disco's clients the node serves. Raises ConfigurationError."""
     chosen = DiscoClients(options.disco_clients)
     if chosen is DiscoClients.TRUSTED_NETWORK and http and not is_loopback(http[0]):
         raise ConfigurationError(
@@ -333,7 +345,7 @@ def _disco_clients(options: Options, http: Address | None) -> DiscoClients:
     return chosen
 
 
-def _address(option: str | None, flag: str, default_port: int) -> Address | None:
+def _parse_address_option(option: str | None, flag: str, default_port: int) -> Address | None:
     if option is None:
         return None
     try:
@@ -344,21 +356,26 @@ def _address(option: str | None, flag: str, default_port: int) -> Address | None
     return address
 
 
-def _welcome(node: Node, root: Path) -> str:
-    """Instructions for using the node.
+def _build_welcome(node: Node, root: Path) -> str:
+    """Return the message that tells the user how to use the node that has just started.
 
-    Output that is not a terminal may be a log that others read, so commands replace the tokens.
+    Output that does not go to a terminal may end up in a log that other people can read. In that
+    case, the message contains commands that print the tokens, instead of the tokens themselves.
     """
-    join, client = node.join_command(), format_address(node.http_address)
-    is_private = is_loopback(node.config.http_host)  # then the client string has no token
+    join = node.join_command()
+    client = format_address(node.http_address)
+    is_private = is_loopback(node.config.http_host)  # Clients need no token on loopback.
     if not is_private:
         client = node.client_string()
     if not sys.stdout.isatty():
         if not is_private:
             client = f"$(cat {shlex.quote(str(root / CLIENT_PATH))})"
         join = f"run `PEERDISCO={client} peerdisco token join`"
-    alive, holders = node.membership.alive(), node.storage.layout.nodes
-    silent = sum(one.state is not NodeState.GONE and one.id not in alive for one in holders)
+    alive = node.membership.alive()
+    storage_nodes = node.storage.layout.nodes
+    silent = sum(
+        entry.state is not NodeState.GONE and entry.id not in alive for entry in storage_nodes
+    )
     members = len(alive) + silent
     count = "a cluster of one node" if members == 1 else f"a cluster of {members} nodes"
     if silent:
@@ -372,15 +389,15 @@ def _welcome(node: Node, root: Path) -> str:
 
 
 class _StopSignals:
-    """The first signal stops the node, a second SIGTERM or SIGINT ends the process at once.
+    """Stops the node at the first signal, and exits at once at a second SIGTERM or SIGINT.
 
-    SIGHUP means that the terminal is gone, unless `nohup` ignores it. It is often sent twice, by
-    the system and by the shell, and service managers send it with SIGTERM, which it may overtake.
-    So it is not counted. A stopped node exits with 0, or service managers would report a failure.
+    SIGHUP also stops the node, unless `nohup` has disabled it, but never counts as a second signal.
+    A closing terminal often sends it twice, and service managers send it together with SIGTERM. The
+    exit code is always 0, because service managers would report anything else as a failure.
     """
 
     def __init__(self, stop: Callable[[], object]) -> None:
-        self.asked = False
+        self.is_stopping = False
         self._was_terminated = False
         self._stop = stop
         loop = asyncio.get_running_loop()
@@ -393,24 +410,24 @@ class _StopSignals:
             if self._was_terminated:
                 os._exit(0)
             self._was_terminated = True
-        if self.asked:
+        if self.is_stopping:
             return
-        self.asked = True
+        self.is_stopping = True
         logger.info("stopping signal=%s", number.name)
         # A node that hangs while stopping must not delay the machine's shutdown.
-        timer = threading.Timer(STOP_TIMEOUT_S, _cut_short)
+        timer = threading.Timer(STOP_TIMEOUT_S, _exit_after_timeout)
         timer.daemon = True
         timer.start()
         self._stop()
 
 
-def _cut_short() -> NoReturn:
+def _exit_after_timeout() -> NoReturn:
     logger.error("%s after_s=%.0f", STOP_CUT_SHORT, STOP_TIMEOUT_S)
     os._exit(0)
 
 
 class Embedded:
-    """A one-node cluster in a thread of this process, with data that ends with it."""
+    """A one-node cluster that runs in a thread of this process. Its data is deleted on `close`."""
 
     def __init__(self) -> None:
         try:
@@ -432,9 +449,9 @@ class Embedded:
             raise PeerdiscoError(f"the embedded node did not start: {self._failure or 'timed out'}")
 
     def close(self) -> None:
-        """Stop the node and delete its data. Idempotent."""
+        """Stop the node and delete its data. Calling this again is harmless."""
         if self._loop is not None and self._running is not None:
-            with contextlib.suppress(RuntimeError):  # the loop has ended by itself
+            with contextlib.suppress(RuntimeError):  # The event loop has already ended.
                 self._loop.call_soon_threadsafe(self._running.cancel)
         self._thread.join(EMBEDDED_STOP_TIMEOUT_S)
         shutil.rmtree(self._directory, ignore_errors=True)
@@ -463,8 +480,9 @@ class Embedded:
             http_port=http_port,
             local=True,
         )
-        config = with_capacity(config, None, **embedded_options())
-        self._loop, self._running = asyncio.get_running_loop(), _this_task()
+        config = configure_capacity(config, None, **read_embedded_options())
+        self._loop = asyncio.get_running_loop()
+        self._running = _get_current_task()
         with contextlib.suppress(asyncio.CancelledError):
             await _run_node(machine, config, lambda _: self._ready.set())
 

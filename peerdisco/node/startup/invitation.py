@@ -1,7 +1,7 @@
-"""How the options bring a node into its cluster: by a join token, or by a secret and seeds.
+"""Applies the options that make a node join a cluster: a join token, or a secret and seeds.
 
-These options stay in a service's command line, so a member must start with them even if the token
-has expired or was revoked. What happens on the network is in `joining/`.
+These options usually stay in a service's command line. A node that is already a member must
+therefore start even if its token has expired or was revoked. The network protocol is in `joining/`.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ FILE_CHARACTERS_MAX = 4096
 
 @dataclass(frozen=True, slots=True)
 class Invitation:
-    """The values of `--join` or `--join-file`, `--secret-file` and `--seeds`; all are optional."""
+    """The parsed options `--join` or `--join-file`, `--secret-file` and `--seeds`, all optional."""
 
     token: Token | None
     secret: ClusterSecret | None
@@ -54,7 +54,10 @@ class Invitation:
 async def read_invitation(
     disk: Disk, join: str | None, join_file: str | None, secret_file: str | None, seeds: str | None
 ) -> Invitation:
-    """Read and check the options for joining. Raises ConfigurationError, and changes nothing."""
+    """Read and validate the options for joining, without changing anything.
+
+    Raises ConfigurationError if an option is invalid, or if the options contradict each other.
+    """
     if secret_file and (join is not None or join_file is not None):
         raise ConfigurationError("use either a join token or --secret-file, not both")
     if secret_file and not seeds:
@@ -62,23 +65,27 @@ async def read_invitation(
             "--secret-file needs --seeds, the same on all nodes: otherwise each of them would "
             "found a cluster of its own"
         )
-    token = _token(join, "--join") if join_file is None else await _token_in(join_file, disk)
+    if join_file is None:
+        token = _parse_join_token(join, "--join")
+    else:
+        token = await _read_join_file(join_file, disk)
     if seeds and not (token or secret_file or await load_secret(disk)):
         raise ConfigurationError(
             "--seeds says where the cluster is, but a new node also needs --secret-file or a "
             "join token to enter it"
         )
-    return Invitation(token, _secret_in(secret_file) if secret_file else None, _seeds(seeds))
+    secret = _read_secret_file(secret_file) if secret_file else None
+    return Invitation(token=token, secret=secret, seeds=_parse_seeds(seeds))
 
 
-async def accept(invitation: Invitation, machine: Machine, config: NodeConfig) -> None:
+async def accept_invitation(invitation: Invitation, machine: Machine, config: NodeConfig) -> None:
     """Make the data directory belong to the invitation's cluster. Raises PeerdiscoError."""
-    known = await load_secret(machine.disk)
+    current_secret = await load_secret(machine.disk)
     if invitation.token is not None:
-        await _join(machine, config, invitation.token, known)
-    elif invitation.secret is not None and known is None:
+        await _join(machine, config, invitation.token, current_secret)
+    elif invitation.secret is not None and current_secret is None:
         await adopt(machine, invitation.secret, invitation.seeds)
-    elif invitation.secret is not None and known != invitation.secret:
+    elif invitation.secret is not None and current_secret != invitation.secret:
         raise ConfigurationError(
             "the data directory belongs to a cluster with another secret than that of "
             "--secret-file. Give the earlier secret, or a new --data directory. To change the "
@@ -87,14 +94,14 @@ async def accept(invitation: Invitation, machine: Machine, config: NodeConfig) -
 
 
 async def _join(
-    machine: Machine, config: NodeConfig, token: Token, known: ClusterSecret | None
+    machine: Machine, config: NodeConfig, token: Token, current_secret: ClusterSecret | None
 ) -> None:
-    """Join by a token. The disk changes only after the cluster has responded by TCP and UDP."""
+    """Join with a token. Nothing is saved until the cluster has responded by both TCP and UDP."""
     if await has_joined_by(machine.disk, token):
         return
-    if known is None or not is_for(token, known):
-        secret = await redeem_token(token, machine.wall_time, known)
-        if secret != known:
+    if current_secret is None or not is_for(token, current_secret):
+        secret = await redeem_token(token, machine.wall_time, current_secret)
+        if secret != current_secret:
             seeds = token.addresses
             await while_slow(seeds, lambda _: _check_udp(machine, config, secret, seeds))
             await adopt(machine, secret, token.addresses)
@@ -104,10 +111,10 @@ async def _join(
 async def _check_udp(
     machine: Machine, config: NodeConfig, secret: ClusterSecret, addresses: tuple[Address, ...]
 ) -> None:
-    sender = node_id_of_private(machine.entropy(KEY_BYTES))  # a temporary identity for this check
-    seal = PacketCipher(KeyRing([secret.gossip_key]), sender, machine.entropy(8))
+    sender = node_id_of_private(machine.entropy(KEY_BYTES))  # This ID is used only for the check.
+    cipher = PacketCipher(KeyRing([secret.gossip_key]), sender, machine.entropy(8))
     open_port = UDP_PORTS[config.udp]
-    datagrams = await Datagrams.open(sender, seal, config.udp_host, config.peer_port, open_port)
+    datagrams = await Datagrams.open(sender, cipher, config.udp_host, config.peer_port, open_port)
     try:
         if not await Reachability(datagrams).reach(list(addresses), timeout=UDP_TIMEOUT_S):
             raise build_udp_error(addresses)
@@ -115,7 +122,7 @@ async def _check_udp(
         await datagrams.aclose()
 
 
-def _token(text: str | None, option: str) -> Token | None:
+def _parse_join_token(text: str | None, option: str) -> Token | None:
     if text is None:
         return None
     try:
@@ -125,15 +132,20 @@ def _token(text: str | None, option: str) -> Token | None:
         raise ConfigurationError(f"{option}: {reason}") from None
 
 
-async def _token_in(path: str, disk: Disk) -> Token | None:
-    """The token in a join file; None if that was deleted or emptied after the node joined."""
+async def _read_join_file(path: str, disk: Disk) -> Token | None:
+    """Return the token in a join file.
+
+    Returns None if the file is empty or unreadable but the node has joined before, because the
+    operator may remove the token after the join.
+    """
     try:
         text = path if path == "-" else _read(path).strip().partition("\n")[0]
         problem = "is empty"
     except OSError as error:
-        text, problem = "", f"cannot be read ({error.strerror})"
+        text = ""
+        problem = f"cannot be read ({error.strerror})"
     if text:
-        return _token(text, "--join-file")
+        return _parse_join_token(text, "--join-file")
     if await known_addresses(disk):
         logger.info("no_join_token %s %s; this node stays in its cluster", path, problem)
         return None
@@ -143,7 +155,7 @@ async def _token_in(path: str, disk: Disk) -> Token | None:
     )
 
 
-def _secret_in(path: str) -> ClusterSecret:
+def _read_secret_file(path: str) -> ClusterSecret:
     try:
         return ClusterSecret(bytes.fromhex(_read(path)))
     except OSError as error:
@@ -160,7 +172,7 @@ def _read(path: str) -> str:
         return file.read(FILE_CHARACTERS_MAX)
 
 
-def _seeds(option: str | None) -> tuple[Address, ...]:
+def _parse_seeds(option: str | None) -> tuple[Address, ...]:
     hosts = option.split(",") if option else []
     if len(hosts) > SEEDS_MAX:
         raise ConfigurationError(

@@ -1,4 +1,4 @@
-"""Supported platforms: Linux runs everything, macOS a single machine, others only clients."""
+"""Checks that this machine can run a node. Other platforms can still run clients."""
 
 from __future__ import annotations
 
@@ -8,18 +8,21 @@ from peerdisco.errors import ConfigurationError
 from peerdisco.program.minimum_versions import installed_here, outdated
 
 NODES = ("linux", "darwin")
-"""Where a node runs; production is Linux, macOS is for development and embedded nodes."""
+"""The platforms that can run a node. macOS is meant only for development and embedded nodes."""
 
 
 def require_node_platform(feature: str) -> None:
-    """Raises ConfigurationError, naming the feature, where no node can run."""
+    """Raise ConfigurationError if the platform is unsupported, or a library is too old for a node.
+
+    `feature` names what the user has asked for, and begins the error message.
+    """
     if sys.platform not in NODES:
         raise ConfigurationError(
             f"{feature} needs Linux or macOS; this is {sys.platform}. To use a cluster from "
             "here, set PEERDISCO to the output of `peerdisco token create` on one of its nodes."
         )
-    for name, least, installed in outdated(installed_here):
+    for name, minimum, installed in outdated(installed_here):
         raise ConfigurationError(
-            f"{feature} needs {name} {least} or later; {sys.executable} has {installed}. Run "
+            f"{feature} needs {name} {minimum} or later; {sys.executable} has {installed}. Run "
             f"`{sys.executable} -m pip install --upgrade {name}`."
         )

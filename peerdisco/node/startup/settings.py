@@ -1,7 +1,7 @@
-"""`--set NAME=VALUE`: any numeric setting of a component, such as `storage.repair_bytes_per_s`.
+"""Parses `--set NAME=VALUE`, which overrides a numeric setting of any component.
 
-The configuration class of each component documents its settings (see `with_overrides`).
-Numbers may have the suffix K, M, G or T, powers of 1024.
+An example is `--set storage.repair_bytes_per_s=50M`. The suffixes K, M, G and T are powers of 1024.
+Each component's configuration class documents its settings (see `with_overrides`).
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 Number = int | float
 RETIRED = frozenset({"execution.logs_max"})
-"""Obsolete settings, accepted and ignored."""
+"""The settings that no longer exist. They are accepted and ignored."""
 RENAMED = {"execution.task_timeout_s": "coordination.job.timeout_s"}
 COMPONENTS: Mapping[str, DataclassInstance] = {
     "gossip": GossipConfig(),
@@ -54,55 +54,54 @@ _ATTRIBUTE = re.compile(r"^ {4}(\w+): (.*(?:\n {8}.*)*)", re.MULTILINE)
 
 
 def known_settings() -> Mapping[str, Number]:
-    """All settings by name, with their defaults for a network."""
-    found: dict[str, Number] = {}
+    """Return the default of every setting by name. Some defaults differ for a node on loopback."""
+    defaults: dict[str, Number] = {}
 
-    def note(name: str, default: T) -> T:
+    def record(name: str, default: T) -> T:
         assert isinstance(default, int | float)
-        found[name] = default
+        defaults[name] = default
         return default
 
-    _configure(note)
-    return found
+    _build_all_configs(record)
+    return defaults
 
 
 @functools.cache
 def describe_settings() -> tuple[Setting, ...]:
-    """All settings at their defaults, each with what the docstring of its class says about it."""
+    """Return all settings, with their defaults and the descriptions from their class docstrings."""
     return tuple(
-        Setting(f"set.{name}", default, "default", default, _meaning(name))
+        Setting(f"set.{name}", default, "default", default, _find_description(name))
         for name, default in known_settings().items()
     )
 
 
-def _meaning(name: str) -> str:
+def _find_description(name: str) -> str:
     component, *path, field = name.split(".")
-    return _attributes(type(functools.reduce(getattr, path, COMPONENTS[component])).__doc__).get(
-        field, ""
-    )
+    config = functools.reduce(getattr, path, COMPONENTS[component])
+    return _parse_attributes(type(config).__doc__).get(field, "")
 
 
 @functools.cache
-def _attributes(docstring: str | None) -> Mapping[str, str]:
+def _parse_attributes(docstring: str | None) -> Mapping[str, str]:
     entries = _ATTRIBUTE.findall(inspect.cleandoc(docstring or ""))
     return {name: " ".join(text.split()) for name, text in entries}
 
 
 def parse_settings(texts: Sequence[str]) -> Mapping[str, Number]:
-    """Parse settings of the form NAME=VALUE; raises ConfigurationError."""
+    """Parse strings of the form NAME=VALUE. Raises ConfigurationError, also if they conflict."""
     known = known_settings()
-    chosen = {name: value for text in texts for name, value in parse_setting(text, known)}
+    overrides = {name: value for text in texts for name, value in parse_setting(text, known)}
     try:
-        _configure(setting_lookup(chosen))
+        _build_all_configs(setting_lookup(overrides))
     except ValueError as error:
         raise ConfigurationError(f"conflicting settings: {error}") from error
-    return chosen
+    return overrides
 
 
 def parse_setting(text: str, known: Mapping[str, Number]) -> list[tuple[str, Number]]:
-    """Parse NAME=VALUE into a list of one pair, empty if retired; raises ConfigurationError.
+    """Parse one NAME=VALUE into a list with one (name, value) pair. Raises ConfigurationError.
 
-    Conflicts with other settings are not checked.
+    The list is empty for a retired setting. Conflicts with other settings are not checked.
     """
     name, equals, value = text.partition("=")
     if not equals:
@@ -111,41 +110,47 @@ def parse_setting(text: str, known: Mapping[str, Number]) -> list[tuple[str, Num
         return []
     name = RENAMED.get(name, name)
     if name not in known:
-        raise ConfigurationError(f"unknown setting {name!r}{_similar(name, known)}")
-    return [(name, number(name, value, type(known[name])))]
+        raise ConfigurationError(f"unknown setting {name!r}{_suggest_names(name, known)}")
+    return [(name, parse_number(name, value, type(known[name])))]
 
 
-def setting_lookup(chosen: Mapping[str, Number]) -> SettingLookup:
-    """The lookup for a machine with these overrides."""
+def setting_lookup(overrides: Mapping[str, Number]) -> SettingLookup:
+    """Return a function that looks up a setting in `overrides`, and falls back to its default."""
 
     def setting(name: str, default: T) -> T:
-        return chosen.get(name, default)  # type: ignore[return-value]  # of the default's type
+        return overrides.get(name, default)  # type: ignore[return-value]  # of the default's type
 
     return setting
 
 
-def _configure(setting: SettingLookup) -> None:
-    """Build the configurations of all components, as a node does."""
+def _build_all_configs(setting: SettingLookup) -> None:
+    """Build the configuration of every component, looking up each value with `setting`."""
     for component, config in COMPONENTS.items():
         with_overrides(setting, component, config)
 
 
-def number(name: str, text: str, kind: type) -> Number:
-    """Parse a number with an optional unit; raises a ConfigurationError that mentions `name`."""
-    # Only for sizes: a duration of `5m` must not be read as five million seconds.
-    if "bytes" in name and (size := parse_size(text)) is not None:
+def parse_number(name: str, text: str, kind: type) -> Number:
+    """Parse a number of the type `kind`, with an optional suffix such as K or M.
+
+    Raises a ConfigurationError that mentions `name` if the number is invalid or negative.
+    """
+    # Only sizes may have lowercase units, because a duration of `5m` is not five million seconds.
+    size = parse_size(text) if "bytes" in name else None
+    if size is not None:
         return size if kind is int else float(size)
-    digits, unit = (text[:-1], SIZE_UNITS[text[-1]]) if text[-1:] in SIZE_UNITS else (text, 1)
+    has_suffix = text[-1:] in SIZE_UNITS
+    digits = text[:-1] if has_suffix else text
+    unit = SIZE_UNITS[text[-1]] if has_suffix else 1
     try:
         value: Number = int(digits) * unit if kind is int else float(digits) * unit
     except ValueError:
-        what = "a whole number" if kind is int else "a number"
-        raise ConfigurationError(f"invalid {name} {text!r}: expected {what}") from None
+        expected = "a whole number" if kind is int else "a number"
+        raise ConfigurationError(f"invalid {name} {text!r}: expected {expected}") from None
     if not 0 <= value <= sys.float_info.max:
         raise ConfigurationError(f"invalid {name} {text}: expected a finite number of 0 or more")
     return value
 
 
-def _similar(name: str, known: Mapping[str, Number]) -> str:
+def _suggest_names(name: str, known: Mapping[str, Number]) -> str:
     similar = difflib.get_close_matches(name, known, 3)
     return f"; did you mean {' or '.join(similar)}?" if similar else ""

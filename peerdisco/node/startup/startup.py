@@ -1,6 +1,6 @@
-"""What happens before a node runs: its data directory, its name, its ports, its address.
+"""Prepares a node's data directory, name and ports before the node starts.
 
-Everything here may raise ConfigurationError; no part of the node exists yet at that point.
+The functions raise ConfigurationError for anything that the operator must correct.
 """
 
 from __future__ import annotations
@@ -30,25 +30,27 @@ NEW = ".new"
 """The suffix of a temporary file that will replace another."""
 
 NAMES_BYTES_MAX = 400
-"""The limit on a node's names together: they must fit into one metadata value of gossip."""
+"""The maximum total size of a node's names, which must fit into one gossip metadata value."""
 
 PORT_TRIES = 50
 PORT_STEP = 10
 
 
 @contextlib.contextmanager
-def claimed(root: Path) -> Iterator[None]:
-    """Lock the data directory while the node runs; create it if missing.
+def claim_directory(root: Path) -> Iterator[None]:
+    """Lock the data directory for the `with` block, and create or migrate it as necessary.
 
-    Raises ConfigurationError when it cannot be used, belongs to something else, was written by
-    another version, or is in use; it is left as it was.
+    Raises ConfigurationError if the directory is inaccessible, contains unrelated files, has an
+    unsupported format, or is in use by another node.
     """
-    with contextlib.ExitStack() as owned:
+    with contextlib.ExitStack() as stack:
         try:
             _make_directory(root)
+            # This first check keeps the lock file out of a directory that does not belong to a
+            # node.
             _check_format(root)
             lock = os.open(root / "lock", os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
-            owned.callback(os.close, lock)
+            stack.callback(os.close, lock)
             _lock(root, lock)
             for number in range(_check_format(root), FORMAT):
                 STEPS[number](root)
@@ -64,10 +66,11 @@ def claimed(root: Path) -> Iterator[None]:
 
 def _make_directory(root: Path) -> None:
     """Create the data directory durably, if it does not exist."""
-    new = list(itertools.takewhile(lambda one: not one.exists(), (root, *root.parents)))
+    missing = list(itertools.takewhile(lambda path: not path.exists(), (root, *root.parents)))
     root.mkdir(mode=0o700, parents=True, exist_ok=True)
-    for directory in new:
-        with contextlib.suppress(PermissionError):  # a parent may be traversable but unreadable
+    for directory in missing:
+        # A parent directory may be traversable but not readable.
+        with contextlib.suppress(PermissionError):
             sync_directory(directory.parent)
 
 
@@ -85,7 +88,7 @@ def _lock(root: Path, lock: int) -> None:
 
 
 def _save(path: Path, text: str) -> None:
-    """Replace a small file atomically; a full disk must not destroy the old content."""
+    """Replace a small file atomically, so that a full disk cannot destroy the old content."""
     with contextlib.suppress(FileNotFoundError):
         if path.read_text("utf-8", errors="replace") == text:
             return
@@ -98,10 +101,11 @@ def _save(path: Path, text: str) -> None:
 
 
 def _check_format(root: Path) -> int:
-    """The format of a data directory; the current one if it is new."""
+    """Return the format version of a data directory, which is `FORMAT` for an empty directory."""
     marker = root / FORMAT_FILE
     if not marker.exists():
-        harmless = ("lock", FORMAT_FILE + NEW, "lost+found")  # every new ext4 has lost+found
+        # Every new ext4 file system contains `lost+found`.
+        harmless = ("lock", FORMAT_FILE + NEW, "lost+found")
         others = sorted(entry.name for entry in root.iterdir() if entry.name not in harmless)
         if others:
             raise ConfigurationError(
@@ -115,48 +119,54 @@ def _check_format(root: Path) -> int:
             f"cannot read the format version in {marker}: check that {root} is a peerdisco data "
             "directory"
         )
-    found = int(words[1])
-    if not OLDEST <= found <= FORMAT:
-        age = "a newer" if found > FORMAT else "an older"
+    version = int(words[1])
+    if not OLDEST <= version <= FORMAT:
+        age = "a newer" if version > FORMAT else "an older"
         raise ConfigurationError(
-            f"{root} was written by {age} peerdisco (format {found}; this one reads "
+            f"{root} was written by {age} peerdisco (format {version}; this one reads "
             f"{FORMAT}). Run that version, or choose another directory with --data."
         )
-    return found
+    return version
 
 
-def node_name(root: Path, given: str | None) -> str:
-    """The display name of the node: as last configured, else that of its machine."""
+def choose_node_name(root: Path, given: str | None) -> str:
+    """Return the node's display name, and save the name if one is given.
+
+    Without a given name, the node keeps its last saved name, or else uses the machine's host name.
+    """
     if given:
-        name = _readable(given)
+        name = _make_printable(given)
         _save(root / NAME_FILE, name)
         return name
     with contextlib.suppress(FileNotFoundError):
-        return _readable((root / NAME_FILE).read_text("utf-8", errors="replace").strip())
-    return _readable(socket.gethostname())
+        return _make_printable((root / NAME_FILE).read_text("utf-8", errors="replace").strip())
+    return _make_printable(socket.gethostname())
 
 
-def expected_name(root: Path, given: str | None) -> str:
-    """Predict `node_name` for the log, before the data directory has been checked."""
+def predict_node_name(root: Path, given: str | None) -> str:
+    """Return the name that the node will probably have, for logging before the start."""
     with contextlib.suppress(OSError):
-        return _readable(given) if given else node_name(root, None)
-    return _readable(socket.gethostname())
+        return _make_printable(given) if given else choose_node_name(root, None)
+    return _make_printable(socket.gethostname())
 
 
-def machine_names() -> tuple[str, ...]:
-    """The machine's name, if a URL can have it. Disco's clients use it by default."""
+def list_machine_names() -> tuple[str, ...]:
+    """Return a tuple with the machine's host name, or an empty tuple if no URL can contain it.
+
+    Disco's clients connect to this name by default.
+    """
     name = socket.gethostname()
     return (name,) if re.fullmatch(r"[A-Za-z0-9][A-Za-z0-9_.\-]{0,252}", name) else ()
 
 
-def _readable(name: str) -> str:
-    """A printable name in valid UTF-8; the locale may use another encoding."""
+def _make_printable(name: str) -> str:
+    """Replace unprintable characters with "?". The locale's encoding may differ from UTF-8."""
     name = name.encode(errors="replace").decode()
-    return "".join(one if one.isprintable() else "?" for one in name)
+    return "".join(character if character.isprintable() else "?" for character in name)
 
 
 def check_names(*names: str | None) -> None:
-    """Raises ConfigurationError if the names of a node are too long for gossip."""
+    """Raise ConfigurationError if a node's names together are too long for gossip."""
     size = sum(len((name or "").encode(errors="replace")) for name in names)
     if size > NAMES_BYTES_MAX:
         raise ConfigurationError(
@@ -168,49 +178,49 @@ def check_names(*names: str | None) -> None:
 def choose_ports(root: Path, listen: Address | None, http: Address | None) -> tuple[int, int]:
     """Choose the peer port and the client port, and save them for the next start.
 
-    Explicit ports are used as given, and those of the last start are reused. At the first start the
-    next free pair is chosen if the default one is busy. Raises ConfigurationError, naming port and
-    protocol, if a requested port is busy.
+    Explicit ports are used as given. Otherwise the ports of the last start are reused. Only at the
+    first start does the node look for other ports if the defaults are busy. Raises
+    ConfigurationError if a port is busy.
     """
-    saved = _saved_ports(root)
+    saved = _read_saved_ports(root)
     peer = listen[1] if listen else saved[0]
     client = http[1] if http else saved[1]
     peer_host = listen[0] if listen else ""
     client_host = http[0] if http else LOOPBACK
-    first_start = not (root / PORTS_FILE).exists()
+    is_first_start = not (root / PORTS_FILE).exists()
     for _ in range(PORT_TRIES):
-        busy = busy_port(peer_host, peer, client_host, client)
-        if busy is None:
+        problem = find_busy_port(peer_host, peer, client_host, client)
+        if problem is None:
             _save(root / PORTS_FILE, json.dumps({"peer": peer, "http": client}))
             return peer, client
-        if not first_start or (listen and http):
+        if not is_first_start or (listen and http):
             break
         peer = peer if listen else peer + PORT_STEP
         client = client if http else client + PORT_STEP
     raise ConfigurationError(
-        f"{busy}. Check whether another node runs here, or choose other ports with --listen "
+        f"{problem}. Check whether another node runs here, or choose other ports with --listen "
         "HOST:PORT and --http HOST:PORT."
     )
 
 
-def busy_port(peer_host: str, peer: int, client_host: str, client: int) -> str | None:
-    """An error message for the first address that cannot be bound; None if all can.
+def find_busy_port(peer_host: str, peer: int, client_host: str, client: int) -> str | None:
+    """Return an error message for the first port that cannot be bound, or None if all are free.
 
-    Raises ConfigurationError for a name without an address.
+    Raises ConfigurationError if a host name cannot be resolved.
     """
-    for host, port, kind, name in (
+    for host, port, kind, protocol in (
         (peer_host, peer, socket.SOCK_STREAM, "TCP"),
         (peer_host, peer, socket.SOCK_DGRAM, "UDP"),
         (client_host, client, socket.SOCK_STREAM, "TCP"),
     ):
-        where = host
+        tried_host = host
         try:
-            # A name may have several addresses, and all interfaces are those of both families.
+            # A name may have several addresses, and "all interfaces" covers both IPv4 and IPv6.
             interface = None if host in ("", "::") else host
             flags = socket.AI_PASSIVE
             found = socket.getaddrinfo(interface, port, type=kind, flags=flags)
             for family, _, _, _, address in found:
-                where = str(address[0])
+                tried_host = str(address[0])
                 _try_to_bind(family, kind, address, is_one_of_many=len(found) > 1)
         except socket.gaierror as error:
             raise ConfigurationError(
@@ -218,14 +228,18 @@ def busy_port(peer_host: str, peer: int, client_host: str, client: int) -> str |
                 "Use an address of this machine."
             ) from None
         except OSError as error:
-            return f"cannot listen on {format_address((where, port))} ({name}): {error.strerror}"
+            tried = format_address((tried_host, port))
+            return f"cannot listen on {tried} ({protocol}): {error.strerror}"
     return None
 
 
 def _try_to_bind(
     family: int, kind: int, address: tuple[object, ...], *, is_one_of_many: bool
 ) -> None:
-    """Raises OSError if binding fails, unless the machine lacks the address's family."""
+    """Raise OSError if an address cannot be bound.
+
+    With `is_one_of_many`, an address that this machine does not have or support is ignored.
+    """
     try:
         with socket.socket(family, kind) as probe:
             if kind == socket.SOCK_STREAM:
@@ -238,7 +252,7 @@ def _try_to_bind(
             raise
 
 
-def _saved_ports(root: Path) -> tuple[int, int]:
+def _read_saved_ports(root: Path) -> tuple[int, int]:
     try:
         saved = json.loads((root / PORTS_FILE).read_text())
         return int(saved["peer"]), int(saved["http"])

@@ -28,7 +28,7 @@ from peerdisco.host.free_ports import free_ports
 from peerdisco.host.machine import host_machine
 from peerdisco.node.joining.identity import save_secret
 from peerdisco.node.startup.daemon import STOP_CUT_SHORT
-from peerdisco.node.startup.startup import claimed
+from peerdisco.node.startup.startup import claim_directory
 from peerdisco.security.secrets import ClusterSecret
 from peerdisco.security.tokens import DEFAULT_HTTP_PORT, DEFAULT_PEER_PORT
 from peerdisco_common.addresses import Address, format_address
@@ -101,7 +101,7 @@ class Daemon:
             with host_machine(self.data) as machine:
                 await save_secret(machine.disk, secret)
 
-        with claimed(self.data):
+        with claim_directory(self.data):
             asyncio.run(save())
 
     def start(self, token: str | None = None) -> None:

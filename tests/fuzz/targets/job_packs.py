@@ -15,7 +15,7 @@ import cbor2
 from peerdisco import jobpack
 from peerdisco.foreign import packs
 from peerdisco.messages import JobSpec, RunOptions
-from peerdisco.node.api.disco.jobs import _runnable
+from peerdisco.node.api.disco.jobs import _parse_and_adapt
 from peerdisco.node.api.jobs.submissions import Submissions
 from peerdisco.spec.job_options import DISCO_PACK
 from peerdisco_common.codec import decode, encode
@@ -122,7 +122,7 @@ def check_ours(data):
 def check_discos(data):
     """Follows `DiscoJobs.submit`. The spec, if the pack is accepted."""
     try:
-        pack = _runnable(data)
+        pack = _parse_and_adapt(data)
         spec = SUBMISSIONS.disco_job(pack, pack.inputs, RunOptions(max_cores=pack.max_cores))
         ours = jobpack.build(spec, {DISCO_PACK: data})
     except (packs.BadDiscoPack, jobpack.BadPack, BadRequest) as error:

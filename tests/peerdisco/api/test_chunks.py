@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from peerdisco.node.api.storage.tags import LineTooLong, chunks_of_lines
+from peerdisco.node.api.storage.tags import LineTooLong, split_into_chunks
 
 pytestmark = pytest.mark.quick
 
@@ -22,7 +22,7 @@ async def pieces_of(data, size):
 )
 async def test_chunks_join_to_the_text_and_never_split_a_line(lines, ends, size, piece):
     text = b"\n".join(lines) + (b"\n" if ends and lines else b"")
-    chunks = [chunk async for chunk in chunks_of_lines(pieces_of(text, piece), size)]
+    chunks = [chunk async for chunk in split_into_chunks(pieces_of(text, piece), size)]
     assert b"".join(chunks) == (text + b"\n" if text and not text.endswith(b"\n") else text)
     assert all(chunk.endswith(b"\n") for chunk in chunks)
     assert all(len(chunk) >= size for chunk in chunks[:-1])
@@ -33,5 +33,5 @@ async def test_chunks_join_to_the_text_and_never_split_a_line(lines, ends, size,
 
 async def test_an_endless_line_is_refused():
     with pytest.raises(LineTooLong):
-        async for _ in chunks_of_lines(pieces_of(b"x" * 200, 10), 20, line_max=50):
+        async for _ in split_into_chunks(pieces_of(b"x" * 200, 10), 20, line_max=50):
             pass

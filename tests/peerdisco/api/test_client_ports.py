@@ -9,8 +9,8 @@ import pytest
 from peerdisco.config import DiscoClients, LocalUsers
 from peerdisco.host.free_ports import free_ports
 from peerdisco.node.access.client_access import ClientAccess, open_to_network
-from peerdisco.node.api.client_ports import client_ports
-from peerdisco.node.startup.daemon import Options, _configure
+from peerdisco.node.api.client_ports import serve_client_ports
+from peerdisco.node.startup.daemon import Options, _build_config
 from peerdisco.node.startup.invitation import Invitation
 from peerdisco.node.status.facts import FACTS_KEY, NodeFacts
 from peerdisco_common.codec import encode
@@ -36,7 +36,7 @@ async def ports(whole_node, disco_clients):
         local_users=LocalUsers.OWN,
     )
     access = ClientAccess(node._machine, config, node.identity.secret, node.access.tokens)
-    listening = client_ports(node.api, config, [NETWORK], access, None)
+    listening = serve_client_ports(node.api, config, [NETWORK], access, None)
     whole_node.do(listening.__aenter__)
     try:
         yield port
@@ -85,4 +85,4 @@ def test_the_page_names_the_nodes_that_answer_everybody():
 def test_a_client_port_on_the_network_leaves_none_for_discos_programs(tmp_path):
     options = Options(data=tmp_path, http="0.0.0.0:9000", disco_clients="trusted-network")
     with pytest.raises(Exception, match="leave --http on"):
-        _configure(tmp_path, options, Invitation(None, None, ()))
+        _build_config(tmp_path, options, Invitation(None, None, ()))

@@ -17,16 +17,16 @@ def events(*numbers):
 
 def test_offsets_hold_when_the_job_has_dropped_its_first_events():
     logs = EventLogs()
-    before = bytes(logs.extended(JOB, events(1, 2, 3)))
-    after = logs.extended(JOB, events(3, 4))
+    before = bytes(logs.extend(JOB, events(1, 2, 3)))
+    after = logs.extend(JOB, events(3, 4))
     assert after.startswith(before)
     assert after[len(before) :].endswith(b'"master","xxxx"]\n')
-    assert (logs.last(JOB), after.count(b"\n")) == (4, 4)
+    assert (logs.find_last_number(JOB), after.count(b"\n")) == (4, 4)
 
 
 def test_the_job_that_was_not_asked_for_longest_is_forgotten(monkeypatch):
     monkeypatch.setattr(event_logs, "BYTES_MAX", 100)
     logs, jobs = EventLogs(), [(name, 1.0) for name in "abc"]
     for job in (jobs[0], jobs[1], jobs[0], jobs[2]):
-        logs.extended(job, events(1))
-    assert [logs.last(job) for job in jobs] == [1, 0, 1]
+        logs.extend(job, events(1))
+    assert [logs.find_last_number(job) for job in jobs] == [1, 0, 1]

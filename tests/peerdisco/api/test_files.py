@@ -58,14 +58,14 @@ def test_a_name_that_the_tag_has_is_refused_kept_or_replaced(whole_node, ddfs):
 
 def test_a_file_that_is_added_while_another_is_replaced_stays(whole_node, ddfs, monkeypatch):
     post(whole_node, "shared", b"old", name="a")
-    others = files._others
+    others = files._exclude_file
 
     async def overtaken(urls, name):
         monkeypatch.undo()
         await asyncio.to_thread(post, whole_node, "shared", b"added", name="b")
         return await others(urls, name)
 
-    monkeypatch.setattr(files, "_others", overtaken)
+    monkeypatch.setattr(files, "_exclude_file", overtaken)
     assert 201 == post(whole_node, "shared", b"new", name="a", existing="replace")[0]
     assert [b"new", b"added"] == [file.read() for file in ddfs.pull("shared")]
 

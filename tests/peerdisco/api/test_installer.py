@@ -35,7 +35,7 @@ async def test_a_failure_while_packing_is_noticed(whole_node, web, monkeypatch, 
             await response.read()
 
     route = next(one for one in whole_node.node.api.routes() if one.path == PATH)
-    monkeypatch.setattr(route.handler.__self__, "_pack", failing)
+    monkeypatch.setattr(route.handler.__self__, "_pack_installer", failing)
     made = await (await web.post("/api/v1/join-lines", json={})).json()
     with pytest.raises(aiohttp.ClientError):
         await download()

@@ -2,7 +2,7 @@
 
 import pytest
 
-from peerdisco.node.api.masking import masked
+from peerdisco.node.api.masking import mask_credentials
 from peerdisco.spec.masking import Mask
 
 pytestmark = pytest.mark.quick
@@ -22,7 +22,7 @@ pytestmark = pytest.mark.quick
     ],
 )
 def test_credentials_are_masked(text, shown):
-    assert shown == masked(text)
+    assert shown == mask_credentials(text)
 
 
 @pytest.mark.parametrize(
@@ -39,9 +39,9 @@ def test_credentials_are_masked(text, shown):
     ],
 )
 def test_all_else_stays(text):
-    assert text == masked(text)
+    assert text == mask_credentials(text)
 
 
 def test_a_login_is_masked_although_a_secret_has_hidden_the_scheme_of_its_url():
     printed = Mask(["postgresql://ana:first-password@db"]).apply("postgresql://ben:other@db/shop")
-    assert masked(printed) == "*" * 16 + "@db/shop"
+    assert mask_credentials(printed) == "*" * 16 + "@db/shop"

@@ -53,7 +53,7 @@ def test_each_schedule_problem_that_an_alert_selects_is_reported():
     }
     views = [SimpleNamespace(name=name, **healthy | fields) for name, fields in problems.items()]
     facts = SimpleNamespace(failed_schedules=1, overdue_schedules=1, held_schedules=1)
-    *_, family = metrics._schedules(facts, views)
+    *_, family = metrics._collect_schedules(facts, views)
 
     reported = [(sample.labels["schedule"], sample.labels["state"]) for sample in family.samples]
     selected = re.findall(rf'{family.name}{{state="(\w+)"}}', RULES.read_text())

@@ -311,7 +311,7 @@ async def test_the_file_of_the_nodes_own_user_is_renewed(
         access=access,
         client_string=lambda: access.issue("client", 3600)[0],
     )
-    with client_file.client_file(tmp_path) as start:
+    with client_file.maintain_client_file(tmp_path) as start:
         start(node)
         for outdate in (
             cluster.tokens.revoke,

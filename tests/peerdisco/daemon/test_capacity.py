@@ -15,7 +15,7 @@ from peerdisco.errors import ConfigurationError
 from peerdisco.host.hardware.gpus import allowed_gpus
 from peerdisco.messages import Capacity
 from peerdisco.node.startup import capacity
-from peerdisco.node.startup.capacity import embedded_options, with_capacity
+from peerdisco.node.startup.capacity import configure_capacity, read_embedded_options
 from peerdisco.node.status.facts import NodeFacts, facts_of
 from peerdisco_common.codec import encode
 from peerdisco_gossip.limits import METADATA_VALUE_BYTES_MAX
@@ -45,7 +45,7 @@ def test_the_number_of_slots_respects_the_limits_of_the_container(
     caplog.set_level("INFO")
     monkeypatch.setattr(capacity, "allowed_cores", lambda: cores)
     monkeypatch.setattr(capacity, "allowed_memory", lambda: memory_mib << 20)
-    config = with_capacity(CONFIG, told)
+    config = configure_capacity(CONFIG, told)
     assert (slots, record_mib << 20) == (config.slots, config.task_memory_bytes)
     assert memory_mib << 20 == config.memory_bytes
     assert f"slots={slots} record_mib_each={record_mib} cores={cores}" in caplog.text
@@ -53,7 +53,10 @@ def test_the_number_of_slots_respects_the_limits_of_the_container(
 
 def test_records_stay_within_the_memory_that_is_told_and_within_what_is_there(monkeypatch):
     monkeypatch.setattr(capacity, "allowed_memory", lambda: 4 << 30)
-    less, more = with_capacity(CONFIG, memory="1G"), with_capacity(CONFIG, memory=str(64 << 30))
+    less, more = (
+        configure_capacity(CONFIG, memory="1G"),
+        configure_capacity(CONFIG, memory=str(64 << 30)),
+    )
     assert (1 << 30, 512 << 20) == (less.memory_bytes, less.record_memory_bytes)
     assert (64 << 30, 2 << 30) == (more.memory_bytes, more.record_memory_bytes)
 
@@ -96,12 +99,12 @@ def test_a_gpu_whose_file_cannot_be_opened_is_not_counted(tmp_path):
 
 def test_a_node_is_told_how_many_gpus_but_keeps_to_those_that_it_may_use(monkeypatch):
     monkeypatch.delenv(CUDA, raising=False)
-    assert 100 == len(with_capacity(CONFIG, gpus="100").gpus)
+    assert 100 == len(configure_capacity(CONFIG, gpus="100").gpus)
     monkeypatch.setenv(CUDA, "5,7")
-    told = [with_capacity(CONFIG, gpus=count).gpus for count in (None, "1", "0")]
+    told = [configure_capacity(CONFIG, gpus=count).gpus for count in (None, "1", "0")]
     assert [("5", "7"), ("5",), ()] == told
     with pytest.raises(ConfigurationError, match="is 3, but CUDA_VISIBLE_DEVICES='5,7' allows 2"):
-        with_capacity(CONFIG, gpus="3")
+        configure_capacity(CONFIG, gpus="3")
 
 
 @pytest.mark.parametrize(
@@ -116,12 +119,12 @@ def test_a_node_is_told_how_many_gpus_but_keeps_to_those_that_it_may_use(monkeyp
 )
 def test_a_wrong_option_is_named_with_its_variable(name, value, advice):
     with pytest.raises(ConfigurationError, match=f"--{name} .PEERDISCO_{name.upper()}.*{advice}"):
-        with_capacity(CONFIG, **{name: value})
+        configure_capacity(CONFIG, **{name: value})
 
 
 def test_the_longest_labels_and_names_that_are_accepted_fit_into_gossip():
     labels = ",".join(f"{number:024}" for number in range(8))
-    config = with_capacity(replace(CONFIG, name="n" * 100, zone="z" * 87), labels=labels)
+    config = configure_capacity(replace(CONFIG, name="n" * 100, zone="z" * 87), labels=labels)
     facts = NodeFacts(
         *(config.name, __version__, "3.14", "127.0.0.1:8989", 1024, True, config.zone),
         *(1 << 20, 1 << 60, (1, 3), True, True, 1 << 59, 128, config.labels),
@@ -129,7 +132,7 @@ def test_the_longest_labels_and_names_that_are_accepted_fit_into_gossip():
     )
     assert len(encode(facts)) <= METADATA_VALUE_BYTES_MAX
     with pytest.raises(ConfigurationError, match="labels are too long: 401 bytes"):
-        with_capacity(replace(config, zone="z" * 88), labels=labels)
+        configure_capacity(replace(config, zone="z" * 88), labels=labels)
 
 
 def test_a_node_of_an_earlier_release_has_only_slots():
@@ -142,6 +145,6 @@ def test_daemons_and_the_embedded_node_read_the_same_settings(tmp_path, monkeypa
     monkeypatch.setenv("PEERDISCO_CONFIG", str(tmp_path / "config.toml"))
     monkeypatch.setenv("PEERDISCO_MEMORY", "2G")
     expected = {"labels": "ssd,gpu=a100", "gpus": "2", "memory": "2G"}
-    assert expected == embedded_options()
+    assert expected == read_embedded_options()
     listed = json.loads(CliRunner().invoke(peerdisco, ["config", "--json"]).output)
     assert expected == {one["name"]: one["value"] for one in listed if one["name"] in expected}

@@ -14,7 +14,7 @@ from peerdisco.host.hardware import own_address
 from peerdisco.host.machine import host_machine
 from peerdisco.node.joining.seed_joiner import ROSTER_PATH, SEEDS_PATH, Seeds
 from peerdisco.node.node import run_node
-from peerdisco.node.startup.daemon import Options, _network
+from peerdisco.node.startup.daemon import Options, _wait_for_network
 from peerdisco.node.startup.invitation import Invitation
 from peerdisco_common.codec import encode
 from peerdisco_common.codec import encode as encode_gossip
@@ -54,7 +54,9 @@ async def test_a_node_with_remote_peers_waits_for_the_network(
     monkeypatch.setattr(own_address, "outward_host", lambda _: outward[-1])
     monkeypatch.setattr(own_address, "ROUTE_INTERVAL_S", 0.001)
     await machine.disk.write(path, data)
-    starting = asyncio.ensure_future(_network(machine, options, Invitation(None, None, ())))
+    starting = asyncio.ensure_future(
+        _wait_for_network(machine, options, Invitation(None, None, ()))
+    )
     await asyncio.wait([starting], timeout=0.1 if waits else 5)
     assert starting.done() is not waits
     outward.append("10.0.0.2")

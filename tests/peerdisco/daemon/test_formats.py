@@ -7,7 +7,7 @@ import pytest
 from peerdisco.errors import ConfigurationError
 from peerdisco.node.startup import startup
 from peerdisco.node.startup.formats import FORMAT, OLDEST, STEPS
-from peerdisco.node.startup.startup import claimed
+from peerdisco.node.startup.startup import claim_directory
 
 pytestmark = pytest.mark.quick
 
@@ -25,7 +25,7 @@ def test_an_unknown_format_is_refused_and_not_changed(tmp_path, number, age):
     marker = tmp_path / "format"
     marker.write_text(f"peerdisco {number}\n")
     expected = rf"{age} peerdisco \(format {number}"
-    with pytest.raises(ConfigurationError, match=expected), claimed(tmp_path):
+    with pytest.raises(ConfigurationError, match=expected), claim_directory(tmp_path):
         pass
     assert [marker] == list(tmp_path.iterdir())
 
@@ -43,10 +43,10 @@ def test_a_migration_goes_step_by_step_and_can_be_resumed(tmp_path, monkeypatch)
     steps = {number: lambda _root, number=number: step(number) for number in (2, 3)}
     monkeypatch.setattr(startup, "FORMAT", 4)
     monkeypatch.setattr(startup, "STEPS", steps)
-    with pytest.raises(ConfigurationError, match="No space"), claimed(tmp_path):
+    with pytest.raises(ConfigurationError, match="No space"), claim_directory(tmp_path):
         pass
-    with claimed(tmp_path):
+    with claim_directory(tmp_path):
         assert "peerdisco 4\n" == marker.read_text()
     assert [2, 3, 3] == [number for number, _ in taken]
-    with claimed(tmp_path):
+    with claim_directory(tmp_path):
         assert 3 == len(taken)

@@ -6,7 +6,7 @@ from peerdisco.config import NodeConfig
 from peerdisco.errors import ConfigurationError
 from peerdisco.host.machine import host_machine
 from peerdisco.node.joining.identity import load_secret
-from peerdisco.node.startup.invitation import accept, read_invitation
+from peerdisco.node.startup.invitation import accept_invitation, read_invitation
 
 pytestmark = pytest.mark.quick
 
@@ -50,7 +50,9 @@ async def test_a_new_node_refuses(machine, options, message):
 async def test_another_secret_does_not_take_over_a_data_directory(machine):
     config = NodeConfig("a", ("127.0.0.1", 1))
     one = await read(machine, secret_file="one", seeds="a,b")
-    await accept(one, machine, config)
+    await accept_invitation(one, machine, config)
     with pytest.raises(ConfigurationError, match="another secret"):
-        await accept(await read(machine, secret_file="two", seeds="a,b"), machine, config)
+        await accept_invitation(
+            await read(machine, secret_file="two", seeds="a,b"), machine, config
+        )
     assert one.secret == await load_secret(machine.disk)

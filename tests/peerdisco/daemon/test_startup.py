@@ -17,14 +17,14 @@ from peerdisco.host.data_directory import data_directory
 from peerdisco.host.free_ports import free_ports
 from peerdisco.host.logs import _is_not_a_second_close, _is_worth_logging
 from peerdisco.host.tls import MutualTls
-from peerdisco.node.startup.daemon import Options, _configure
+from peerdisco.node.startup.daemon import Options, _build_config
 from peerdisco.node.startup.invitation import Invitation
 from peerdisco.node.startup.startup import (
-    busy_port,
     check_names,
+    choose_node_name,
     choose_ports,
-    claimed,
-    node_name,
+    claim_directory,
+    find_busy_port,
 )
 
 pytestmark = pytest.mark.quick
@@ -33,12 +33,12 @@ pytestmark = pytest.mark.quick
 def test_a_new_directory_is_made_and_claimed_once(tmp_path):
     root = tmp_path / "new" / "data"
     with (
-        claimed(root),
+        claim_directory(root),
         pytest.raises(ConfigurationError, match=f"in use.*process id {os.getpid()}"),
-        claimed(root),
+        claim_directory(root),
     ):
         pass
-    with claimed(root):
+    with claim_directory(root):
         assert (root / "format").exists()
 
 
@@ -46,7 +46,7 @@ def test_a_foreign_directory_is_refused_and_not_changed(tmp_path):
     (tmp_path / "thesis.doc").write_text("precious")
     with (
         pytest.raises(ConfigurationError, match=r"not a peerdisco.*thesis\.doc"),
-        claimed(tmp_path),
+        claim_directory(tmp_path),
     ):
         pass
     assert ["thesis.doc"] == sorted(entry.name for entry in tmp_path.iterdir())
@@ -54,7 +54,7 @@ def test_a_foreign_directory_is_refused_and_not_changed(tmp_path):
 
 def test_the_root_of_a_new_disk_counts_as_empty(tmp_path):
     (tmp_path / "lost+found").mkdir()
-    with claimed(tmp_path):
+    with claim_directory(tmp_path):
         assert (tmp_path / "format").exists()
 
 
@@ -62,7 +62,7 @@ def test_an_unusable_directory_is_refused_with_a_hint(tmp_path):
     (tmp_path / "file").write_text("")
     with (
         pytest.raises(ConfigurationError, match=r"cannot use the data directory .*--data"),
-        claimed(tmp_path / "file" / "data"),
+        claim_directory(tmp_path / "file" / "data"),
     ):
         pass
 
@@ -80,15 +80,15 @@ def test_the_first_start_skips_busy_ports_and_later_ones_keep_the_port(tmp_path)
 
 
 def test_a_node_keeps_its_name(tmp_path):
-    names = [node_name(tmp_path, told) for told in (None, "ada", None, "eve", None)]
+    names = [choose_node_name(tmp_path, told) for told in (None, "ada", None, "eve", None)]
     assert [socket.gethostname(), "ada", "ada", "eve", "eve"] == names
 
 
 def test_a_name_that_is_not_valid_utf_8_is_accepted(tmp_path):
-    assert node_name(tmp_path, os.fsdecode(b"J\xf6rg")) == "J?rg"
-    assert node_name(tmp_path, None) == "J?rg"
+    assert choose_node_name(tmp_path, os.fsdecode(b"J\xf6rg")) == "J?rg"
+    assert choose_node_name(tmp_path, None) == "J?rg"
     (tmp_path / "name").write_bytes(b"J\xf6rg")  # as earlier versions wrote it there
-    assert node_name(tmp_path, None) == "J\N{REPLACEMENT CHARACTER}rg"
+    assert choose_node_name(tmp_path, None) == "J\N{REPLACEMENT CHARACTER}rg"
 
 
 def test_ports_are_checked_for_ipv4_and_ipv6():
@@ -102,13 +102,13 @@ def test_ports_are_checked_for_ipv4_and_ipv6():
             pytest.skip("this machine has no IPv6")
         other.listen()
         told = f"cannot listen on [::]:{peer} (TCP): Address already in use"
-        assert told == busy_port("", peer, "127.0.0.1", client)
+        assert told == find_busy_port("", peer, "127.0.0.1", client)
 
 
 def test_a_start_on_a_full_disk_leaves_the_directory_usable(tmp_path):
     (tmp_path / "lock").write_text("")
     (tmp_path / "format.new").write_text("")
-    with claimed(tmp_path):
+    with claim_directory(tmp_path):
         assert "peerdisco 2\n" == (tmp_path / "format").read_text()
     assert not (tmp_path / "format.new").exists()
 
@@ -179,9 +179,9 @@ def test_only_the_journal_gets_lines_without_a_timestamp(tmp_path, *, is_journal
 
 def test_a_machine_may_have_any_name(tmp_path, monkeypatch):
     monkeypatch.setattr(socket, "gethostname", lambda: os.fsdecode(b"J\xf6rg"))
-    assert "J?rg" == node_name(tmp_path, None)
-    assert "北京" == node_name(tmp_path, "北京")
-    assert "a?[31mb" == node_name(tmp_path, "a\x1b[31mb")
+    assert "J?rg" == choose_node_name(tmp_path, None)
+    assert "北京" == choose_node_name(tmp_path, "北京")
+    assert "a?[31mb" == choose_node_name(tmp_path, "a\x1b[31mb")
 
 
 def test_names_that_cannot_be_announced_are_refused():
@@ -209,6 +209,6 @@ async def test_an_international_name_is_converted_for_certificates(tmp_path, mon
     """Browsers and join tokens use its DNS form."""
     monkeypatch.setattr(socket, "getaddrinfo", lambda *_, **__: [(2, 1, 0, "", ("127.0.0.1", 0))])
     options = Options(advertise="Bücher.example", slots=1)
-    config = _configure(tmp_path, options, Invitation(None, None, ()))
+    config = _build_config(tmp_path, options, Invitation(None, None, ()))
     assert "xn--bcher-kva.example" == config.names[0]
     MutualTls(bytes(32), bytes(32)).browser_context(config.names)

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from peerdisco.host.storage.disk import HostDisk, sync_directory
-from peerdisco.node.startup.startup import claimed
+from peerdisco.node.startup.startup import claim_directory
 
 pytestmark = pytest.mark.quick
 
@@ -179,7 +179,7 @@ async def test_a_new_directory_is_synced_into_those_above_it(disk, tmp_path, syn
 
 @pytest.mark.skipif(sys.platform != "linux", reason="this machine does not tell names of files")
 def test_a_new_data_directory_is_synced_into_those_above_it(tmp_path, synced):
-    with claimed(tmp_path / "a" / "data"):
+    with claim_directory(tmp_path / "a" / "data"):
         assert {tmp_path, tmp_path / "a"} <= set(synced)
 
 

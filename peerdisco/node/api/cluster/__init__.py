@@ -1,1 +1,1 @@
-"""REST of the cluster and its nodes."""
+"""The REST routes for the cluster as a whole, its nodes, its tokens and its schedules."""

@@ -1,4 +1,4 @@
-"""REST of nodes' activity: a node's work and log, usage history, events, and agreement of views."""
+"""The routes that show what nodes are doing: their tasks, logs, resource usage and events."""
 
 from __future__ import annotations
 
@@ -18,12 +18,12 @@ from peerdisco_webui.http.security import Access
 from peerdisco_webui.http.wire import json_response, query_int
 
 WAIT_S = ROUND_TIMEOUT_S + 1.0
-"""Unlike a page, REST waits until all other nodes have responded or timed out."""
+"""Unlike the web UI, the REST API waits until all other nodes have responded or timed out."""
 ABSENT = (MemberState.DEAD, MemberState.LEFT)
 
 
 class ActivityApi:
-    """What the pages of the cluster and of a node show."""
+    """Provides the data for the web UI's pages about the cluster and about single nodes."""
 
     def __init__(
         self, cluster: ClusterApi, nodes: NodesApi, report_fetcher: ReportFetcher, feed: Feed
@@ -37,55 +37,56 @@ class ActivityApi:
 
     def routes(self) -> tuple[Route, ...]:
         return (
-            Route("GET", "/api/v1/nodes/{name}", self._node, Access.READ),
-            Route("GET", "/api/v1/nodes/{name}/history", self._history, Access.READ),
-            # A log quotes paths, URLs and errors of anybody's jobs.
-            Route("GET", "/api/v1/nodes/{name}/log", self._log, Access.WRITE),
-            Route("GET", "/api/v1/cluster/history", self._history, Access.READ),
-            Route("GET", "/api/v1/cluster/events", self._events, Access.READ),
-            Route("GET", "/api/v1/cluster/agreement", self._agreement, Access.READ),
+            Route("GET", "/api/v1/nodes/{name}", self._handle_node, Access.READ),
+            Route("GET", "/api/v1/nodes/{name}/history", self._handle_history, Access.READ),
+            # A log may quote paths, URLs and errors from any user's jobs, so it needs write access.
+            Route("GET", "/api/v1/nodes/{name}/log", self._handle_log, Access.WRITE),
+            Route("GET", "/api/v1/cluster/history", self._handle_history, Access.READ),
+            Route("GET", "/api/v1/cluster/events", self._handle_events, Access.READ),
+            Route("GET", "/api/v1/cluster/agreement", self._handle_agreement, Access.READ),
         )
 
-    async def _node(self, request: web.Request) -> web.Response:
+    async def _handle_node(self, request: web.Request) -> web.Response:
         await self._cluster.refresh()
         return json_response(await self.node(self.find(request.match_info["name"]), WAIT_S))
 
-    async def _history(self, request: web.Request) -> web.Response:
+    async def _handle_history(self, request: web.Request) -> web.Response:
         name = request.match_info.get("name")
         return json_response(await self.history(self.find(name).id if name else "", WAIT_S))
 
-    async def _log(self, request: web.Request) -> web.Response:
+    async def _handle_log(self, request: web.Request) -> web.Response:
         member = self.find(request.match_info["name"])
         log = await self.log(member, WAIT_S)
         if isinstance(log, str):
             raise Unavailable(f"the log of node {member.name} is unavailable: {log}")
         return json_response(log)
 
-    async def _events(self, request: web.Request) -> web.Response:
+    async def _handle_events(self, request: web.Request) -> web.Response:
         limit = query_int(request, "limit", EVENTS_MAX, least=1, most=EVENTS_MAX)
         name = request.query.get("node")
         events = self.events(self.find(name).id if name else "")
         return json_response(ClusterEvents(events=tuple(events[:limit])))
 
-    async def _agreement(self, request: web.Request) -> web.Response:
+    async def _handle_agreement(self, request: web.Request) -> web.Response:
         del request
         return json_response(await self.agreement(WAIT_S))
 
     async def node(self, member: MemberView, wait_s: float) -> NodeView:
-        """A member with its current activity, if it reports that in time."""
-        found = _absence(member) or await self._report_fetcher.activity(member.id, wait_s)
+        """Return a member's current activity, or the reason why none arrived within `wait_s`."""
+        found = _explain_absence(member) or await self._report_fetcher.activity(member.id, wait_s)
         if isinstance(found, str):
             return NodeView(member=member, missing=found)
         return NodeView(member=member, activity=found)
 
     async def log(self, member: MemberView, wait_s: float) -> NodeLog | str:
-        """The latest log lines of a member, or the reason why there are none."""
-        return _absence(member) or await self._report_fetcher.log(member.id, wait_s)
+        """Return a member's latest log lines, or a string that says why they are unavailable."""
+        return _explain_absence(member) or await self._report_fetcher.log(member.id, wait_s)
 
     def events(self, node: str = "") -> Sequence[ClusterEvent]:
-        """What has happened to the cluster, or to the node with this id; newest first."""
+        """Return the events of the node with this ID, or of all nodes for "", newest first."""
         return [event for event in self._feed.events() if node in ("", event.node)]
 
 
-def _absence(member: MemberView) -> str:
+def _explain_absence(member: MemberView) -> str:
+    """Return why a member cannot be asked for a report, or "" if it can."""
     return "it is not running, or cannot be reached" if member.state in ABSENT else ""

@@ -1,4 +1,4 @@
-"""REST of the node and of the cluster: health, status, members."""
+"""The routes for health checks, the cluster's status and the list of members."""
 
 from __future__ import annotations
 
@@ -67,19 +67,21 @@ from peerdisco_webui.http.security import Access
 from peerdisco_webui.http.wire import json_response
 
 STATES_MAX = 10_000
-DRAIN = {False: "draining", True: "drained"}
+DRAINING = "draining"
+DRAINED = "drained"
 
 
 class ClusterApi:
-    """This node and its view of the others.
+    """Reports the status and the members of the cluster, as this node knows them from gossip.
 
     Args:
-        members: The members of the cluster, and how busy each one is.
-        layout: Which nodes store data.
-        awaited: Names of unresponsive nodes without which some tags are unavailable.
-        name_of: The display name of a node, by its id.
-        join_after_s: How long a node must be alive before it stores data.
-        since: Returns when a member entered its current state.
+        members: Provides the members of the cluster, and the load of each member.
+        layout: Returns the storage layout.
+        awaited: Returns the names of the unresponsive nodes that make some tags unavailable.
+        now: Returns the time of a monotonic clock, in seconds.
+        name_of: Returns the display name for a node ID.
+        join_after_s: How long a new node must be alive before it stores data.
+        since: Returns the time at which a member entered its current state.
         build: The hash of this node's code.
         default_failed_inputs: Returns the default of the job option `max_failed_inputs`.
     """
@@ -100,7 +102,8 @@ class ClusterApi:
     ) -> None:
         self._identity = identity
         self._config = config
-        self._members, self._load_of = members.members, members.of
+        self._members = members.members
+        self._load_of = members.of
         self.refresh = members.refresh
         self._layout = layout
         self._awaited = awaited
@@ -119,107 +122,100 @@ class ClusterApi:
 
     def routes(self) -> tuple[Route, ...]:
         return (
-            Route("GET", "/healthz", self._healthz, Access.PUBLIC),
-            Route("GET", "/readyz", self._readyz, Access.PUBLIC),
-            Route("GET", "/ca.pem", self._authority, Access.PUBLIC),
-            Route("GET", "/api/v1/status", self._status, Access.READ),
-            Route("GET", "/api/v1/members", self._list, Access.READ),
+            Route("GET", "/healthz", self._handle_healthz, Access.PUBLIC),
+            Route("GET", "/readyz", self._handle_readyz, Access.PUBLIC),
+            Route("GET", "/ca.pem", self._handle_certificate, Access.PUBLIC),
+            Route("GET", "/api/v1/status", self._handle_status, Access.READ),
+            Route("GET", "/api/v1/members", self._handle_members, Access.READ),
         )
 
-    async def _healthz(self, request: web.Request) -> web.Response:
-        """Confirm that the event loop runs. It costs the same however big the cluster is."""
+    async def _handle_healthz(self, request: web.Request) -> web.Response:
+        """Confirm that the event loop is running. The cost does not grow with the cluster."""
         del request
         return json_response({"peerdisco": __version__})
 
-    async def _readyz(self, request: web.Request) -> web.Response:
-        """Whether the node has joined. One with a full disk is ready: it can still serve reads."""
+    async def _handle_readyz(self, request: web.Request) -> web.Response:
+        """Report whether the node has joined. A full disk does not matter, as reads still work."""
         del request
         facts = self.status()
         if not facts.ready:
             raise Unavailable(facts.reason or "the node is not ready yet")
         return json_response({"ready": True})
 
-    async def _authority(self, request: web.Request) -> web.Response:
-        """The authority's certificate; clients must compare its fingerprint."""
+    async def _handle_certificate(self, request: web.Request) -> web.Response:
+        """Return the cluster's CA certificate, whose fingerprint the client must verify."""
         del request
         if self.authority_pem is None:
             raise NotFound("this node serves plain HTTP, and has no certificate authority")
         return web.Response(body=self.authority_pem, content_type="application/x-pem-file")
 
-    async def _status(self, request: web.Request) -> web.Response:
+    async def _handle_status(self, request: web.Request) -> web.Response:
         """Respond with a summary of the cluster, including the verdict on its health."""
         del request
         await self.refresh()
         return json_response(summarize(self.status(), self.members()))
 
-    async def _list(self, request: web.Request) -> web.Response:
+    async def _handle_members(self, request: web.Request) -> web.Response:
         del request
         await self.refresh()
         return json_response(MemberList(members=tuple(self.members())))
 
     @cached_property
     def authority_pem(self) -> bytes | None:
-        """The certificate against which clients verify this node; None without TLS."""
+        """The CA certificate with which clients verify this node, or None if TLS is not used."""
         if is_loopback(self._config.http_host):
             return None
         return authority_certificate(self._identity.secret).public_bytes(Encoding.PEM)
 
     def status(self) -> ClusterFacts:
-        """The cluster's status as this node knows it, without asking others."""
+        """Return the cluster's status as this node knows it, without contacting other nodes."""
         layout = self._layout()
         ready = layout.epoch > 0
         living = [member for member in self._members() if member.state in LIVING]
         permanent = [member for member in living if is_permanent(member, layout)]
-        waiting = list_joining_nodes(layout, permanent)
+        joining = list_joining_nodes(layout, permanent)
         quiet_s = self._now() - self._moved_at
         workers = facts_of_workers(living)
-        schedules, undelivered = find_alerts(permanent), find_undelivered(permanent)
-        stuck, lacks = (
-            unavailable_groups(layout, living),
-            list_weaknesses(layout, permanent, quiet_s),
-        )
+        schedules = find_alerts(permanent)
+        undelivered = find_undelivered(permanent)
+        stuck = unavailable_groups(layout, living)
+        lacks = list_weaknesses(layout, permanent, quiet_s)
         has_just_returned = self._now() - self._returned_at < REUNION_S
         if stuck and has_just_returned and are_all_living(layout, self._members()):
+            # The reports of lost majorities are outdated, so the groups count as recovering.
             recovery = Lack(
                 what=f"all nodes are back, and Raft groups are recovering: {few(stuck)}"
             )
-            stuck, lacks = (), (recovery, *lacks)
+            stuck = ()
+            lacks = (recovery, *lacks)
+        not_ready_reason = "this node has not received the storage layout yet; retry in a moment"
         return ClusterFacts(
             cluster=self._identity.secret.cluster_id,
             node=self._identity.node_id,
             name=self._config.name,
             version=__version__,
             max_failed_inputs=self._default_failed_inputs(),
-            wire=self._common_wire(),
+            wire=self._find_common_wire(),
             replicas=layout.replicas,
             epoch=layout.epoch,
             ready=ready,
-            reason=""
-            if ready
-            else "this node has not received the storage layout yet; retry in a moment",
+            reason="" if ready else not_ready_reason,
             stuck=stuck,
             awaited=self._awaited(),
             python=PYTHON,
-            pythons=tuple(sorted({one.python for one in workers} - {""})),
-            platforms=tuple(sorted({one.platform for one in workers} - {""})),
+            pythons=tuple(sorted({facts.python for facts in workers} - {""})),
+            platforms=tuple(sorted({facts.platform for facts in workers} - {""})),
             lacking=lacks,
             copies=fewest_copies(permanent),
             single_copies=exempt_tags(permanent, SINGLE),
             double_copies=exempt_tags(permanent, DOUBLE),
             lost_blobs=exempt_tags(permanent, LOST),
-            scarce_blobs=self._scarce_blobs(permanent),
+            scarce_blobs=self._find_scarce_blobs(permanent),
             register_replicas=layout.placement.register_set_size,
             zones=zone_facts(layout, permanent),
             lost_zones=find_lost_zones(layout, self._members(), self._name_of),
             notices=(
-                *left_open(living),
-                *open_to_network(living),
-                *warn_of_wrong_clocks(living),
-                *warn_of_paused_nodes(living),
-                *warn_of_limited_replicas(layout, living),
-                *warn_of_blocked_joins(layout, living),
-                *report_drained_nodes(layout, permanent),
-                *find_retention_warning(permanent),
+                *_list_node_notices(layout, living, permanent),
                 *schedules.notices(),
                 *undelivered.notices(),
             ),
@@ -227,8 +223,8 @@ class ClusterApi:
             overdue_schedules=schedules.overdue,
             held_schedules=schedules.held,
             undelivered_notifications=undelivered.failing + undelivered.dropped,
-            joining=waiting,
-            joining_s=math.ceil(max(1.0, self._join_after_s - quiet_s)) if waiting else 0,
+            joining=joining,
+            joining_s=math.ceil(max(1.0, self._join_after_s - quiet_s)) if joining else 0,
             build=self._build,
         )
 
@@ -239,13 +235,14 @@ class ClusterApi:
         has_enough_nodes = sum(member.storage for member in members) >= NODES_FOR_SAFETY
         return Health(verdict.can_lose > 0, has_enough_nodes, verdict.headline)
 
-    def _common_wire(self) -> int:
-        awaited = (member for member in self._members() if member.state in LIVING)
-        announced = (member.metadata.get(FACTS_KEY) for member in awaited)
+    def _find_common_wire(self) -> int:
+        """Return the highest wire version that all live nodes support."""
+        living = (member for member in self._members() if member.state in LIVING)
+        announced = (member.metadata.get(FACTS_KEY) for member in living)
         return min((facts_of(facts).wire[1] for facts in announced if facts), default=1)
 
-    def _scarce_blobs(self, living: Sequence[Member]) -> tuple[str, ...]:
-        """The rarest blobs of the node that has the rarest."""
+    def _find_scarce_blobs(self, living: Sequence[Member]) -> tuple[str, ...]:
+        """Return the under-replicated blobs of the node that reports the lowest replica count."""
         loads = [load for load in map(self._load_of, living) if load.copies and load.scarce]
         return min(loads, key=lambda load: load.copies).scarce if loads else ()
 
@@ -256,23 +253,26 @@ class ClusterApi:
         if is_permanent(member, self._layout()):
             if member.state in LIVING and change.previous not in (None, *LIVING):
                 self._returned_at = self._now()
-            self._states[member.id], self._moved_at = member.state, self._now()
+            self._states[member.id] = member.state
+            self._moved_at = self._now()
 
     def members(self) -> Sequence[MemberView]:
-        """All members and all nodes that store data, this one included, in a stable order.
+        """Return all members and all storage nodes, including this node, sorted by name.
 
-        Nodes that are down are left out if they were ephemeral, drained or removed.
+        A node that is down is omitted if it was ephemeral, drained or removed.
         """
-        layout, members = self._layout(), self._members()
+        layout = self._layout()
+        members = self._members()
         nodes = {node.id: node.state for node in layout.nodes}
         views = {
-            member.id: self._view(member, nodes.get(member.id))
+            member.id: self._describe_member(member, nodes.get(member.id))
             for member in members
             if not has_left(member, layout)
         }
         known = {member.id for member in members}
         for node, state in nodes.items():
-            # After a restart, gossip does not know nodes that are down, but their data is missing.
+            # After a restart, gossip does not know the nodes that are down. They must still be
+            # listed, because their data is missing.
             if node not in known and state is not NodeState.GONE:
                 views[node] = MemberView(
                     id=node,
@@ -280,15 +280,18 @@ class ClusterApi:
                     address="",
                     state=MemberState.DEAD,
                     storage=state is NodeState.UP,
-                    drain="" if state is NodeState.UP else DRAIN[False],
+                    drain="" if state is NodeState.UP else DRAINING,
                 )
         return sorted(views.values(), key=lambda view: (view.name, view.id))
 
-    def _view(self, member: Member, state: NodeState | None) -> MemberView:
+    def _describe_member(self, member: Member, state: NodeState | None) -> MemberView:
         facts = facts_of(member.metadata.get(FACTS_KEY))
         is_living = member.state in LIVING
         load = self._load_of(member) if is_living else NodeLoad()
         pause = pause_of(member)
+        drain = ""
+        if state not in (None, NodeState.UP):
+            drain = DRAINED if load.is_drained else DRAINING
         return MemberView(
             id=member.id,
             name=facts.name or self._name_of(member.id),
@@ -316,17 +319,35 @@ class ClusterApi:
             python=facts.python,
             platform=facts.platform,
             ephemeral=member.is_ephemeral,
-            drain="" if state in (None, NodeState.UP) else DRAIN[bool(load.is_drained)],
+            drain=drain,
             removed=state is NodeState.GONE,
             since=self._since(member.id),
-            url=_url(facts.http, facts.has_tls),
+            url=_build_web_url(facts.http, facts.has_tls),
             zone=facts.zone,
             build=build_of(member),
         )
 
 
+def _list_node_notices(
+    layout: Layout, living: Sequence[Member], permanent: Sequence[Member]
+) -> tuple[str, ...]:
+    """Return the messages about nodes that an operator should attend to."""
+    return (
+        *left_open(living),
+        *open_to_network(living),
+        *warn_of_wrong_clocks(living),
+        *warn_of_paused_nodes(living),
+        *warn_of_limited_replicas(layout, living),
+        *warn_of_blocked_joins(layout, living),
+        *report_drained_nodes(layout, permanent),
+        *find_retention_warning(permanent),
+    )
+
+
 @lru_cache(FACTS_MAX)
-def _url(http: str, has_tls: bool) -> str:
-    """The URL of a node's pages. Beyond loopback, every release has TLS."""
+def _build_web_url(http: str, has_tls: bool) -> str:
+    """Return the URL of the web UI at a node's client address, or "" if that address is unknown."""
+    # Earlier releases do not report `has_tls`, but every release uses TLS except on loopback.
     is_plain = not has_tls and is_loopback(http.rpartition(":")[0].strip("[]"))
-    return f"{'http' if is_plain else 'https'}://{http}" if http else ""
+    scheme = "http" if is_plain else "https"
+    return f"{scheme}://{http}" if http else ""

@@ -1,6 +1,7 @@
-"""REST of deployments: this node installs and joins another machine, by `peerdisco deploy`.
+"""The routes with which this node installs peerdisco on another machine over SSH.
 
-Only this node knows its deployments, and only until it stops.
+Each deployment runs `peerdisco deploy` as a child process. Only this node knows about its
+deployments, and it forgets them when it stops.
 """
 
 from __future__ import annotations
@@ -37,7 +38,7 @@ RUNNING_MAX = 4
 KEPT_MAX = 32
 ID_BYTES = 8
 CLIENT_LIFE_S = 3 * 3600.0
-"""The lifetime of the token with which a deployment calls the cluster; it outlasts all steps."""
+"""The lifetime of the token with which a deployment calls the cluster. It outlasts all steps."""
 SETUP = (
     "This node has no ssh key for other machines. Make one for this purpose alone, since jobs can "
     "read it, and authorize it on the machines to add. Then run `peerdisco deploy HOST --offer KEY "
@@ -47,131 +48,136 @@ SETUP = (
 
 
 class DeploymentsApi:
-    """The deployments of this node. Its methods raise ApiError."""
+    """Starts deployments from this node, and tracks their progress. The methods raise ApiError."""
 
     def __init__(
         self, machine: Machine, config: NodeConfig, access: ClientAccess, issuer: Issuer
     ) -> None:
-        self._machine, self._config = machine, config
-        self._access, self._issuer = access, issuer
-        self._known: dict[str, Deployment] = {}
+        self._machine = machine
+        self._config = config
+        self._access = access
+        self._issuer = issuer
+        self._deployments: dict[str, Deployment] = {}
         self._runs: dict[str, DeployRun] = {}
 
     def routes(self) -> tuple[Route, ...]:
         path = "/api/v1/deployments"
         return (
-            Route("GET", path, self._list, Access.ADMIN),
-            Route("POST", path, self._start, Access.ADMIN),
-            Route("GET", f"{path}/{{id}}", self._show, Access.ADMIN),
-            Route("POST", f"{path}/{{id}}/confirm", self._confirm, Access.ADMIN),
+            Route("GET", path, self._handle_list, Access.ADMIN),
+            Route("POST", path, self._handle_start, Access.ADMIN),
+            Route("GET", f"{path}/{{id}}", self._handle_show, Access.ADMIN),
+            Route("POST", f"{path}/{{id}}/confirm", self._handle_confirm, Access.ADMIN),
         )
 
-    async def _list(self, request: web.Request) -> web.Response:
+    async def _handle_list(self, request: web.Request) -> web.Response:
         del request
         return json_response(self.deployments())
 
-    async def _start(self, request: web.Request) -> web.Response:
+    async def _handle_start(self, request: web.Request) -> web.Response:
         return json_response(self.start((await read_json(request, NewDeployment)).host), status=202)
 
-    async def _show(self, request: web.Request) -> web.Response:
+    async def _handle_show(self, request: web.Request) -> web.Response:
         return json_response(self.deployment(request.match_info["id"]))
 
-    async def _confirm(self, request: web.Request) -> web.Response:
+    async def _handle_confirm(self, request: web.Request) -> web.Response:
         fingerprint = (await read_json(request, HostKeyConfirmation)).fingerprint
         return json_response(self.confirm(request.match_info["id"], fingerprint), status=202)
 
     def deployments(self) -> DeploymentList:
-        """Whether and where this node deploys, and its latest deployments."""
+        """Return this node's recent deployments, and the hosts to which it may deploy."""
         if self._machine.deployer is None:
             return DeploymentList(available=False, setup=SETUP)
         return DeploymentList(
             available=True,
             patterns=tuple(map(str, parse_patterns(self._config.deploy_hosts))),
-            deployments=tuple(map(self.deployment, reversed(list(self._known)))),
+            deployments=tuple(map(self.deployment, reversed(list(self._deployments)))),
         )
 
     def deployment(self, name: str) -> Deployment:
-        """The current state of the deployment with this id."""
-        if name not in self._known:
+        """Return the current state of the deployment whose ID is `name`. Raises NotFound."""
+        if name not in self._deployments:
             raise NotFound(
                 f"this node has no deployment {name!r:.40}: another one may have begun it, or this "
                 "one has restarted. Deploying to the host again completes it"
             )
         if run := self._runs.get(name):
-            now = self._known[name] = _progress(self._known[name], *run.poll())
-            if now.state is not DeployState.RUNNING:
+            updated = self._deployments[name] = _apply_output(self._deployments[name], *run.poll())
+            if updated.state is not DeployState.RUNNING:
                 self._runs.pop(name).close()
-        return self._known[name]
+        return self._deployments[name]
 
     def start(self, text: str) -> Deployment:
-        """Begin to deploy to a host; if that is under way, return that deployment."""
-        offer = self.deployments()
-        if not offer.available:
+        """Start deploying to the host in `text`, or return the running deployment to that host."""
+        listing = self.deployments()
+        if not listing.available:
             raise Conflict(SETUP)
         try:
             host = allowed(parse_host(text.strip()), parse_patterns(self._config.deploy_hosts))
         except BadHost as error:
             raise BadRequest(str(error)) from None
         if host is None:
-            raise Forbidden(f"this node deploys only to {', '.join(offer.patterns)}, not to {text}")
-        for one in offer.deployments:
-            if one.host == str(host) and one.state is DeployState.RUNNING:
-                return one
+            raise Forbidden(
+                f"this node deploys only to {', '.join(listing.patterns)}, not to {text}"
+            )
+        for deployment in listing.deployments:
+            if deployment.host == str(host) and deployment.state is DeployState.RUNNING:
+                return deployment
         name = self._machine.entropy(ID_BYTES).hex()
-        new = self._run(Deployment(id=name, host=str(host), started=self._machine.wall_time()))
-        if len(self._known) > KEPT_MAX:
-            del self._known[next(one for one in self._known if one not in self._runs)]
+        new = self._launch(Deployment(id=name, host=str(host), started=self._machine.wall_time()))
+        if len(self._deployments) > KEPT_MAX:
+            del self._deployments[next(key for key in self._deployments if key not in self._runs)]
         return new
 
     def confirm(self, name: str, fingerprint: str) -> Deployment:
-        """Accept a host's unknown ssh key and deploy again, if the key has this fingerprint."""
-        self.deployments()  # updates the count of running deployments
+        """Accept a host's unknown SSH key if it has this fingerprint, and deploy again."""
+        self.deployments()  # This polls all deployments, so that finished ones no longer count.
         waiting = self.deployment(name)
         if waiting.state is not DeployState.UNKNOWN_KEY:
             raise Conflict(f"the deployment to {waiting.host} is not waiting for a confirmation")
         if fingerprint != waiting.fingerprint:
             raise Conflict(f"{waiting.host} has shown another key: {waiting.fingerprint}")
-        again = Deployment(id=name, host=waiting.host, started=waiting.started)
-        return self._run(again, "--accept-host-key", waiting.fingerprint)
+        restarted = Deployment(id=name, host=waiting.host, started=waiting.started)
+        return self._launch(restarted, "--accept-host-key", waiting.fingerprint)
 
-    def _run(self, deployment: Deployment, *options: str) -> Deployment:
+    def _launch(self, deployment: Deployment, *options: str) -> Deployment:
         assert self._machine.deployer is not None
         if len(self._runs) >= RUNNING_MAX:
             raise Conflict(f"this node runs {RUNNING_MAX} deployments already: wait for one")
-        words = [*options, "--keep-options", "--", deployment.host]
-        if self._config.policy != "priority":  # the policy must be the same on all nodes
-            words += ["--policy", self._config.policy]
+        arguments = [*options, "--keep-options", "--", deployment.host]
+        # The scheduling policy must be the same on all nodes.
+        if self._config.policy != "priority":
+            arguments += ["--policy", self._config.policy]
         client = self._issuer.client_string(self._access.issue(TokenKind.CLIENT, CLIENT_LIFE_S)[0])
-        self._runs[deployment.id] = self._machine.deployer.start(words, client)
-        self._known[deployment.id] = deployment
+        self._runs[deployment.id] = self._machine.deployer.start(arguments, client)
+        self._deployments[deployment.id] = deployment
         logger.info("deployment_started id=%s host=%s", deployment.id, deployment.host)
         return deployment
 
 
-def _progress(deployment: Deployment, status: int | None, printed: bytes) -> Deployment:
-    """Update a deployment from the lines that its command has printed."""
+def _apply_output(deployment: Deployment, status: int | None, printed: bytes) -> Deployment:
+    """Update a deployment from its command's output and exit status, which is None until exit."""
     steps: dict[str, DeployStep] = {}
-    said = ""
+    last_message = ""
     for line in printed.decode(errors="replace").splitlines():
         if not line.startswith("{"):
-            said = line.removeprefix("peerdisco: ") or said
-        with suppress(msgspec.MsgspecError):  # skip the summary and incomplete lines
+            last_message = line.removeprefix("peerdisco: ") or last_message
+        with suppress(msgspec.MsgspecError):  # This skips the summary and incomplete lines.
             step = msgspec.json.decode(line, type=DeployStep)
             steps[step.step] = step
-    node = max((one.node for one in steps.values()), default="")
-    now = replace(deployment, steps=tuple(steps.values()), node=node)
+    node = max((step.node for step in steps.values()), default="")
+    updated = replace(deployment, steps=tuple(steps.values()), node=node)
     if status is None:
-        return now
+        return updated
     if status == 0:
-        return replace(now, state=DeployState.DONE)
+        return replace(updated, state=DeployState.DONE)
     for step in steps.values():
         if step.state is DeployState.UNKNOWN_KEY:
-            return replace(now, state=step.state, fingerprint=step.fingerprint)
+            return replace(updated, state=step.state, fingerprint=step.fingerprint)
         if step.state is DeployState.FAILED:
-            return replace(now, state=step.state, error=step.detail)
-    error = said or f"the deployment was ended (status {status}): begin it again"
-    ended = (
-        replace(one, state=DeployState.FAILED) if one.state is DeployState.RUNNING else one
-        for one in now.steps
+            return replace(updated, state=step.state, error=step.detail)
+    error = last_message or f"the deployment was ended (status {status}): begin it again"
+    final_steps = (
+        replace(step, state=DeployState.FAILED) if step.state is DeployState.RUNNING else step
+        for step in updated.steps
     )
-    return replace(now, state=DeployState.FAILED, error=error, steps=tuple(ended))
+    return replace(updated, state=DeployState.FAILED, error=error, steps=tuple(final_steps))

@@ -1,4 +1,8 @@
-"""REST of adding a machine by hand: the lines to run there, and the installer that they fetch."""
+"""The routes for adding a machine by hand.
+
+One route returns the shell commands to run on the new machine. Those commands download the
+installer from the other route.
+"""
 
 from __future__ import annotations
 
@@ -40,7 +44,7 @@ ON_LOOPBACK = (
 
 
 class InstallerApi:
-    """Hands this node's build to the holder of a join token."""
+    """Serves an installer with this node's build to anyone who has a valid join token."""
 
     def __init__(
         self,
@@ -51,38 +55,43 @@ class InstallerApi:
         issuer: Issuer,
         tokens: TokensApi,
     ) -> None:
-        self._machine, self._config, self._identity = machine, config, identity
-        self._access, self._issuer, self._tokens = access, issuer, tokens
-        self._pack = machine.pack_installer
+        self._machine = machine
+        self._config = config
+        self._identity = identity
+        self._access = access
+        self._issuer = issuer
+        self._tokens = tokens
+        self._pack_installer = machine.pack_installer
         self._downloads = 0
 
     def routes(self) -> tuple[Route, ...]:
         return (
-            Route("POST", "/api/v1/join-lines", self._lines, Access.ADMIN),
-            # A join token has no level of access, so the handler checks it.
-            Route("GET", PATH, self._download, Access.PUBLIC),
+            Route("POST", "/api/v1/join-lines", self._handle_join_lines, Access.ADMIN),
+            # A join token grants no access level, so the handler checks the token itself.
+            Route("GET", PATH, self._handle_download, Access.PUBLIC),
         )
 
-    async def _lines(self, request: web.Request) -> web.Response:
+    async def _handle_join_lines(self, request: web.Request) -> web.Response:
         grant, entry = await self._tokens.create(request, TokenKind.JOIN, NewToken())
-        words = self._issuer.join_command(grant).split()[1:]
-        if self._config.policy != "priority":  # the policy must be the same on all nodes
-            words += ["--policy", self._config.policy]
-        lines = shlex.join(["python3", FILE, *words])
+        arguments = self._issuer.join_command(grant).split()[1:]
+        # The scheduling policy must be the same on all nodes.
+        if self._config.policy != "priority":
+            arguments += ["--policy", self._config.policy]
+        command = shlex.join(["python3", FILE, *arguments])
         fetches = not is_loopback(self._config.http_host)
         return json_response(
             JoinLines(
-                lines=f"{self._curl(grant)} &&\n{lines}" if fetches else lines,
+                lines=f"{self._build_curl_command(grant)} &&\n{command}" if fetches else command,
                 fetches=fetches,
-                token=words[1],
+                token=arguments[1],
                 id=entry.id,
                 expires_at=entry.expires_at,
                 notices=(ON_LOOPBACK,) if is_loopback(self._config.advertise[0]) else (),
             )
         )
 
-    def _curl(self, grant: str) -> str:
-        """The download command. curl checks the pinned key first, even with `--insecure`."""
+    def _build_curl_command(self, grant: str) -> str:
+        """Return the download command. curl verifies the pinned key even with `--insecure`."""
         key = browser_key(self._identity.private_key).public_key()
         digest = hashlib.sha256(key.public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo))
         pin = f"sha256//{base64.b64encode(digest.digest()).decode()}"
@@ -92,8 +101,8 @@ class InstallerApi:
             f"  -H 'Authorization: Bearer {grant}'"
         )
 
-    async def _download(self, request: web.Request) -> web.StreamResponse:
-        token = await self._admit(request)
+    async def _handle_download(self, request: web.Request) -> web.StreamResponse:
+        token_id = await self._check_join_token(request)
         response = web.StreamResponse(
             headers={
                 hdrs.CONTENT_TYPE: "application/zip",
@@ -107,25 +116,27 @@ class InstallerApi:
             raise Unavailable(f"this node sends {DOWNLOADS_MAX} installers already: try again soon")
         self._downloads += 1
         try:
-            async with aclosing(self._pack()) as pieces:
+            async with aclosing(self._pack_installer()) as pieces:
                 async for piece in pieces:
                     await response.prepare(request)
                     await response.write(piece)
         except OSError as error:
             if not response.prepared:
                 raise
-            logger.warning("installer_not_sent token=%s error=%s", token, error)
-            if request.transport is not None:  # a short file must not look complete
+            logger.warning("installer_not_sent token=%s error=%s", token_id, error)
+            # A truncated file must not look complete.
+            if request.transport is not None:
                 request.transport.abort()
         else:
-            logger.info("installer_sent token=%s", token)
+            logger.info("installer_sent token=%s", token_id)
         finally:
             self._downloads -= 1
         return response
 
-    async def _admit(self, request: web.Request) -> str:
-        """Check the request's join token, and return its id."""
-        text, now = grant_in(token_of(request)), self._machine.wall_time()
+    async def _check_join_token(self, request: web.Request) -> str:
+        """Return the ID of the request's join token. Raises Forbidden if the token is invalid."""
+        text = grant_in(token_of(request))
+        now = self._machine.wall_time()
         try:
             grant = check_grant(self._identity.secret, JOIN_PURPOSE, text, now)
             await self._access.tokens.check(grant)

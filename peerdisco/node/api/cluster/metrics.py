@@ -1,8 +1,8 @@
-"""REST for monitoring: `/metrics` for Prometheus, and the verdict as a status code.
+"""The routes for monitoring: `/metrics` for Prometheus, and `/api/v1/health` for simple probes.
 
-Both use what this node knows already, so they work during an outage. Only the names of schedules
-are fetched, and only while some need attention. Each label except `zone` and `schedule` has a fixed
-set of values. `docs/reference/metrics.md` lists the metrics.
+Both routes use what this node already knows, so they keep working during an outage. Only the
+schedules are fetched, and only while some of them need attention. Each label except `zone` and
+`schedule` has a fixed set of values. `docs/reference/metrics.md` lists the metrics.
 """
 
 from __future__ import annotations
@@ -35,10 +35,10 @@ SCHEDULES_TIMEOUT_S = 2.0
 
 
 class MetricsApi:
-    """What monitoring systems poll.
+    """Serves the metrics and the health check that monitoring systems poll.
 
     Attributes:
-        usage: Takes a snapshot of this node.
+        usage: Returns a snapshot of this node's counters and gauges.
     """
 
     def __init__(
@@ -53,18 +53,20 @@ class MetricsApi:
 
     def routes(self) -> tuple[Route, ...]:
         return (
-            Route("GET", "/metrics", self._metrics, Access.READ),
-            Route("GET", "/api/v1/health", self._health, Access.READ),
+            Route("GET", "/metrics", self._handle_metrics, Access.READ),
+            Route("GET", "/api/v1/health", self._handle_health, Access.READ),
         )
 
     async def exposition(self) -> bytes:
-        """All metrics in the text format of Prometheus."""
-        # Imported late, since a node that nobody scrapes never needs it.
+        """Return all metrics in Prometheus's text format."""
+        # The import is deferred, because a node that is never scraped does not need it.
         from prometheus_client import CollectorRegistry, generate_latest
 
-        usage, facts = await self.usage(), self._cluster.status()
+        usage = await self.usage()
+        facts = self._cluster.status()
         schedules = await self._find_schedules(facts)
-        registry = CollectorRegistry()  # not the global one: a process may have several nodes
+        # The global registry cannot be used, because one process may run several nodes.
+        registry = CollectorRegistry()
         registry.register(_Collector(usage, facts, self._cluster.members(), schedules))
         return generate_latest(registry)
 
@@ -76,13 +78,13 @@ class MetricsApi:
                     return (await self._list_schedules()).schedules
         return ()
 
-    async def _metrics(self, request: web.Request) -> web.Response:
+    async def _handle_metrics(self, request: web.Request) -> web.Response:
         del request
         headers = {hdrs.CONTENT_TYPE: TEXT_FORMAT, hdrs.CACHE_CONTROL: "no-store"}
         return web.Response(body=await self.exposition(), headers=headers)
 
-    async def _health(self, request: web.Request) -> web.Response:
-        """Respond with the verdict: status 503 if jobs or data are unavailable, else 200."""
+    async def _handle_health(self, request: web.Request) -> web.Response:
+        """Return the cluster's health, with status 503 if any jobs or data are unavailable."""
         del request
         verdict = judge(self._cluster.status(), self._cluster.members())
         return json_response(verdict, status=503 if verdict.level is Level.DANGER else 200)
@@ -90,7 +92,7 @@ class MetricsApi:
 
 @dataclass(frozen=True, eq=False)
 class _Collector:
-    """The metrics of one scrape."""
+    """A Prometheus collector that yields the metrics for one scrape."""
 
     usage: Usage
     facts: ClusterFacts
@@ -98,55 +100,70 @@ class _Collector:
     schedules: Sequence[ScheduleView]
 
     def collect(self) -> Iterator[Metric]:
-        yield from _cluster(self.facts, self.members)
-        yield from _schedules(self.facts, self.schedules)
-        yield from _work(self.usage)
-        yield from _storage(self.usage)
-        yield from _machine(self.usage)
+        yield from _collect_cluster(self.facts, self.members)
+        yield from _collect_schedules(self.facts, self.schedules)
+        yield from _collect_work(self.usage)
+        yield from _collect_storage(self.usage)
+        yield from _collect_machine(self.usage)
 
 
-def _cluster(facts: ClusterFacts, members: Sequence[MemberView]) -> Iterator[Metric]:
-    verdict, states = judge(facts, members), Counter(member.state for member in members)
-    info = _family("node_info", "Always 1; the labels describe this node.")
+def _collect_cluster(facts: ClusterFacts, members: Sequence[MemberView]) -> Iterator[Metric]:
+    verdict = judge(facts, members)
+    states = Counter(member.state for member in members)
+    info = _create_family("node_info", "Always 1; the labels describe this node.")
     labels = {"node": facts.name, "cluster_id": facts.cluster, "version": facts.version}
     info.add_sample(info.name, labels, 1)
     yield info
-    yield _by(
+    yield _build_labelled_metric(
         "state",
         "members",
         "Nodes of the cluster, as this node sees them.",
         {state.value: states[state] for state in MemberState},
     )
-    permanent = sum(not one.ephemeral and one.state is not MemberState.LEFT for one in members)
-    yield _one("lasting_members", "Permanent nodes that have not left.", permanent)
-    yield _by(
+    permanent = sum(
+        not member.ephemeral and member.state is not MemberState.LEFT for member in members
+    )
+    yield _build_metric("lasting_members", "Permanent nodes that have not left.", permanent)
+    yield _build_labelled_metric(
         "level",
         "verdict",
         "1 for the level of this node's verdict on the cluster, else 0.",
         {level.value: level is verdict.level for level in Level},
     )
-    yield _one("can_lose_nodes", "Nodes that may fail without a loss.", verdict.can_lose)
-    yield _one("fewest_copies", "Copies of the rarest file on responding nodes.", verdict.copies)
-    yield _one("raft_groups_unavailable", "Groups known to lack a majority.", len(facts.stuck))
+    yield _build_metric("can_lose_nodes", "Nodes that may fail without a loss.", verdict.can_lose)
+    yield _build_metric(
+        "fewest_copies", "Copies of the rarest file on responding nodes.", verdict.copies
+    )
+    yield _build_metric(
+        "raft_groups_unavailable", "Groups known to lack a majority.", len(facts.stuck)
+    )
     zones = sorted({*(member.zone for member in members), *facts.lost_zones})
-    yield _by(
+    yield _build_labelled_metric(
         "zone",
         "zone_lost",
         "1 if all storage nodes of the zone are down, else 0.",
         {zone: zone in facts.lost_zones for zone in zones},
     )
-    yield _one(
+    yield _build_metric(
         "notifications_undelivered",
         "Messages for the webhook that have failed or were given up.",
         facts.undelivered_notifications,
     )
 
 
-def _schedules(facts: ClusterFacts, schedules: Sequence[ScheduleView]) -> Iterator[Metric]:
-    yield _one("schedules_failed", "Schedules whose latest run failed.", facts.failed_schedules)
-    yield _one("schedules_overdue", "Schedules that are late or blocked.", facts.overdue_schedules)
-    yield _one("schedules_held", "Schedules that wait for a decision.", facts.held_schedules)
-    problems = _family("schedule_problem", "1 for each schedule that is failed, overdue or held.")
+def _collect_schedules(facts: ClusterFacts, schedules: Sequence[ScheduleView]) -> Iterator[Metric]:
+    yield _build_metric(
+        "schedules_failed", "Schedules whose latest run failed.", facts.failed_schedules
+    )
+    yield _build_metric(
+        "schedules_overdue", "Schedules that are late or blocked.", facts.overdue_schedules
+    )
+    yield _build_metric(
+        "schedules_held", "Schedules that wait for a decision.", facts.held_schedules
+    )
+    problems = _create_family(
+        "schedule_problem", "1 for each schedule that is failed, overdue or held."
+    )
     for view in schedules:
         states = {
             "failed": view.error and not view.paused,
@@ -158,10 +175,10 @@ def _schedules(facts: ClusterFacts, schedules: Sequence[ScheduleView]) -> Iterat
     yield problems
 
 
-def _work(usage: Usage) -> Iterator[Metric]:
-    yield _one("slots", "Slots for tasks.", usage.slots)
-    yield _one("slots_busy", "Slots that tasks have now.", usage.slots_busy)
-    yield _by(
+def _collect_work(usage: Usage) -> Iterator[Metric]:
+    yield _build_metric("slots", "Slots for tasks.", usage.slots)
+    yield _build_metric("slots_busy", "Slots that tasks have now.", usage.slots_busy)
+    yield _build_labelled_metric(
         "outcome",
         "task_attempts_total",
         "Attempts of tasks that have ended here.",
@@ -171,79 +188,99 @@ def _work(usage: Usage) -> Iterator[Metric]:
             "failed_permanently": usage.attempts_failed_permanently,
         },
     )
-    yield _one("task_read_bytes_total", "Input of successful attempts.", usage.read_bytes)
-    yield _one("shuffle_bytes_total", "Output of tasks for later stages.", usage.shuffled_bytes)
-    yield _one("result_bytes_total", "Output of the last stages of jobs.", usage.result_bytes)
-    yield _one("jobs_active", "Unfinished jobs that this node coordinates.", usage.jobs_active)
-    yield _by(
+    yield _build_metric("task_read_bytes_total", "Input of successful attempts.", usage.read_bytes)
+    yield _build_metric(
+        "shuffle_bytes_total", "Output of tasks for later stages.", usage.shuffled_bytes
+    )
+    yield _build_metric(
+        "result_bytes_total", "Output of the last stages of jobs.", usage.result_bytes
+    )
+    yield _build_metric(
+        "jobs_active", "Unfinished jobs that this node coordinates.", usage.jobs_active
+    )
+    yield _build_labelled_metric(
         "outcome",
         "jobs_ended_total",
         "Jobs that have ended while this node coordinated them.",
         {"succeeded": usage.jobs_ready, "failed": usage.jobs_dead, "killed": usage.jobs_killed},
     )
-    yield _one(
+    yield _build_metric(
         "raft_elections_won_total", "Times that this node replaced a leader.", usage.elections_won
     )
 
 
-def _storage(usage: Usage) -> Iterator[Metric]:
-    yield _one("disk_size_bytes", "Size of the data's file system.", usage.disk_bytes)
-    yield _one("disk_free_bytes", "Disk space that is left for data.", usage.disk_free_bytes)
-    yield _by(
+def _collect_storage(usage: Usage) -> Iterator[Metric]:
+    yield _build_metric("disk_size_bytes", "Size of the data's file system.", usage.disk_bytes)
+    yield _build_metric(
+        "disk_free_bytes", "Disk space that is left for data.", usage.disk_free_bytes
+    )
+    yield _build_labelled_metric(
         "state",
         "disk_state",
         "1 for the state of this node's disk space, else 0.",
         {state.value: state == usage.disk_state for state in SpaceState},
     )
-    yield _one("stored_bytes_total", "Copies of blobs written here.", usage.stored_bytes)
-    yield _one("repair_pending_blobs", "Copies that repair has yet to send.", usage.repair_blobs)
-    yield _one("repair_pending_bytes", "Bytes that repair has yet to send.", usage.repair_bytes)
-    yield _one("repair_sent_bytes_total", "Copies that repair has sent.", usage.repaired_bytes)
-    yield _one("corrupt_blobs", "Corrupt copies that are not replaced yet.", usage.corrupt_blobs)
+    yield _build_metric("stored_bytes_total", "Copies of blobs written here.", usage.stored_bytes)
+    yield _build_metric(
+        "repair_pending_blobs", "Copies that repair has yet to send.", usage.repair_blobs
+    )
+    yield _build_metric(
+        "repair_pending_bytes", "Bytes that repair has yet to send.", usage.repair_bytes
+    )
+    yield _build_metric(
+        "repair_sent_bytes_total", "Copies that repair has sent.", usage.repaired_bytes
+    )
+    yield _build_metric(
+        "corrupt_blobs", "Corrupt copies that are not replaced yet.", usage.corrupt_blobs
+    )
 
 
-def _machine(usage: Usage) -> Iterator[Metric]:
-    yield _one("start_time_seconds", "When this node started, since the epoch.", usage.started_at)
-    yield _by(
+def _collect_machine(usage: Usage) -> Iterator[Metric]:
+    yield _build_metric(
+        "start_time_seconds", "When this node started, since the epoch.", usage.started_at
+    )
+    yield _build_labelled_metric(
         "of",
         "cpu_seconds_total",
         "CPU time of the daemon, and of the processes of its tasks, ended ones included.",
         {"node": usage.node_cpu_s, "tasks": usage.tasks_cpu_s},
     )
-    yield _by(
+    yield _build_labelled_metric(
         "of",
         "resident_memory_bytes",
         "Memory of the daemon, and the sum over the processes of its tasks.",
         {"node": usage.node_memory_bytes, "tasks": usage.tasks_memory_bytes},
     )
-    yield _one("machine_cpus", "Logical CPUs of the machine.", usage.cpus)
-    yield _one("machine_memory_bytes", "Memory of the machine.", usage.memory_bytes)
-    yield _one(
+    yield _build_metric("machine_cpus", "Logical CPUs of the machine.", usage.cpus)
+    yield _build_metric("machine_memory_bytes", "Memory of the machine.", usage.memory_bytes)
+    yield _build_metric(
         "machine_memory_available_bytes",
         "Memory of the machine that programs can still get.",
         usage.memory_available_bytes,
     )
-    yield _one(
+    yield _build_metric(
         "event_loop_lag_seconds", "Longest delay of a timer in the last minute.", usage.loop_lag_s
     )
 
 
-def _one(name: str, meaning: str, value: float) -> Metric:
-    family = _family(name, meaning)
+def _build_metric(name: str, help_text: str, value: float) -> Metric:
+    family = _create_family(name, help_text)
     family.add_sample(f"peerdisco_{name}", {}, value)
     return family
 
 
-def _by(label: str, name: str, meaning: str, values: Mapping[str, float]) -> Metric:
-    family = _family(name, meaning)
+def _build_labelled_metric(
+    label: str, name: str, help_text: str, values: Mapping[str, float]
+) -> Metric:
+    family = _create_family(name, help_text)
     for key, value in values.items():
         family.add_sample(f"peerdisco_{name}", {label: key}, value)
     return family
 
 
-def _family(name: str, meaning: str) -> Metric:
+def _create_family(name: str, help_text: str) -> Metric:
     """Create a metric family: a counter if the name ends in `_total`, else a gauge."""
     from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily
 
     kind = CounterMetricFamily if name.endswith("_total") else GaugeMetricFamily
-    return kind(f"peerdisco_{name}", meaning)
+    return kind(f"peerdisco_{name}", help_text)

@@ -1,4 +1,4 @@
-"""REST of single nodes: pause and resume, and their slots."""
+"""The routes that pause and resume a node, and that change its number of slots."""
 
 from __future__ import annotations
 
@@ -14,11 +14,11 @@ from peerdisco_webui.http.routes import Route
 from peerdisco_webui.http.security import Access
 from peerdisco_webui.http.wire import json_response, read_json
 
-BY_HAND = "paused by an operator"
+DEFAULT_REASON = "paused by an operator"
 
 
 class NodesApi:
-    """The nodes of the cluster, which any of them can pause."""
+    """Forwards an operator's requests to any node of the cluster. The methods raise ApiError."""
 
     def __init__(self, cluster: ClusterApi, pauses: Pauses, slots: Slots) -> None:
         self._cluster = cluster
@@ -28,20 +28,20 @@ class NodesApi:
     def routes(self) -> tuple[Route, ...]:
         node = "/api/v1/nodes/{name}"
         return (
-            Route("POST", f"{node}/pause", self._pause, Access.ADMIN),
-            Route("POST", f"{node}/resume", self._resume, Access.ADMIN),
-            Route("POST", f"{node}/slots", self._set_slots, Access.ADMIN),
+            Route("POST", f"{node}/pause", self._handle_pause, Access.ADMIN),
+            Route("POST", f"{node}/resume", self._handle_resume, Access.ADMIN),
+            Route("POST", f"{node}/slots", self._handle_set_slots, Access.ADMIN),
         )
 
-    async def _pause(self, request: web.Request) -> web.Response:
-        wanted = await read_json(request, PauseRequest) if request.can_read_body else PauseRequest()
-        await self._cluster.refresh()  # the response shows how many tasks still run
-        return json_response(await self.pause(request.match_info["name"], wanted.reason))
+    async def _handle_pause(self, request: web.Request) -> web.Response:
+        body = await read_json(request, PauseRequest) if request.can_read_body else PauseRequest()
+        await self._cluster.refresh()  # The response shows how many tasks are still running.
+        return json_response(await self.pause(request.match_info["name"], body.reason))
 
-    async def _resume(self, request: web.Request) -> web.Response:
+    async def _handle_resume(self, request: web.Request) -> web.Response:
         return json_response(await self.resume(request.match_info["name"]))
 
-    async def _set_slots(self, request: web.Request) -> web.Response:
+    async def _handle_set_slots(self, request: web.Request) -> web.Response:
         slots = (await read_json(request, SlotsRequest)).slots
         if not 1 <= slots <= SLOTS_MAX:
             raise BadRequest(
@@ -50,20 +50,20 @@ class NodesApi:
         return json_response(await self.set_slots(request.match_info["name"], slots))
 
     async def pause(self, name: str, reason: str = "") -> MemberView:
-        """Give a node no new tasks; those that it runs continue."""
+        """Stop assigning new tasks to a node. Its running tasks continue."""
         reason = reason.strip()[:REASON_BYTES_MAX]
         if not reason.isprintable():
             raise BadRequest(
                 f"invalid reason {reason[:40]!r}: use printable characters, in one line"
             )
-        return await self._order(name, reason or BY_HAND)
+        return await self._set_pause(name, reason or DEFAULT_REASON)
 
     async def resume(self, name: str) -> MemberView:
-        return await self._order(name, "")
+        return await self._set_pause(name, "")
 
     async def set_slots(self, name: str, slots: int) -> MemberView:
-        """Set how many tasks a node runs at once; running tasks continue."""
-        node = self._living(name)
+        """Set how many tasks a node runs at once. Its running tasks continue."""
+        node = self._find_living(name)
         try:
             await self._slots.order(node.id, slots)
         except OSError as error:
@@ -73,21 +73,25 @@ class NodesApi:
             ) from error
         return msgspec.structs.replace(node, slots=slots)
 
-    async def _order(self, name: str, reason: str) -> MemberView:
-        node = self._living(name)
+    async def _set_pause(self, name: str, reason: str) -> MemberView:
+        node = self._find_living(name)
         try:
             await self._pauses.order(node.id, reason)
         except OSError as error:
             raise Unavailable(f"node {node.name}: {error or 'no response'}") from error
         return msgspec.structs.replace(node, paused=reason)
 
-    def _living(self, name: str) -> MemberView:
+    def _find_living(self, name: str) -> MemberView:
         node = self.find(name)
         if node.state not in (MemberState.ALIVE, MemberState.SUSPECT):
             raise Unavailable(f"node {node.name} is not responding, and runs no tasks")
         return node
 
     def find(self, name: str) -> MemberView:
+        """Return the member with this ID or name, preferring one that is not dead.
+
+        Raises NotFound if no member matches, and BadRequest if the name is ambiguous.
+        """
         found = [node for node in self._cluster.members() if name in (node.id, node.name)]
         living = [node for node in found if node.state is not MemberState.DEAD]
         if not found:

@@ -1,4 +1,4 @@
-"""REST of the Raft groups: inspect them, and recover one that permanently lost its majority."""
+"""The routes that inspect Raft groups, and recover a group that has lost its majority for good."""
 
 from __future__ import annotations
 
@@ -25,11 +25,11 @@ from peerdisco_webui.http.wire import json_response, read_json
 
 
 class RaftApi:
-    """The Raft groups of the whole cluster.
+    """Inspects and recovers the Raft groups of the whole cluster.
 
     Args:
-        groups: Collects the groups of all nodes.
-        name_of: Returns the display name of a node id.
+        groups: Collects the state of the groups from all nodes.
+        name_of: Returns the display name for a node ID.
     """
 
     def __init__(self, groups: Inspector, name_of: Callable[[str], str]) -> None:
@@ -39,78 +39,86 @@ class RaftApi:
     def routes(self) -> tuple[Route, ...]:
         group = "/api/v1/raft/{name}"
         return (
-            Route("GET", "/api/v1/raft", self._list, Access.READ),
-            Route("GET", group, self._show, Access.READ),
-            Route("POST", f"{group}/recover", self._recover, Access.ADMIN),
+            Route("GET", "/api/v1/raft", self._handle_list, Access.READ),
+            Route("GET", group, self._handle_show, Access.READ),
+            Route("POST", f"{group}/recover", self._handle_recover, Access.ADMIN),
         )
 
-    async def _list(self, request: web.Request) -> web.Response:
+    async def _handle_list(self, request: web.Request) -> web.Response:
         del request
         return json_response(await self.list())
 
-    async def _show(self, request: web.Request) -> web.Response:
+    async def _handle_show(self, request: web.Request) -> web.Response:
         return json_response(await self.show(request.match_info["name"]))
 
-    async def _recover(self, request: web.Request) -> web.Response:
-        order = await read_json(request, Recover)
+    async def _handle_recover(self, request: web.Request) -> web.Response:
+        body = await read_json(request, Recover)
         name = request.match_info["name"]
-        return json_response(await self.recover(name, order.keep, confirmed=order.confirmed))
+        return json_response(await self.recover(name, body.keep, confirmed=body.confirmed))
 
     async def list(self) -> GroupList:
-        """All groups that have a member on a responding node, by name."""
+        """List all groups that have a member on a responding node."""
         found = await self._groups.all()
-        return GroupList(groups=tuple(self._view(name, each) for name, each in found.items()))
+        return GroupList(
+            groups=tuple(self._describe_group(name, group) for name, group in found.items())
+        )
 
     async def show(self, name: str) -> GroupDetail:
-        """One group, as its responding members see it."""
+        """Return the state of a group, as reported by its responding members."""
         group = await self._groups.one(name)
         if not group.reports:
-            raise self._unknown(name, group)
-        newest, reports = group.newest, group.reports
+            raise self._build_not_found(name, group)
+        newest = group.newest
+        reports = group.reports
         nodes = dict.fromkeys((*newest.voters, *newest.outgoing, *newest.learners, *reports))
         match = reports[group.leader].match if group.leader else {}
-        forced = group.recovery
+        recovery = group.recovery
         return GroupDetail(
-            **msgspec.structs.asdict(self._view(name, group)),
+            **msgspec.structs.asdict(self._describe_group(name, group)),
             members=tuple(
-                self._member(node, reports.get(node), newest, match.get(node, -1)) for node in nodes
+                self._describe_member(node, reports.get(node), newest, match.get(node, -1))
+                for node in nodes
             ),
-            election=self._election(reports),
+            election=self._describe_last_election(reports),
             era=newest.recoveries,
-            recovery="" if forced is None else describe_recovery(forced, self._name_of),
+            recovery="" if recovery is None else describe_recovery(recovery, self._name_of),
         )
 
     async def recover(self, name: str, keep: str, *, confirmed: bool) -> Recovery:
-        """Make one node the only member of a group without a majority.
+        """Make the node `keep` the only member of a group that has lost its majority.
 
-        Unless confirmed, only describe the consequences. Conflict if the group has a majority, or
-        if another member has a longer log.
+        Without `confirmed`, this only describes the consequences. Raises Conflict if the group
+        still has a majority, or if another member has a longer log.
         """
         group = await self._groups.one(name)
         if not group.reports and name not in self._groups.rebuilders:
-            raise self._unknown(name, group)
-        kept = self._find(keep, group.reports or self._groups.alive())
-        if group.reports and (objection := group.objection(kept, self._name_of)):
-            raise Conflict(objection)
+            raise self._build_not_found(name, group)
+        kept = self._find_node_id(keep, group.reports or self._groups.alive())
+        if group.reports:
+            objection = group.objection(kept, self._name_of)
+            if objection:
+                raise Conflict(objection)
         try:
-            done = await self._groups.recover(name, kept, confirmed=confirmed)
+            recovery = await self._groups.recover(name, kept, confirmed=confirmed)
         except Dropped as error:
             raise Conflict(error.reason) from None
         return Recovery(
             name=name,
             kept=self._name_of(kept),
-            consequence=describe_recovery(done, self._name_of),
+            consequence=describe_recovery(recovery, self._name_of),
             done=confirmed,
         )
 
-    def _view(self, name: str, group: Overview) -> GroupView:
-        newest, leader = group.newest, group.leader
-        silent, stuck = group.silent
-        state, detail = GroupState.LED, ""
+    def _describe_group(self, name: str, group: Overview) -> GroupView:
+        newest = group.newest
+        leader = group.leader
+        silent, is_stuck = group.silent
+        state = GroupState.LED
+        detail = ""
         if not leader:
-            state = GroupState.STUCK if stuck else GroupState.ELECTING
+            state = GroupState.STUCK if is_stuck else GroupState.ELECTING
         if silent:
-            names = self._names(silent)
+            names = self._join_names(silent)
             verb = "is" if len(silent) == 1 else "are"
             detail = f"{len(silent)} of {len(newest.voters)} voters {verb} not responding: {names}"
         if state is GroupState.STUCK:
@@ -127,8 +135,8 @@ class RaftApi:
             voters=tuple(map(self._name_of, newest.voters)),
         )
 
-    def _member(
-        self, node: str, seen: MemberReport | None, newest: MemberReport, match: int
+    def _describe_member(
+        self, node: str, report: MemberReport | None, newest: MemberReport, match: int
     ) -> GroupMember:
         parts = {
             "voter": newest.voters,
@@ -137,26 +145,28 @@ class RaftApi:
         }
         part = next((part for part, nodes in parts.items() if node in nodes), "none")
         name = self._name_of(node)
-        if seen is None:
+        if report is None:
             return GroupMember(node=name, id=node, part=part, role="silent", match=match)
         return GroupMember(
             node=name,
             id=node,
             part=part,
-            role=seen.role if seen.takes_part else "given up",
-            term=seen.term,
-            last=seen.last,
-            commit=seen.commit,
-            applied=seen.applied,
-            snapshot=seen.snapshot,
+            role=report.role if report.takes_part else "given up",
+            term=report.term,
+            last=report.last,
+            commit=report.commit,
+            applied=report.applied,
+            snapshot=report.snapshot,
             match=match,
         )
 
-    def _election(self, reports: Mapping[str, MemberReport]) -> ElectionView | None:
-        stood = [(one.election_term, node) for node, one in reports.items() if one.election_term]
-        if not stood:
+    def _describe_last_election(self, reports: Mapping[str, MemberReport]) -> ElectionView | None:
+        candidacies = [
+            (report.election_term, node) for node, report in reports.items() if report.election_term
+        ]
+        if not candidacies:
             return None
-        term, node = max(stood)
+        term, node = max(candidacies)
         return ElectionView(
             node=self._name_of(node),
             term=term,
@@ -164,15 +174,15 @@ class RaftApi:
             seconds_ago=reports[node].election_age_s,
         )
 
-    def _unknown(self, name: str, group: Overview) -> NotFound:
+    def _build_not_found(self, name: str, group: Overview) -> NotFound:
         reason = f"no reachable node is a member of group {name}"
         if group.damaged:
-            reason += f" with a readable log; damaged on: {self._names(group.damaged)}"
+            reason += f" with a readable log; damaged on: {self._join_names(group.damaged)}"
         if name in self._groups.rebuilders:
             reason += f"; to recreate the group, run peerdisco raft recover {name} --keep NODE"
         return NotFound(reason)
 
-    def _find(self, keep: str, nodes: Collection[str]) -> str:
+    def _find_node_id(self, keep: str, nodes: Collection[str]) -> str:
         found = [node for node in nodes if keep in (node, self._name_of(node))]
         if len(found) == 1:
             return found[0]
@@ -180,5 +190,5 @@ class RaftApi:
         problem = "matches several members, so use the id" if found else "is not a reachable member"
         raise BadRequest(f"{keep} {problem}; reachable members: {members}")
 
-    def _names(self, nodes: Sequence[str]) -> str:
+    def _join_names(self, nodes: Sequence[str]) -> str:
         return ", ".join(map(self._name_of, nodes))

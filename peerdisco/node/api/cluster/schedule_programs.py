@@ -7,7 +7,7 @@ from contextlib import suppress
 
 from peerdisco import jobpack
 from peerdisco.messages import GPU, JobSpec
-from peerdisco.node.api.masking import masked
+from peerdisco.node.api.masking import mask_credentials
 from peerdisco.node.coordination.ports import Ports
 from peerdisco.spec.variables import MissingSecret
 from peerdisco_common.bounded import BoundedDict
@@ -20,7 +20,7 @@ DESCRIBED_PACKS_MAX = 256
 
 
 class SchedulePrograms:
-    """The job packs of schedules. The methods may raise StorageError."""
+    """Stores and reads the job packs that schedules run. The methods may raise StorageError."""
 
     def __init__(self, ports: Ports, entropy: Callable[[int], bytes]) -> None:
         self._ports = ports
@@ -83,7 +83,7 @@ def _list_run_options(spec: JobSpec) -> Iterator[tuple[str, str]]:
         "timeout": f"{options.timeout_s:.15g}" if options.timeout_s else "",
         "retries": "" if options.retries is None else str(options.retries),
     }
-    return ((name, masked(value)) for name, value in described.items() if value)
+    return ((name, mask_credentials(value)) for name, value in described.items() if value)
 
 
 def _format_memory(size: int) -> str:

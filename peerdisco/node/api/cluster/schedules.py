@@ -12,8 +12,8 @@ from msgspec.structs import replace
 from peerdisco.messages import JobSpec
 from peerdisco.node.access.client_access import ClientAccess
 from peerdisco.node.api.cluster.schedule_programs import SchedulePrograms
-from peerdisco.node.api.failures import translated
-from peerdisco.node.api.masking import masked
+from peerdisco.node.api.failures import translate_storage_errors
+from peerdisco.node.api.masking import mask_credentials
 from peerdisco.node.schedules import core, requests
 from peerdisco.node.schedules.core import Now
 from peerdisco.node.schedules.cron import load_zone, next_due
@@ -49,7 +49,7 @@ Change = Callable[[Schedule, Now], Schedule]
 
 
 class SchedulesApi:
-    """The routes of the cluster's schedules."""
+    """Lists, adds, changes and removes the cluster's schedules."""
 
     def __init__(
         self, scheduler: Scheduler, access: ClientAccess, entropy: Callable[[int], bytes]
@@ -63,21 +63,21 @@ class SchedulesApi:
     def routes(self) -> tuple[Route, ...]:
         schedule = "/api/v1/schedules/{name}"
         return (
-            Route("GET", "/api/v1/schedules", self._list, Access.READ),
-            Route("GET", schedule, self._show, Access.READ),
-            Route("PUT", schedule, self._add, Access.WRITE),
-            Route("DELETE", schedule, self._remove, Access.WRITE),
-            Route("POST", f"{schedule}/pause", self._pause, Access.WRITE),
-            Route("POST", f"{schedule}/resume", self._resume, Access.WRITE),
-            Route("POST", f"{schedule}/trigger", self._trigger, Access.WRITE),
-            Route("POST", f"{schedule}/resolve", self._resolve, Access.WRITE),
-            Route("POST", f"{schedule}/backfill", self._backfill, Access.WRITE),
-            Route("POST", f"{schedule}/rollback", self._roll_back, Access.WRITE),
+            Route("GET", "/api/v1/schedules", self._handle_list, Access.READ),
+            Route("GET", schedule, self._handle_show, Access.READ),
+            Route("PUT", schedule, self._handle_add, Access.WRITE),
+            Route("DELETE", schedule, self._handle_remove, Access.WRITE),
+            Route("POST", f"{schedule}/pause", self._handle_pause, Access.WRITE),
+            Route("POST", f"{schedule}/resume", self._handle_resume, Access.WRITE),
+            Route("POST", f"{schedule}/trigger", self._handle_trigger, Access.WRITE),
+            Route("POST", f"{schedule}/resolve", self._handle_resolve, Access.WRITE),
+            Route("POST", f"{schedule}/backfill", self._handle_backfill, Access.WRITE),
+            Route("POST", f"{schedule}/rollback", self._handle_roll_back, Access.WRITE),
         )
 
     async def list(self) -> SchedulePage:
         """Return all schedules. Raises ApiError."""
-        with translated("the schedules"):
+        with translate_storage_errors("the schedules"):
             schedules = await self._store.read()
             if not schedules:
                 return SchedulePage(schedules=())
@@ -92,61 +92,63 @@ class SchedulesApi:
     async def show(self, name: str) -> ScheduleView:
         """Return one schedule, including the options of its program. Raises ApiError."""
         schedule = await self._read(name)
-        with translated("the schedules"):
+        with translate_storage_errors("the schedules"):
             view = _describe(name, schedule, await self._scheduler.now())
         return replace(view, options=await self._programs.list_options(schedule.definition.pack))
 
     async def _read(self, name: str) -> Schedule:
-        with translated("the schedules"):
+        with translate_storage_errors("the schedules"):
             return _require(name, (await self._store.read()).get(name))
 
-    async def _list(self, _request: web.Request) -> web.Response:
+    async def _handle_list(self, _request: web.Request) -> web.Response:
         return json_response(await self.list())
 
-    async def _show(self, request: web.Request) -> web.Response:
-        return json_response(await self.show(_name_in(request)))
+    async def _handle_show(self, request: web.Request) -> web.Response:
+        return json_response(await self.show(_parse_name(request)))
 
-    async def _pause(self, request: web.Request) -> web.Response:
+    async def _handle_pause(self, request: web.Request) -> web.Response:
         reason = f"by {caller_of(request).user}"
         return await self._change(request, "paused", lambda old, _: requests.pause(old, reason))
 
-    async def _resume(self, request: web.Request) -> web.Response:
+    async def _handle_resume(self, request: web.Request) -> web.Response:
         return await self._change(request, "resumed", lambda old, _: replace(old, paused=""))
 
-    async def _trigger(self, request: web.Request) -> web.Response:
-        """Request a run. A retry with the same `id` in its query requests no second run."""
+    async def _handle_trigger(self, request: web.Request) -> web.Response:
+        """Request a run. A retry with the same query parameter `id` does not start a second run."""
         return await self._change(
-            request, "triggered", lambda old, now: requests.trigger(old, _id_in(request), now)
+            request,
+            "triggered",
+            lambda old, now: requests.trigger(old, _parse_request_id(request), now),
         )
 
-    async def _backfill(self, request: web.Request) -> web.Response:
-        wanted = await read_json(request, Backfill)
+    async def _handle_backfill(self, request: web.Request) -> web.Response:
+        body = await read_json(request, Backfill)
         self._require_upgrade("backfills")
-        if not wanted.since:
+        if not body.since:
             raise BadRequest("the interval of a backfill must start after 1970-01-01T00:00Z")
-        if wanted.since >= wanted.until:
+        if body.since >= body.until:
             raise BadRequest("the interval of a backfill must start before its end")
 
         def add_backfill(old: Schedule, now: Now) -> Schedule:
-            if wanted.until > now.latest + core.FUTURE_S_MAX:
+            if body.until > now.latest + core.FUTURE_S_MAX:
                 raise BadRequest("the interval of a backfill must not end in the future")
-            interval = Interval(wanted.since, wanted.until)
-            return requests.backfill(old, interval, now, is_confirmed=wanted.confirmed)
+            interval = Interval(body.since, body.until)
+            return requests.backfill(old, interval, now, is_confirmed=body.confirmed)
 
         return await self._change_once(request, "backfilled", add_backfill)
 
-    async def _resolve(self, request: web.Request) -> web.Response:
-        wanted = await read_json(request, Resolution)
-        run = wanted.run
-        schedule = await self._read(_name_in(request))
-        if wanted.decision is Decision.UNDO and not _is_retry(request, schedule):
+    async def _handle_resolve(self, request: web.Request) -> web.Response:
+        body = await read_json(request, Resolution)
+        run = body.run
+        schedule = await self._read(_parse_name(request))
+        if body.decision is Decision.UNDO and not _is_retry(request, schedule):
             hold = requests.require_hold(schedule, run)
-            await self._undo(_name_in(request), hold, caller_of(request).user)
+            await self._undo(_parse_name(request), hold, caller_of(request).user)
             run = hold.run
         return await self._change_once(
             request,
-            f"resolved decision={wanted.decision}",
-            lambda old, now: requests.resolve(old, wanted.decision, run, now),
+            f"resolved decision={body.decision}",
+            lambda old, now: requests.resolve(old, body.decision, run, now),
         )
 
     async def _undo(self, name: str, hold: Hold, user: str) -> None:
@@ -154,7 +156,7 @@ class SchedulesApi:
         undo = Undo(self._ports.tags, hold)
         has_begun = hold.is_undoing
         try:
-            with translated("the run's tables"):
+            with translate_storage_errors("the run's tables"):
                 await undo.check()
                 await self._store.change(
                     name, lambda old: requests.begin_undo(_require(name, old), hold.run)
@@ -169,27 +171,27 @@ class SchedulesApi:
                 "interval again, remove the run's rows yourself, and then use --repeat"
             ) from None
 
-    async def _roll_back(self, request: web.Request) -> web.Response:
+    async def _handle_roll_back(self, request: web.Request) -> web.Response:
         """Return to the previous program. A second rollback returns to the newer program."""
-        name = _name_in(request)
+        name = _parse_name(request)
         schedule = await self._read(name)
         if _is_retry(request, schedule):
             return json_response(await self.show(name))
         if not schedule.previous_tag:
             raise Conflict(f"the schedule {name} has no previous program")
-        with translated("the previous program"):
+        with translate_storage_errors("the previous program"):
             pack = await self._programs.find_pack(schedule.previous_tag)
             spec = await self._programs.check(pack, is_paused=bool(schedule.paused))
 
         def roll_back(old: Schedule, _now: Now) -> Schedule:
             if old.previous_tag != schedule.previous_tag:
                 raise Conflict(f"somebody has just changed the program of {name}. Check it first")
-            changed = requests.roll_back(old, pack, _command_of(spec), spec.owner)
-            return replace(changed, token=self._token_id(request))
+            changed = requests.roll_back(old, pack, _shorten_command(spec), spec.owner)
+            return replace(changed, token=self._find_token_id(request))
 
         return await self._change_once(request, "rolled_back", roll_back)
 
-    async def _remove(self, request: web.Request) -> web.Response:
+    async def _handle_remove(self, request: web.Request) -> web.Response:
         def remove(old: Schedule, _now: Now) -> Schedule:
             return replace(requests.pause(old, "removed"), is_removed=True)
 
@@ -201,13 +203,15 @@ class SchedulesApi:
         def change_once(old: Schedule, now: Now) -> Schedule:
             if _is_retry(request, old):
                 return old
-            return replace(change(old, now), request_id=_id_in(request))
+            return replace(change(old, now), request_id=_parse_request_id(request))
 
         return await self._change(request, action, change_once)
 
     async def _change(self, request: web.Request, action: str, change: Change) -> web.Response:
-        name, user = _name_in(request), caller_of(request).user
-        with translated("the schedules"):
+        """Apply a change to the requested schedule, log it as `action`, and build the response."""
+        name = _parse_name(request)
+        user = caller_of(request).user
+        with translate_storage_errors("the schedules"):
             now = await self._scheduler.now()
             schedule = await self._store.change(name, lambda old: change(_require(name, old), now))
         assert schedule is not None
@@ -219,23 +223,24 @@ class SchedulesApi:
         options = await self._programs.list_options(schedule.definition.pack)
         return json_response(replace(_describe(name, schedule, now), options=options))
 
-    async def _add(self, request: web.Request) -> web.Response:
+    async def _handle_add(self, request: web.Request) -> web.Response:
         """Add or replace a schedule. Repeating a request is harmless."""
-        name, user = _name_in(request), caller_of(request).user
-        wanted = await read_json(request, NewSchedule)
+        name = _parse_name(request)
+        user = caller_of(request).user
+        body = await read_json(request, NewSchedule)
         if not supports(common_wire(self._ports.members.wires()), Feature.RUNS):
             raise Conflict("schedules need peerdisco 0.6.0 on all nodes. Finish the upgrade")
-        if _complete_policy(wanted, None) != Policy() or wanted.held_run:
+        if _complete_policy(body, None) != Policy() or body.held_run:
             self._require_upgrade("these options")
-        with translated("the schedules"):
+        with translate_storage_errors("the schedules"):
             now = await self._scheduler.now()
-            wanted = _complete_timing(wanted, (await self._store.read()).get(name), now)
-            spec = await self._programs.check(wanted.pack, is_paused=wanted.paused)
-            new = await self._prepare(name, wanted, spec, now)
-            paused = f"by {user}" if wanted.paused else ""
-            new = replace(new, token=self._token_id(request), paused=paused)
+            body = _complete_timing(body, (await self._store.read()).get(name), now)
+            spec = await self._programs.check(body.pack, is_paused=body.paused)
+            new = await self._prepare(name, body, spec, now)
+            paused = f"by {user}" if body.paused else ""
+            new = replace(new, token=self._find_token_id(request), paused=paused)
             try:
-                schedule = await self._store.change(name, partial(_merge, name, wanted, new))
+                schedule = await self._store.change(name, partial(_merge, name, body, new))
             except (Conflict, Limit):
                 await self._ports.tags.delete(new.definition.program_tag, now=True)
                 raise
@@ -243,70 +248,74 @@ class SchedulesApi:
         logger.info("schedule_added name=%s by=%r", name, user)
         return await self._respond(name, schedule, now)
 
-    async def _prepare(self, name: str, wanted: NewSchedule, spec: JobSpec, now: Now) -> Schedule:
+    async def _prepare(self, name: str, body: NewSchedule, spec: JobSpec, now: Now) -> Schedule:
         """Store the program under a new tag, and return a schedule that has never run."""
         try:
-            seen = await self._scheduler.watched.read(wanted.when)
+            seen = await self._scheduler.watched.read(body.when)
         except Denied:
             raise BadRequest(_PROTECTED) from None
         definition = Definition(
-            pack=wanted.pack,
-            program_tag=await self._programs.store(name, wanted.pack, spec),
-            command=_command_of(spec),
+            pack=body.pack,
+            program_tag=await self._programs.store(name, body.pack, spec),
+            command=_shorten_command(spec),
             owner=spec.owner,
-            cron=wanted.cron,
-            timezone=wanted.timezone,
-            when=wanted.when,
+            cron=body.cron,
+            timezone=body.timezone,
+            when=body.when,
         )
-        hold = _restore_hold(wanted.held_run) if wanted.held_run else None
-        return Schedule(definition, now.earliest, wanted.since or 0.0, seen=seen, hold=hold)
+        hold = _restore_hold(body.held_run) if body.held_run else None
+        return Schedule(definition, now.earliest, body.since or 0.0, seen=seen, hold=hold)
 
-    def _token_id(self, request: web.Request) -> str:
+    def _find_token_id(self, request: web.Request) -> str:
         token = self._access.identify(token_of(request))
         return token.id if token else ""
 
     def _require_upgrade(self, subject: str) -> None:
-        """Refuse what a node of 0.6.0 would silently drop when it rewrites the schedule."""
+        """Raise Conflict while a node runs 0.6.0, which would silently drop the newer fields."""
         if not supports(common_wire(self._ports.members.wires()), Feature.HOLDS):
             raise Conflict(f"{subject} need peerdisco 0.7.0 on all nodes. Finish the upgrade")
 
 
-def _command_of(spec: JobSpec) -> str:
+def _shorten_command(spec: JobSpec) -> str:
     return spec.run.command[:COMMAND_CHARACTERS_MAX] if spec.run else ""
 
 
-def _restore_hold(held: HoldView) -> Hold:
-    """Return a hold without its run, whose journal and tag histories a backup does not contain."""
-    tables = (table[: core.TABLE_CHARACTERS_MAX] for table in held.tables[: core.HELD_TABLES_MAX])
-    return Hold("", held.since, held.time, held.is_backfill, tuple(tables))
+def _restore_hold(view: HoldView) -> Hold:
+    """Rebuild a hold from a backup. It names no run, because backups contain no run journals."""
+    tables = (table[: core.TABLE_CHARACTERS_MAX] for table in view.tables[: core.HELD_TABLES_MAX])
+    return Hold("", view.since, view.time, view.is_backfill, tuple(tables))
 
 
-def _complete_policy(wanted: NewSchedule, old: Schedule | None) -> Policy:
-    """Return the requested policy. A replacement inherits what the request leaves out."""
-    given = {
-        "hold": wanted.hold,
-        "repeat_failed": wanted.repeat_failed,
-        "repeat_delay_s": wanted.repeat_delay,
-        "keep_runs": wanted.keep_runs,
+def _complete_policy(body: NewSchedule, old: Schedule | None) -> Policy:
+    """Return the requested policy. A replacement inherits the values that the request omits."""
+    requested = {
+        "hold": body.hold,
+        "repeat_failed": body.repeat_failed,
+        "repeat_delay_s": body.repeat_delay,
+        "keep_runs": body.keep_runs,
     }
-    inherited = old.policy if wanted.replace and old and not old.is_removed else Policy()
-    return replace(inherited, **{name: value for name, value in given.items() if value is not None})
+    inherited = old.policy if body.replace and old and not old.is_removed else Policy()
+    return replace(
+        inherited, **{name: value for name, value in requested.items() if value is not None}
+    )
 
 
-def _complete_timing(wanted: NewSchedule, old: Schedule | None, now: Now) -> NewSchedule:
-    """Check when a schedule is to run. A replacement inherits what the request leaves out."""
-    url, tag_token = split_token(wanted.when)
+def _complete_timing(body: NewSchedule, old: Schedule | None, now: Now) -> NewSchedule:
+    """Validate when a schedule is to run. A replacement inherits the values that it omits."""
+    url, tag_token = split_token(body.when)
     if tag_token is not None:
         raise BadRequest(_PROTECTED)
-    cron, timezone, when = " ".join(wanted.cron.split()), wanted.timezone, tag_name(url)
-    if wanted.replace and old is not None and not old.is_removed:
+    cron = " ".join(body.cron.split())
+    timezone = body.timezone
+    when = tag_name(url)
+    if body.replace and old is not None and not old.is_removed:
         timezone = timezone or old.definition.timezone
         cron = cron or old.definition.cron
         when = when or old.definition.when
     timezone = timezone or "UTC"
     if not (cron or when):
         raise BadRequest("a schedule needs a cron expression (--cron) or a tag to watch (--when)")
-    if wanted.since and wanted.since > now.latest + core.FUTURE_S_MAX:
+    if body.since and body.since > now.latest + core.FUTURE_S_MAX:
         raise BadRequest("the start of the first interval (--since) must not be in the future")
     try:
         load_zone(timezone)
@@ -314,30 +323,32 @@ def _complete_timing(wanted: NewSchedule, old: Schedule | None, now: Now) -> New
             next_due(cron, timezone, now.earliest)
     except ValueError as error:
         raise BadRequest(str(error)) from None
-    return replace(wanted, cron=cron, timezone=timezone, when=when)
+    return replace(body, cron=cron, timezone=timezone, when=when)
 
 
-def _merge(name: str, wanted: NewSchedule, new: Schedule, old: Schedule | None) -> Schedule:
-    """Return the result of adding `new` where `old` exists. Raises Conflict."""
-    new = replace(new, policy=_complete_policy(wanted, old))
+def _merge(name: str, body: NewSchedule, new: Schedule, old: Schedule | None) -> Schedule:
+    """Return the schedule that results from adding `new` over `old`, if any. Raises Conflict."""
+    new = replace(new, policy=_complete_policy(body, old))
     if old is None:
         return new
-    if not (wanted.replace or old.is_removed):
+    if not (body.replace or old.is_removed):
         unused_tag = new.definition.program_tag
         if replace(old.definition, program_tag=unused_tag) != new.definition:
             raise Conflict(f"the schedule {name} already exists. To change it, use --replace")
         return replace(old, old_tags=(*old.old_tags, unused_tag))
-    if old.active and wanted.since is not None:
+    if old.active and body.since is not None:
         raise Conflict(f"cannot reset the interval while the run {old.runs[0].name} is active")
-    keeps_place = bool(old.active) or (wanted.since is None and not old.is_removed)
+    keeps_place = bool(old.active) or (body.since is None and not old.is_removed)
     return requests.redefine(old, new, keeps_place=keeps_place)
 
 
 def _describe(name: str, schedule: Schedule, now: Now) -> ScheduleView:
     view = core.describe(name, schedule, now)
     kept = view.runs[: schedule.policy.keep_runs]
-    runs = tuple(replace(run, error=masked(run.error)) for run in kept)
-    return replace(view, command=masked(view.command), error=masked(view.error), runs=runs)
+    runs = tuple(replace(run, error=mask_credentials(run.error)) for run in kept)
+    return replace(
+        view, command=mask_credentials(view.command), error=mask_credentials(view.error), runs=runs
+    )
 
 
 def _require(name: str, schedule: Schedule | None) -> Schedule:
@@ -346,16 +357,16 @@ def _require(name: str, schedule: Schedule | None) -> Schedule:
     return schedule
 
 
-def _name_in(request: web.Request) -> str:
+def _parse_name(request: web.Request) -> str:
     name = request.match_info["name"]
     if not SCHEDULE_NAME.fullmatch(name):
         raise BadRequest(SCHEDULE_NAME_RULE)
     return name
 
 
-def _id_in(request: web.Request) -> str:
+def _parse_request_id(request: web.Request) -> str:
     return ascii(request.query.get("id", ""))[1:-1][:ID_CHARACTERS_MAX]
 
 
 def _is_retry(request: web.Request, schedule: Schedule) -> bool:
-    return bool(schedule.request_id) and schedule.request_id == _id_in(request)
+    return bool(schedule.request_id) and schedule.request_id == _parse_request_id(request)

@@ -1,4 +1,4 @@
-"""REST: set, list and remove the secrets of jobs. No route returns a value."""
+"""The routes that set, list and remove the secrets for jobs. No route returns a secret's value."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import logging
 from aiohttp import web
 
 from peerdisco.node.access.secret_store import SecretStore
-from peerdisco.node.api.failures import translated
+from peerdisco.node.api.failures import translate_storage_errors
 from peerdisco.node.notifications.store import NotificationStore
 from peerdisco.spec.variables import SECRET_BYTES_MAX, SECRET_NAME, SECRET_NAME_RULE, is_valid_value
 from peerdisco_common.rest.errors import BadRequest, Conflict, NotFound
@@ -20,7 +20,7 @@ logger = logging.getLogger(__name__)
 
 
 class SecretsApi:
-    """The routes of the cluster's secrets."""
+    """Lets administrators manage the secrets that jobs can use."""
 
     def __init__(self, store: SecretStore, notifications: NotificationStore) -> None:
         self._store = store
@@ -28,17 +28,17 @@ class SecretsApi:
 
     def routes(self) -> tuple[Route, ...]:
         return (
-            Route("GET", "/api/v1/secrets", self._list, Access.ADMIN),
-            Route("PUT", "/api/v1/secrets/{name}", self._set, Access.ADMIN),
-            Route("DELETE", "/api/v1/secrets/{name}", self._remove, Access.ADMIN),
+            Route("GET", "/api/v1/secrets", self._handle_list, Access.ADMIN),
+            Route("PUT", "/api/v1/secrets/{name}", self._handle_set, Access.ADMIN),
+            Route("DELETE", "/api/v1/secrets/{name}", self._handle_remove, Access.ADMIN),
         )
 
-    async def _list(self, _request: web.Request) -> web.Response:
-        with translated():
+    async def _handle_list(self, _request: web.Request) -> web.Response:
+        with translate_storage_errors():
             return json_response(SecretPage(secrets=await self._store.list()))
 
-    async def _set(self, request: web.Request) -> web.Response:
-        name = _name_in(request)
+    async def _handle_set(self, request: web.Request) -> web.Response:
+        name = _parse_name(request)
         value = (await read_json(request, NewSecret)).value
         if not value:
             raise BadRequest(f"the value for {name} is empty, so the secret was not changed")
@@ -48,14 +48,14 @@ class SecretsApi:
                 "null characters. Encode binary data with base64"
             )
         user = caller_of(request).user
-        with translated():
+        with translate_storage_errors():
             await self._store.set(name, value, user)
         logger.info("secret_set name=%s by=%r", name, user)
         return web.Response(status=204)
 
-    async def _remove(self, request: web.Request) -> web.Response:
-        name = _name_in(request)
-        with translated():
+    async def _handle_remove(self, request: web.Request) -> web.Response:
+        name = _parse_name(request)
+        with translate_storage_errors():
             webhook = (await self._notifications.read()).webhook
             if webhook is not None and webhook.secret == name:
                 raise Conflict(
@@ -69,7 +69,7 @@ class SecretsApi:
         return web.Response(status=204)
 
 
-def _name_in(request: web.Request) -> str:
+def _parse_name(request: web.Request) -> str:
     name = request.match_info["name"]
     if not SECRET_NAME.fullmatch(name):
         raise BadRequest(SECRET_NAME_RULE)

@@ -1,4 +1,7 @@
-"""REST of this node's options and settings. None of them is a secret: `--join` is no setting."""
+"""The route that lists this node's options and settings.
+
+The list contains nothing secret, because the join token is not a setting.
+"""
 
 from __future__ import annotations
 
@@ -20,7 +23,7 @@ T = TypeVar("T")
 
 
 class SettingsApi:
-    """What this node was started with."""
+    """Reports the options and settings with which this node was started."""
 
     def __init__(self, machine: Machine, config: NodeConfig) -> None:
         self._machine = machine
@@ -28,7 +31,7 @@ class SettingsApi:
         self._defaults: dict[str, Number] = {}
 
     def routes(self) -> tuple[Route, ...]:
-        return (Route("GET", "/api/v1/settings", self._list, Access.READ),)
+        return (Route("GET", "/api/v1/settings", self._handle_list, Access.READ),)
 
     def look_up(self, name: str, default: T) -> T:
         """Look up a setting, and record its default, which may differ on loopback."""
@@ -37,21 +40,23 @@ class SettingsApi:
         return self._machine.setting(name, default)
 
     def list(self) -> SettingList:
-        """List all options and settings; an embedded node has no options."""
-        found = {one.name: self._decided(one) for one in self._machine.options()}
-        for one in describe_settings():
-            name = one.name.partition(".")[2]
-            default = self._defaults.get(name, one.default)
+        """List all command-line options and settings. An embedded node has only settings."""
+        settings = {option.name: self._fill_in_value(option) for option in self._machine.options()}
+        for setting in describe_settings():
+            name = setting.name.partition(".")[2]
+            default = self._defaults.get(name, setting.default)
             value = self._machine.setting(name, default)
-            found[one.name] = replace(found.pop(one.name, one), value=value, default=default)
-        views = (SettingView(**asdict(one)) for one in found.values())
+            settings[setting.name] = replace(
+                settings.pop(setting.name, setting), value=value, default=default
+            )
+        views = (SettingView(**asdict(setting)) for setting in settings.values())
         return SettingList(node=self._config.name, settings=tuple(views))
 
-    async def _list(self, request: web.Request) -> web.Response:
+    async def _handle_list(self, request: web.Request) -> web.Response:
         del request
         return json_response(self.list())
 
-    def _decided(self, option: Setting) -> Setting:
+    def _fill_in_value(self, option: Setting) -> Setting:
         """Fill in the value that the node has chosen for an option that was not set."""
         config = self._config
         chosen: dict[str, str | int] = {

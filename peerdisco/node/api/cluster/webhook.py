@@ -1,7 +1,8 @@
-"""REST: set, show, test and remove the cluster's webhook. No route returns its URL.
+"""The routes that set, show, test and remove the cluster's webhook. No route returns its URL.
 
-The URL is always kept in a secret. The routes need the same access as those of secrets, because
-whoever sets the webhook makes the nodes send requests, and receives the errors of all schedules.
+The URL is always stored in a secret. These routes need the same access as the routes for secrets,
+because whoever sets the webhook makes the nodes send requests, and receives the errors of all
+schedules.
 """
 
 from __future__ import annotations
@@ -12,7 +13,7 @@ from collections.abc import Callable
 from aiohttp import web
 
 from peerdisco.node.access.secret_store import SecretStore
-from peerdisco.node.api.failures import translated
+from peerdisco.node.api.failures import translate_storage_errors
 from peerdisco.node.notifications import core
 from peerdisco.node.notifications.core import State, Webhook
 from peerdisco.node.notifications.notifier import Notifier
@@ -30,14 +31,14 @@ from peerdisco_webui.http.wire import caller_of, json_response, read_json
 logger = logging.getLogger(__name__)
 
 OWN_SECRET = "peerdisco.webhook"  # noqa: S105 - a name, not a value
-"""The secret that stores a URL which was passed directly."""
+"""The name of the secret that stores the URL if the user has not named a secret."""
 URL_CHARACTERS_MAX = 4096
 ID_BYTES = 6
 _SUBJECT = "the webhook's settings"
 
 
 class WebhookApi:
-    """The routes of the cluster's webhook."""
+    """Lets administrators manage the webhook that receives the cluster's notifications."""
 
     def __init__(
         self, notifier: Notifier, secrets: SecretStore, entropy: Callable[[int], bytes], node: str
@@ -50,69 +51,70 @@ class WebhookApi:
 
     def routes(self) -> tuple[Route, ...]:
         return (
-            Route("GET", "/api/v1/webhook", self._show, Access.ADMIN),
-            Route("PUT", "/api/v1/webhook", self._set, Access.ADMIN),
-            Route("DELETE", "/api/v1/webhook", self._remove, Access.ADMIN),
-            Route("POST", "/api/v1/webhook/test", self._test, Access.ADMIN),
+            Route("GET", "/api/v1/webhook", self._handle_show, Access.ADMIN),
+            Route("PUT", "/api/v1/webhook", self._handle_set, Access.ADMIN),
+            Route("DELETE", "/api/v1/webhook", self._handle_remove, Access.ADMIN),
+            Route("POST", "/api/v1/webhook/test", self._handle_test, Access.ADMIN),
         )
 
-    async def _show(self, _request: web.Request) -> web.Response:
-        with translated(_SUBJECT):
+    async def _handle_show(self, _request: web.Request) -> web.Response:
+        with translate_storage_errors(_SUBJECT):
             return json_response(self._describe(await self._store.read()))
 
-    async def _set(self, request: web.Request) -> web.Response:
-        wanted, user = await read_json(request, NewWebhook), caller_of(request).user
+    async def _handle_set(self, request: web.Request) -> web.Response:
+        body = await read_json(request, NewWebhook)
+        user = caller_of(request).user
         if not supports(common_wire(self._notifier.ports.members.wires()), Feature.NOTIFICATIONS):
             raise Conflict("a webhook needs peerdisco 0.7.0 on all nodes. Finish the upgrade")
 
         async def set_webhook(state: State) -> State:
             schedules, now = await self._notifier.read_schedules()
-            webhook = Webhook(wanted.secret or OWN_SECRET, wanted.successes, now.earliest, user)
+            webhook = Webhook(body.secret or OWN_SECRET, body.successes, now.earliest, user)
             return core.set_webhook(state, webhook, schedules, self._entropy(ID_BYTES).hex())
 
-        with translated(_SUBJECT):
-            await self._check(wanted)
-            if wanted.url:
-                await self._secrets.set(OWN_SECRET, wanted.url.strip(), user)
+        with translate_storage_errors(_SUBJECT):
+            await self._check(body)
+            if body.url:
+                await self._secrets.set(OWN_SECRET, body.url.strip(), user)
             state = await self._store.change(set_webhook)
-            if wanted.secret not in ("", OWN_SECRET):
+            if body.secret not in ("", OWN_SECRET):
                 await self._secrets.remove(OWN_SECRET)
         logger.info("webhook_set by=%r", user)
         await self._notifier.wake()
         return json_response(self._describe(state))
 
-    async def _check(self, wanted: NewWebhook) -> None:
-        if bool(wanted.url) == bool(wanted.secret):
+    async def _check(self, body: NewWebhook) -> None:
+        if bool(body.url) == bool(body.secret):
             raise BadRequest("a webhook needs either a URL or the name of a secret that has one")
-        if len(wanted.url) > URL_CHARACTERS_MAX:
+        if len(body.url) > URL_CHARACTERS_MAX:
             raise BadRequest(f"the webhook's URL can have up to {URL_CHARACTERS_MAX} characters")
-        if wanted.secret and not SECRET_NAME.fullmatch(wanted.secret):
+        if body.secret and not SECRET_NAME.fullmatch(body.secret):
             raise BadRequest(SECRET_NAME_RULE)
         try:
-            if wanted.secret:
-                await self._notifier.sender.find_url(wanted.secret)
+            if body.secret:
+                await self._notifier.sender.find_url(body.secret)
             else:
-                parse_url(wanted.url)
+                parse_url(body.url)
         except NotDelivered as error:
             raise BadRequest(str(error)) from None
 
-    async def _remove(self, request: web.Request) -> web.Response:
+    async def _handle_remove(self, request: web.Request) -> web.Response:
         async def clear(_: State) -> State:
             return State()
 
-        with translated(_SUBJECT):
+        with translate_storage_errors(_SUBJECT):
             await self._store.change(clear)
             await self._secrets.remove(OWN_SECRET)
         logger.info("webhook_removed by=%r", caller_of(request).user)
         await self._notifier.wake()
         return web.Response(status=204)
 
-    async def _test(self, _request: web.Request) -> web.Response:
-        """Send a message from this node at once, without the outbox and its retries."""
+    async def _handle_test(self, _request: web.Request) -> web.Response:
+        """Send a test message directly from this node, bypassing the outbox and its retries."""
         now = self._notifier.ports.wall_time()
         report = Report(Event.TEST, id=self._entropy(ID_BYTES).hex(), time=now)
         error = ""
-        with translated(_SUBJECT):
+        with translate_storage_errors(_SUBJECT):
             webhook = (await self._store.read()).webhook
             if webhook is None:
                 raise NotFound("the cluster has no webhook: set one with `peerdisco webhook set`")
@@ -124,7 +126,9 @@ class WebhookApi:
         return json_response(WebhookTest(id=report.id, node=self._node, error=error))
 
     def _describe(self, state: State) -> WebhookView:
-        webhook, outbox, cluster = state.webhook, state.outbox, self._notifier.sender.cluster_id
+        webhook = state.webhook
+        outbox = state.outbox
+        cluster = self._notifier.sender.cluster_id
         if webhook is None:
             return WebhookView()
         return WebhookView(
@@ -134,7 +138,9 @@ class WebhookApi:
             changed_by=webhook.changed_by,
             delivered_at=outbox.delivered_at,
             error=outbox.error,
-            waiting=tuple(build_notification(each, cluster) for each in outbox.waiting),
+            waiting=tuple(build_notification(report, cluster) for report in outbox.waiting),
             dropped=outbox.dropped,
-            last_dropped=tuple(build_notification(each, cluster) for each in outbox.last_dropped),
+            last_dropped=tuple(
+                build_notification(report, cluster) for report in outbox.last_dropped
+            ),
         )

@@ -1,6 +1,6 @@
-"""The events of jobs as append-only texts, which Disco's clients follow by byte offsets.
+"""Presents a job's events as an append-only text, which Disco's clients follow by byte offset.
 
-A job keeps only its latest events, so offsets would shift if the text were rebuilt for each
+A job keeps only its latest events, so the offsets would shift if the text were rebuilt for each
 request. A node therefore caches the text that it has served, for the most recently requested jobs.
 """
 
@@ -15,18 +15,20 @@ from peerdisco_common.rest.disco_urls import calendar
 from peerdisco_common.rest.jobs import EventView
 
 MASTER = "master"
-"""The sender in events about the job itself."""
+"""The host that is reported for events about the job itself."""
 JOBS_MAX = 100
 BYTES_MAX = 32 << 20
-"""The least recently used texts are evicted beyond this total size, or beyond `JOBS_MAX`."""
+"""The least recently used texts are evicted if all texts together exceed this size."""
 
-Job = tuple[str, float, bool]
-"""The key of a cached text: the job's name, its time of submission (a purged name may be used
-again), and whether the text shows the credentials of URLs."""
+LogKey = tuple[str, float, bool]
+"""Identifies a cached text by job name, submission time, and whether credentials are shown.
+
+The submission time is needed because the name of a purged job may be used again.
+"""
 
 
-def as_disco(event: EventView) -> tuple[str, str, str]:
-    """An event in Disco's format: time, host and message."""
+def to_disco_event(event: EventView) -> tuple[str, str, str]:
+    """Convert an event to Disco's format, which is (time, host, message)."""
     return calendar(event.at), event.node or MASTER, event.text
 
 
@@ -37,25 +39,27 @@ class _Log:
 
 
 class EventLogs:
-    """The event texts that this node has served."""
+    """Caches the event text of each job that Disco's clients have recently requested."""
 
     def __init__(self) -> None:
-        self._logs: BoundedDict[Job, _Log] = BoundedDict(JOBS_MAX)
+        self._logs: BoundedDict[LogKey, _Log] = BoundedDict(JOBS_MAX)
 
-    def last(self, job: Job) -> int:
-        """The number of the last event in the text of a job."""
-        return self._logs.get(job, _Log()).last
+    def find_last_number(self, key: LogKey) -> int:
+        """Return the number of the last event in a job's cached text, or 0 if there is none."""
+        return self._logs.get(key, _Log()).last
 
-    def extended(self, job: Job, events: Iterable[EventView]) -> bytearray:
+    def extend(self, key: LogKey, events: Iterable[EventView]) -> bytearray:
         """Append a line of JSON for each new event, and return the job's whole text."""
-        log = self._logs[job] = self._logs.pop(job, _Log())
+        log = self._logs[key] = self._logs.pop(key, _Log())
         for event in events:
             if event.number > log.last:
                 log.last = event.number
-                log.text += json.dumps(as_disco(event), separators=(",", ":")).encode() + b"\n"
-        while self._size() > BYTES_MAX:
+                log.text += (
+                    json.dumps(to_disco_event(event), separators=(",", ":")).encode() + b"\n"
+                )
+        while self._count_bytes() > BYTES_MAX:
             self._logs.popitem(last=False)
         return log.text
 
-    def _size(self) -> int:
+    def _count_bytes(self) -> int:
         return sum(len(log.text) for log in self._logs.values())

@@ -1,4 +1,4 @@
-"""What all of Disco's routes share: proxied paths and JSON bodies."""
+"""Helpers that all routes of Disco's REST API share, for proxy paths and JSON bodies."""
 
 from __future__ import annotations
 
@@ -15,8 +15,8 @@ from peerdisco_webui.http.wire import read_items
 T = TypeVar("T")
 
 
-def proxied(route: Route) -> Route:
-    """Prefix a route with a node and the method, as programs with `DISCO_PROXY` set do."""
+def add_proxy_prefix(route: Route) -> Route:
+    """Return a copy of a route under the path that Disco's clients use with `DISCO_PROXY`."""
     return replace(route, path=f"/proxy/{{proxied}}/{route.method}{route.path}")
 
 

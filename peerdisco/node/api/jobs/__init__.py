@@ -1,1 +1,1 @@
-"""REST of jobs, their tasks and their outputs."""
+"""The REST routes for jobs, their tasks and their outputs."""

@@ -1,4 +1,7 @@
-"""REST: the records that a job has skipped, read from the side results of its tasks."""
+"""The route that lists the bad records which a job has skipped.
+
+Each task stores the records that it skips in its side results, which this module reads.
+"""
 
 from __future__ import annotations
 
@@ -6,9 +9,9 @@ from aiohttp import web
 from msgspec.structs import replace
 
 from peerdisco.messages import SideResults
-from peerdisco.node.api.failures import translated
-from peerdisco.node.api.jobs.jobs import translated_jobs
-from peerdisco.node.api.masking import Mask, mask_for, masked
+from peerdisco.node.api.failures import translate_storage_errors
+from peerdisco.node.api.jobs.jobs import translate_job_errors
+from peerdisco.node.api.masking import Mask, choose_mask, mask_credentials
 from peerdisco.node.coordination.jobs import Jobs
 from peerdisco.spec.bad_records import LISTED_MAX, SetAside, bad_records_in
 from peerdisco_common.background import each
@@ -24,46 +27,51 @@ READS_AT_ONCE = 8
 
 
 class BadRecordsApi:
-    """The bad records of jobs, also after their end."""
+    """Lists the records that a running or finished job has skipped."""
 
     def __init__(self, jobs: Jobs, blobs: Blobs) -> None:
         self._jobs = jobs
         self._blobs = blobs
 
     def routes(self) -> tuple[Route, ...]:
-        return (Route("GET", "/api/v1/jobs/{name}/bad-records", self._get, Access.READ),)
+        return (Route("GET", "/api/v1/jobs/{name}/bad-records", self._handle_list, Access.READ),)
 
-    async def _get(self, request: web.Request) -> web.Response:
+    async def _handle_list(self, request: web.Request) -> web.Response:
         limit = query_int(request, "limit", LISTED_MAX, least=1, most=LISTED_MAX)
-        return json_response(await self.first(request.match_info["name"], limit, mask_for(request)))
+        return json_response(
+            await self.first(request.match_info["name"], limit, choose_mask(request))
+        )
 
-    async def first(self, name: str, limit: int, mask: Mask = masked) -> BadRecordList:
-        """The first bad records of a job; only the tasks that have these are read."""
-        with translated_jobs():
+    async def first(self, name: str, limit: int, mask: Mask = mask_credentials) -> BadRecordList:
+        """Return a job's first `limit` bad records, reading only the tasks that are needed."""
+        with translate_job_errors():
             job = await self._jobs.status(name)
-        having = (one for one in job.side_results if one.bad_records)
-        tasks = sorted(having, key=lambda one: (one.stage, one.task))[:limit]
-        read: dict[SideResults, tuple[SetAside, ...]] = {}
+        with_bad_records = (result for result in job.side_results if result.bad_records)
+        tasks = sorted(with_bad_records, key=lambda result: (result.stage, result.task))[:limit]
+        records_by_task: dict[SideResults, tuple[SetAside, ...]] = {}
 
         async def fetch(task: SideResults) -> None:
-            if sum(map(len, read.values())) < limit:  # all of these come before this task
-                read[task] = (await self._listed(task))[:limit]
+            # Tasks are fetched in order, so all records read so far precede those of this task.
+            if sum(map(len, records_by_task.values())) < limit:
+                records_by_task[task] = (await self._read_records(task))[:limit]
 
-        with translated(f"the bad records of {name}"):
+        with translate_storage_errors(f"the bad records of {name}"):
             await each(tasks, fetch, READS_AT_ONCE)
-        found = [(task, one) for task in tasks for one in read.get(task, ())][:limit]
-        views = (one.view(job.stages[task.stage].name, task.task) for task, one in found)
+        found = [(task, record) for task in tasks for record in records_by_task.get(task, ())][
+            :limit
+        ]
+        views = (record.view(job.stages[task.stage].name, task.task) for task, record in found)
         return BadRecordList(
-            records=tuple(_masked(one, mask) for one in views),
+            records=tuple(_mask_record(view, mask) for view in views),
             total=sum(bad_records_in(stage.counters) for stage in job.stages),
         )
 
-    async def _listed(self, task: SideResults) -> tuple[SetAside, ...]:
+    async def _read_records(self, task: SideResults) -> tuple[SetAside, ...]:
         assert task.bad_records is not None
         start, end = task.bad_records
         async with self._blobs.get(blob_id(task.url), offset=start, size=end - start) as pieces:
             return decode(b"".join([piece async for piece in pieces]), tuple[SetAside, ...])
 
 
-def _masked(one: BadRecordView, mask: Mask) -> BadRecordView:
-    return replace(one, file=mask(one.file), text=mask(one.text), error=mask(one.error))
+def _mask_record(record: BadRecordView, mask: Mask) -> BadRecordView:
+    return replace(record, file=mask(record.file), text=mask(record.text), error=mask(record.error))

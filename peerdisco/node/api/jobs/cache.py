@@ -1,4 +1,4 @@
-"""REST: list and drop the outputs that are cached, or kept for resuming a job."""
+"""The routes that list and drop task outputs which are cached, or kept for resuming a job."""
 
 from __future__ import annotations
 
@@ -7,8 +7,8 @@ from collections.abc import Mapping, Sequence
 from aiohttp import web
 from msgspec.structs import replace
 
-from peerdisco.node.api.failures import translated
-from peerdisco.node.api.jobs.jobs import translated_jobs
+from peerdisco.node.api.failures import translate_storage_errors
+from peerdisco.node.api.jobs.jobs import translate_job_errors
 from peerdisco.node.coordination.details.messages import TaskDetail, TaskFilter, TasksRequest
 from peerdisco.node.coordination.details.reader import DetailReader
 from peerdisco.node.output_cache.entries import EntryTags, Heading
@@ -28,7 +28,7 @@ TASK_MAX = 10**9
 
 
 class CacheApi:
-    """The stored outputs of all jobs."""
+    """Lists and drops the stored outputs that later jobs can reuse."""
 
     def __init__(self, entries: EntryTags, details: DetailReader) -> None:
         self._entries = entries
@@ -36,60 +36,64 @@ class CacheApi:
 
     def routes(self) -> tuple[Route, ...]:
         return (
-            Route("GET", "/api/v1/cache", self._list, Access.READ),
-            Route("DELETE", "/api/v1/cache", self._drop, Access.WRITE),
+            Route("GET", "/api/v1/cache", self._handle_list, Access.READ),
+            Route("DELETE", "/api/v1/cache", self._handle_drop, Access.WRITE),
         )
 
-    async def _list(self, request: web.Request) -> web.Response:
-        """List the cached stages, last used first, filtered by `job`, `owner` and `stage`."""
-        with translated():
-            headings, is_whole = await self._select(request.query)
-        views = [await self._view(heading) for heading in headings]  # one by one: each may be large
+    async def _handle_list(self, request: web.Request) -> web.Response:
+        """List the cached stages, most recently used first. `SELECTORS` names the filters."""
+        with translate_storage_errors():
+            headings, is_complete = await self._select_stages(request.query)
+        # The stages are read one at a time, because each may be large.
+        views = [await self._describe_stage(heading) for heading in headings]
         stages = sorted(
-            (one for one in views if one.entries or one.error), key=lambda one: -one.used_at
+            (view for view in views if view.entries or view.error), key=lambda view: -view.used_at
         )
-        return json_response(CacheList(stages=tuple(stages), incomplete=not is_whole))
+        return json_response(CacheList(stages=tuple(stages), incomplete=not is_complete))
 
-    async def _drop(self, request: web.Request) -> web.Response:
+    async def _handle_drop(self, request: web.Request) -> web.Response:
         """Drop the selected stages, or only the entries of a `task` or an `input` of a job."""
-        _check_drop(request)
-        with translated():
-            headings, is_whole = await self._select(request.query)
+        _check_drop_query(request)
+        with translate_storage_errors():
+            headings, is_complete = await self._select_stages(request.query)
         keys = None
         if "task" in request.query or "input" in request.query:
-            stage, keys = await self._keys(request)
-            headings = [one for one in headings if one.stage == stage]
+            stage, keys = await self._find_task_keys(request)
+            headings = [heading for heading in headings if heading.stage == stage]
         else:
             _check_not_shared(request.query.get("job", ""), headings)
         dropped: list[list[EncodedEntry]] = []
-        with translated():
-            for one in headings:
+        with translate_storage_errors():
+            for heading in headings:
                 if keys is None:
-                    dropped.append(await self._entries.drop(one.tag))
-                elif removed := await self._entries.remove(one.tag, keys):
+                    dropped.append(await self._entries.drop(heading.tag))
+                elif removed := await self._entries.remove(heading.tag, keys):
                     dropped.append(removed)
-        if not is_whole:  # a wrong output must not seem to be gone
+        # Report the failure, or the user would believe that a wrong output is gone.
+        if not is_complete:
             raise errors.Unavailable("some entries may be left; retry when more nodes are back")
         size = sum(entry.size for entries in dropped for entry in entries)
         count = sum(map(len, dropped))
         return json_response(Dropped(stages=len(dropped), entries=count, bytes=size))
 
-    async def _select(self, query: Mapping[str, str]) -> tuple[list[Heading], bool]:
-        """Find the cache tags that a query selects; also return whether all could be read."""
-        names, is_whole = await self._entries.names()
+    async def _select_stages(self, query: Mapping[str, str]) -> tuple[list[Heading], bool]:
+        """Return the cache tags that a query selects, and whether all tags could be read."""
+        names, is_complete = await self._entries.names()
         found: dict[str, Heading | None] = dict.fromkeys(names)
 
         async def look_up(tag: str) -> None:
-            nonlocal is_whole
+            nonlocal is_complete
             try:
                 found[tag] = await self._entries.heading(tag)
             except Unavailable:
-                is_whole = False
+                is_complete = False
 
         await each(names, look_up)
-        return [one for one in found.values() if one and _is_selected(one, query)], is_whole
+        return [
+            heading for heading in found.values() if heading and _is_selected(heading, query)
+        ], is_complete
 
-    async def _view(self, heading: Heading) -> CachedStage:
+    async def _describe_stage(self, heading: Heading) -> CachedStage:
         view = CachedStage(
             jobs=heading.jobs,
             stage=heading.stage,
@@ -111,46 +115,51 @@ class CacheApi:
             expires_at=used_at + heading.keep_s,
         )
 
-    async def _keys(self, request: web.Request) -> tuple[str, dict[bytes, None]]:
-        """The name of the stage, and the keys of those of its tasks that a request selects."""
-        job, text = request.query["job"], request.query.get("input")
-        with translated_jobs():
-            names = [one.name for one in (await self._details.survey(job)).stages]
+    async def _find_task_keys(self, request: web.Request) -> tuple[str, dict[bytes, None]]:
+        """Return the stage that a request selects, and the cache keys of the selected tasks."""
+        job = request.query["job"]
+        text = request.query.get("input")
+        with translate_job_errors():
+            names = [survey.name for survey in (await self._details.survey(job)).stages]
             stage = request.query.get("stage", names[0] if names else "")
             if stage not in names:
                 raise errors.NotFound(f"job {job} has not run a stage {stage[:80]!r}")
             if text is None:
                 number = query_int(request, "task", 0, most=TASK_MAX)
-                wanted = TasksRequest(job, names.index(stage), TaskFilter.ALL, number, 1)
-                tasks = list((await self._details.tasks(wanted)).tasks)
+                tasks_request = TasksRequest(job, names.index(stage), TaskFilter.ALL, number, 1)
+                tasks = list((await self._details.tasks(tasks_request)).tasks)
             else:
-                tasks = await self._readers(job, names.index(stage), text)
+                tasks = await self._find_tasks_by_input(job, names.index(stage), text)
         if not tasks:
-            which = "such task" if text is None else f"task with {text[:200]!r} in its input"
+            description = "such task" if text is None else f"task with {text[:200]!r} in its input"
             raise errors.NotFound(
-                f"stage {stage} of job {job} has no {which}; `peerdisco job tasks` lists them"
+                f"stage {stage} of job {job} has no {description}; `peerdisco job tasks` lists them"
             )
-        if not (keys := {task.key: None for task in tasks if task.key}):
+        keys = {task.key: None for task in tasks if task.key}
+        if not keys:
             raise errors.NotFound(
                 f"job {job} has not ended, or has stored nothing of these tasks; name one that has"
             )
         return stage, keys
 
-    async def _readers(self, job: str, stage: int, text: str) -> list[TaskDetail]:
-        """Find the tasks of a stage whose input's description contains `text`."""
+    async def _find_tasks_by_input(self, job: str, stage: int, text: str) -> list[TaskDetail]:
+        """Return the tasks of a stage whose input description contains `text`."""
         found: list[TaskDetail] = []
-        first, total = 0, 1
+        first = 0
+        total = 1  # The first page reports the real total.
         while first < total:
             request = TasksRequest(job, stage, TaskFilter.ALL, first, TASKS_PER_PAGE)
             page = await self._details.tasks(request)
             found += [task for task in page.tasks if text in task.input]
-            first, total = first + TASKS_PER_PAGE, page.total
+            first += TASKS_PER_PAGE
+            total = page.total
         return found
 
 
-def _check_drop(request: web.Request) -> None:
-    """Refuse what might drop more than was meant, such as a mistyped or empty parameter."""
-    query, known = request.query, (*SELECTORS, "task", "input", "all")
+def _check_drop_query(request: web.Request) -> None:
+    """Raise BadRequest if a mistyped or empty parameter might drop more than the user intends."""
+    query = request.query
+    known = (*SELECTORS, "task", "input", "all")
     for name, value in query.items():
         if name not in known:
             raise errors.BadRequest(f"unknown parameter {name[:40]!r}: use {', '.join(known)}")
@@ -165,8 +174,10 @@ def _check_drop(request: web.Request) -> None:
 
 
 def _check_not_shared(job: str, headings: Sequence[Heading]) -> None:
-    """Refuse to drop the caches of all jobs of a name, if the request names only one of them."""
-    if job != plain_name(job) and not all(one.tag.startswith(RESUME_TAG) for one in headings):
+    """Raise BadRequest if a request names one job, but would drop a cache that other jobs share."""
+    if job != plain_name(job) and not all(
+        heading.tag.startswith(RESUME_TAG) for heading in headings
+    ):
         raise errors.BadRequest(
             f"the cache belongs to all jobs named {plain_name(job)!r}, not to {job} alone. Drop it "
             "by that name, or select a task or an input of this job. Purging the job deletes what "
@@ -175,7 +186,10 @@ def _check_not_shared(job: str, headings: Sequence[Heading]) -> None:
 
 
 def _is_selected(heading: Heading, query: Mapping[str, str]) -> bool:
-    """Whether a query selects a stage. A job's full name also selects its plain name's cache."""
+    """Return True if a query selects a cached stage.
+
+    Jobs with the same name prefix share a cache, so a job's full name also selects that cache.
+    """
     job, owner, stage = (query.get(name) for name in SELECTORS)
     if owner not in (None, heading.owner) or stage not in (None, heading.stage):
         return False

@@ -1,4 +1,4 @@
-"""What clients see of a job's calls with limits."""
+"""Reports the progress of a job's functions that have call limits, such as a maximum rate."""
 
 from __future__ import annotations
 
@@ -10,13 +10,15 @@ from peerdisco.spec.call_limits import CallCounts
 from peerdisco_common.rest.jobs import CallsView
 
 
-def calls_of(job: JobStatus) -> Iterator[CallsView]:
-    """The view of each function. Nothing is in flight once the job has ended."""
+def describe_calls(job: JobStatus) -> Iterator[CallsView]:
+    """Yield the call counts and the limits of each of a job's functions that has limits."""
     for limits, counts in job.calls:
         tally = counts.tally
-        now = counts if job.status is JobPhase.ACTIVE else CallCounts(counts.step)
-        total, done = (job.items, job.records) if job.items >= 0 else (limits.rows, 0)
-        left = max(0, total - max(done, tally.finished))
+        live = counts if job.status is JobPhase.ACTIVE else CallCounts(counts.step)
+        has_items = job.items >= 0
+        total = job.items if has_items else limits.rows
+        done = job.records if has_items else 0
+        remaining = max(0, total - max(done, tally.finished))
         yield CallsView(
             step=limits.step,
             function=limits.function,
@@ -27,11 +29,13 @@ def calls_of(job: JobStatus) -> Iterator[CallsView]:
             answered=tally.returned,
             equal=tally.equal,
             server_message=counts.server_message,
-            paused_s=now.paused_s,
-            in_flight=now.in_flight,
-            rate=now.rate,
-            slowed_to=now.slowed_to,
-            left_s=now.paused_s + left / now.finishing if left and now.finishing else None,
+            paused_s=live.paused_s,
+            in_flight=live.in_flight,
+            rate=live.rate,
+            slowed_to=live.slowed_to,
+            left_s=live.paused_s + remaining / live.finishing
+            if remaining and live.finishing
+            else None,
             spent=max(counts.spent, limits.spent),
             concurrency=limits.concurrency,
             max_rate=limits.rate,

@@ -1,4 +1,4 @@
-"""REST of jobs over items: add items, and read which are done."""
+"""The routes for jobs that apply a function to items, such as the jobs of `map`."""
 
 from __future__ import annotations
 
@@ -6,8 +6,8 @@ from aiohttp import web
 
 from peerdisco import jobpack
 from peerdisco.messages import Block
-from peerdisco.node.api.jobs.jobs import STATES, WAIT_S_MAX, error_view, translated_jobs
-from peerdisco.node.api.masking import mask_for
+from peerdisco.node.api.jobs.jobs import STATES, WAIT_S_MAX, describe_error, translate_job_errors
+from peerdisco.node.api.masking import choose_mask
 from peerdisco.node.coordination import JobPhase
 from peerdisco.node.coordination.item_jobs import ItemJobs
 from peerdisco.node.coordination.state.messages import AddItems, DoneRequest
@@ -22,7 +22,7 @@ NUMBER_MAX = 1 << 53
 
 
 class ItemsApi:
-    """The handlers for the items of jobs."""
+    """Adds items to open jobs, and lists the batches of items that have finished."""
 
     def __init__(self, jobs: ItemJobs) -> None:
         self._jobs = jobs
@@ -30,68 +30,76 @@ class ItemsApi:
     def routes(self) -> tuple[Route, ...]:
         job = "/api/v1/jobs/{name}"
         return (
-            Route("POST", f"{job}/items", self._add, Access.WRITE),
-            Route("GET", f"{job}/batches", self._done, Access.READ),
+            Route("POST", f"{job}/items", self._handle_add, Access.WRITE),
+            Route("GET", f"{job}/batches", self._handle_list_batches, Access.READ),
         )
 
-    async def _add(self, request: web.Request) -> web.Response:
-        """Add items to an open job, or close it. Status 409 means that the job takes no more."""
-        name, new = request.match_info["name"], await read_json(request, NewItems)
-        blocks = tuple(Block(one.count, one.url, one.data, one.values) for one in new.blocks)
+    async def _handle_add(self, request: web.Request) -> web.Response:
+        """Add items to an open job, or close the job. Status 409 means that it accepts no more."""
+        name = request.match_info["name"]
+        new = await read_json(request, NewItems)
+        blocks = tuple(
+            Block(block.count, block.url, block.data, block.values) for block in new.blocks
+        )
         if not 0 <= new.first <= NUMBER_MAX:
             raise errors.BadRequest(f"first must be a number from 0 to {NUMBER_MAX}")
         try:
             jobpack.check_blocks(blocks)
         except jobpack.BadPack as error:
             raise errors.BadRequest(str(error)) from None
-        with translated_jobs():
-            is_taken = await self._jobs.add(AddItems(name, new.first, blocks, new.close))
-        if not is_taken:
+        with translate_job_errors():
+            is_accepted = await self._jobs.add(AddItems(name, new.first, blocks, new.close))
+        if not is_accepted:
             raise errors.Conflict(f"job {name!r} takes no more items: submit another one")
         return web.Response(status=204)
 
-    async def _done(self, request: web.Request) -> web.Response:
-        """List the finished batches, skipping the first `after`; `wait_s` waits for a new one.
+    async def _handle_list_batches(self, request: web.Request) -> web.Response:
+        """List the finished batches after the first `after`, waiting up to `wait_s` for a new one.
 
-        `said_after` adds the calls' warnings after that number, and `lines=1` their printed lines.
+        With `said_after`, the response includes the calls' warnings after that number. With
+        `lines=1`, it also includes the lines that the calls have printed.
         """
         after = query_int(request, "after", 0, most=NUMBER_MAX)
         wait_s = query_seconds(request, "wait_s", 0.0, most=WAIT_S_MAX)
-        is_asked = "said_after" in request.query
-        said_after = query_int(request, "said_after", 0, most=NUMBER_MAX) if is_asked else -1
+        wants_output = "said_after" in request.query
+        said_after = query_int(request, "said_after", 0, most=NUMBER_MAX) if wants_output else -1
         with_lines = bool(query_int(request, "lines", 0, most=1))
-        asked = DoneRequest(request.match_info["name"], after, wait_s, said_after, with_lines)
-        with translated_jobs():
-            found = await self._jobs.done(asked)
-        mask = mask_for(request)
+        done_request = DoneRequest(
+            request.match_info["name"], after, wait_s, said_after, with_lines
+        )
+        with translate_job_errors():
+            page = await self._jobs.done(done_request)
+        mask = choose_mask(request)
         batches = tuple(
             DoneBatch(
-                first=one.first,
-                count=one.count,
-                url=one.url,
-                error=error_view(one.error, mask) if one.error else None,
-                work_s=one.work_s,
-                size=one.size,
-                failed=one.failed,
+                first=batch.first,
+                count=batch.count,
+                url=batch.url,
+                error=describe_error(batch.error, mask) if batch.error else None,
+                work_s=batch.work_s,
+                size=batch.size,
+                failed=batch.failed,
             )
-            for one in found.batches
+            for batch in page.batches
         )
         return json_response(
             DoneBatches(
-                items=found.items,
+                items=page.items,
                 batches=batches,
                 next=after + len(batches),
-                state=STATES[found.phase],
-                error=error_view(found.error, mask) if found.error else None,
-                is_last=found.phase is not JobPhase.ACTIVE and not found.has_more,
-                warnings=tuple(map(mask, found.warnings)),
+                state=STATES[page.phase],
+                error=describe_error(page.error, mask) if page.error else None,
+                is_last=page.phase is not JobPhase.ACTIVE and not page.has_more,
+                warnings=tuple(map(mask, page.warnings)),
                 said=tuple(
                     Said(
-                        number=one.number,
-                        text=one.message if one.message.startswith(PRINTED) else mask(one.message),
+                        number=line.number,
+                        text=line.message
+                        if line.message.startswith(PRINTED)
+                        else mask(line.message),
                     )
-                    for one in found.said
+                    for line in page.said
                 ),
-                lacks_lines=found.lacks_lines,
+                lacks_lines=page.lacks_lines,
             )
         )

@@ -1,4 +1,4 @@
-"""REST: the errors of a job, grouped by traceback, and its inputs and options."""
+"""The routes for a job's errors, grouped by traceback, and for its inputs and options."""
 
 from __future__ import annotations
 
@@ -7,8 +7,8 @@ from collections.abc import Callable, Iterator
 from aiohttp import web
 
 from peerdisco.messages import GPU, JobSpec, RunOptions, StageSpec
-from peerdisco.node.api.jobs.jobs import LIST_MAX, JobsApi, translated_jobs
-from peerdisco.node.api.masking import masked
+from peerdisco.node.api.jobs.jobs import LIST_MAX, JobsApi, translate_job_errors
+from peerdisco.node.api.masking import mask_credentials
 from peerdisco.node.coordination.details.messages import DescriptionRequest
 from peerdisco.node.coordination.details.reader import DetailReader
 from peerdisco.spec.counters import JOIN_METHODS, ROWS, summed
@@ -35,7 +35,7 @@ URL_CHARACTERS_MAX = 300
 
 
 class JobDetailsApi:
-    """The errors, inputs and options of jobs."""
+    """Describes the errors, inputs and options of running and finished jobs."""
 
     def __init__(self, jobs: JobsApi, details: DetailReader, name_of: Callable[[str], str]) -> None:
         self._jobs = jobs
@@ -45,72 +45,78 @@ class JobDetailsApi:
     def routes(self) -> tuple[Route, ...]:
         job = "/api/v1/jobs/{name}"
         return (
-            Route("GET", f"{job}/errors", self._errors, Access.READ),
-            Route("GET", f"{job}/description", self._description, Access.READ),
+            Route("GET", f"{job}/errors", self._handle_errors, Access.READ),
+            Route("GET", f"{job}/description", self._handle_description, Access.READ),
         )
 
-    async def _errors(self, request: web.Request) -> web.Response:
+    async def _handle_errors(self, request: web.Request) -> web.Response:
         return json_response(await self.errors(await self._jobs.status(request.match_info["name"])))
 
-    async def _description(self, request: web.Request) -> web.Response:
+    async def _handle_description(self, request: web.Request) -> web.Response:
         first = query_int(request, "first", 0, most=10**9)
         limit = query_int(request, "limit", 100, least=1, most=LIST_MAX)
         job = await self._jobs.status(request.match_info["name"])
         return json_response(await self.description(job, first=first, limit=limit))
 
     async def errors(self, job: JobView) -> ErrorGroups:
-        """A job's failed and lost attempts and its failed items, in groups; also after its end."""
-        with translated_jobs():
+        """Return a job's failed attempts, lost attempts and failed items, grouped by error.
+
+        The most frequent errors come first, except that lost attempts come last.
+        """
+        with translate_job_errors():
             groups = await self._details.errors(job.name) if job.wire else None
         if groups is None:
             return ErrorGroups(is_recorded=False)
-        views = sorted(map(self._group, groups), key=lambda one: -one.count)
-        views.sort(key=lambda one: one.failing is Failing.LOST)
+        views = sorted(map(self._describe_group, groups), key=lambda view: -view.count)
+        views.sort(key=lambda view: view.failing is Failing.LOST)
         return ErrorGroups(groups=tuple(views))
 
     async def description(self, job: JobView, *, first: int, limit: int) -> JobDescription:
-        """The options of a job, and its inputs from number `first` on."""
+        """Return a job's options, and up to `limit` of its inputs, starting at index `first`."""
         request = DescriptionRequest(job.name, first, limit)
-        with translated_jobs():
+        with translate_job_errors():
             found = await self._details.description(request, is_served=job.wire > 0)
-        if (spec := found.spec) is None:
+        spec = found.spec
+        if spec is None:
             return JobDescription()
         return JobDescription(
-            inputs=tuple(_inputs(spec)),
+            inputs=tuple(_describe_inputs(spec)),
             total=found.inputs,
             next=first + limit if first + limit < found.inputs else -1,
-            options=tuple(OptionView(name=key, value=text) for key, text in _options(spec) if text),
+            options=tuple(
+                OptionView(name=key, value=text) for key, text in _list_options(spec) if text
+            ),
             output=spec.output,
-            plan=tuple(_plan(spec, job)),
+            plan=tuple(_describe_plan(spec, job)),
             placeholders=found.placeholders,
         )
 
-    def _group(self, group: ErrorGroup) -> ErrorGroupView:
-        nodes = sorted(group.nodes, key=lambda one: -one[1])
+    def _describe_group(self, group: ErrorGroup) -> ErrorGroupView:
+        nodes = sorted(group.nodes, key=lambda node_and_count: -node_and_count[1])
         return ErrorGroupView(
             failing=Failing(group.failing),
-            message=masked(group.examples[0].message) if group.signature else OTHERS,
+            message=mask_credentials(group.examples[0].message) if group.signature else OTHERS,
             count=group.count,
-            traceback=masked(group.traceback),
+            traceback=mask_credentials(group.traceback),
             stage=group.stage,
             nodes=tuple((self._name_of(node), count) for node, count in nodes),
             examples=tuple(
                 ErrorExample(
-                    number=one.number,
-                    message=masked(one.message),
-                    node=self._name_of(one.node),
-                    input=_public(one.input),
-                    record=one.record,
-                    place=_public(one.place),
+                    number=example.number,
+                    message=mask_credentials(example.message),
+                    node=self._name_of(example.node),
+                    input=_mask_and_shorten(example.input),
+                    record=example.record,
+                    place=_mask_and_shorten(example.place),
                 )
-                for one in group.examples
+                for example in group.examples
             ),
             first_at=group.first_at,
             last_at=group.last_at,
         )
 
 
-def _plan(spec: JobSpec, job: JobView) -> Iterator[PlanStepView]:
+def _describe_plan(spec: JobSpec, job: JobView) -> Iterator[PlanStepView]:
     counts = summed(pair for stage in job.stages for pair in stage.step_counts.items())
     for step in (step for stage in spec.stages for step in stage.plan):
         facts = {
@@ -120,37 +126,40 @@ def _plan(spec: JobSpec, job: JobView) -> Iterator[PlanStepView]:
             if f"{number} {fact}" in counts
         }
         yield PlanStepView(
-            text=masked(step.text),
+            text=mask_credentials(step.text),
             inputs=step.inputs,
             rows=facts.get(ROWS),
             method=next((method for method in JOIN_METHODS if method in facts), ""),
         )
 
 
-def _inputs(spec: JobSpec) -> Iterator[InputView]:
-    for one in spec.listed_inputs():
-        url = one.urls[0] if one.urls else ""
-        # Whoever knows the id of a blob can read it, also without a right to the tag that lists it.
-        is_guarded = bool(spec.protected_tags or spec.temporary_tag) and url.startswith(BLOB)
+def _describe_inputs(spec: JobSpec) -> Iterator[InputView]:
+    for job_input in spec.listed_inputs():
+        url = job_input.urls[0] if job_input.urls else ""
+        # Anyone who knows a blob's ID can read the blob, even without the token of its tag.
+        is_protected = bool(spec.protected_tags or spec.temporary_tag) and url.startswith(BLOB)
         yield InputView(
-            url="" if is_guarded else _public(url),
-            origin="" if is_guarded and BLOB in one.origin else _public(one.origin),
-            name=one.name,
-            replicas=len(one.urls),
+            url="" if is_protected else _mask_and_shorten(url),
+            origin=""
+            if is_protected and BLOB in job_input.origin
+            else _mask_and_shorten(job_input.origin),
+            name=job_input.name,
+            replicas=len(job_input.urls),
         )
 
 
-def _public(url: str) -> str:
-    """A URL or a display name without credentials, and not too long."""
-    text = masked(url)
+def _mask_and_shorten(url: str) -> str:
+    text = mask_credentials(url)
     return text if len(text) <= URL_CHARACTERS_MAX else f"{text[:URL_CHARACTERS_MAX]}…"
 
 
-def _options(spec: JobSpec) -> Iterator[tuple[str, str]]:
-    """The options of a job as names and values; an empty value is left out."""
-    options, reuse, environment = spec.options, spec.reuse, spec.environment
+def _list_options(spec: JobSpec) -> Iterator[tuple[str, str]]:
+    """Yield a job's options as (name, value) pairs. An option that is not set has the value ""."""
+    options = spec.options
+    reuse = spec.reuse
+    environment = spec.environment
     for stage in spec.stages:
-        yield f"stage {stage.name}", ", ".join(_traits(stage))
+        yield f"stage {stage.name}", ", ".join(_list_stage_options(stage))
     yield "partitions", "auto" if spec.auto_partitions else str(spec.partitions or "")
     yield "sort", "total" if spec.by_ranges else ""
     yield "output", spec.output
@@ -164,7 +173,7 @@ def _options(spec: JobSpec) -> Iterator[tuple[str, str]]:
     yield "max_bad_records", f"{options.max_bad_records:.15g}" if options.max_bad_records else ""
     yield "max_cores", str(options.max_cores or "")
     yield "priority", str(options.priority or "")
-    yield from _resources(options)
+    yield from _list_resources(options)
     yield "backups", {None: "", True: "yes", False: "no"}[options.backups]
     yield "cache", span(reuse.cache_s) if reuse and reuse.recipes else ""
     yield "resume", reuse.resumes if reuse else ""
@@ -177,19 +186,21 @@ def _options(spec: JobSpec) -> Iterator[tuple[str, str]]:
     yield "python", "" if spec.worker else spec.python
     packages = environment.lock.splitlines() if environment else ()
     yield "packages", ", ".join(line.partition(" ")[0] for line in packages)
-    libraries = dict.fromkeys(f"{one.name} {one.version}" for one in spec.libraries if one.name)
+    libraries = dict.fromkeys(
+        f"{library.name} {library.version}" for library in spec.libraries if library.name
+    )
     yield "imports", ", ".join(libraries)
 
 
-def _traits(stage: StageSpec) -> Iterator[str]:
+def _list_stage_options(stage: StageSpec) -> Iterator[str]:
     yield stage.grouping.value
     if stage.concurrent:
         yield "concurrent"
-    yield from (f"{name} {value}" for name, value in _resources(stage) if value)
+    yield from (f"{name} {value}" for name, value in _list_resources(stage) if value)
 
 
-def _resources(asked: RunOptions | StageSpec) -> Iterator[tuple[str, str]]:
-    yield "cpus", str(asked.cpus or "")
-    yield "memory", size(asked.memory_bytes) if asked.memory_bytes else ""
-    yield "gpus", f"{asked.gpus / GPU:g}" if asked.gpus else ""
-    yield "labels", " ".join(asked.labels or ())
+def _list_resources(options: RunOptions | StageSpec) -> Iterator[tuple[str, str]]:
+    yield "cpus", str(options.cpus or "")
+    yield "memory", size(options.memory_bytes) if options.memory_bytes else ""
+    yield "gpus", f"{options.gpus / GPU:g}" if options.gpus else ""
+    yield "labels", " ".join(options.labels or ())

@@ -1,4 +1,4 @@
-"""REST of jobs: submit, list, watch, kill, purge."""
+"""The routes that submit, list, watch, kill and purge jobs."""
 
 from __future__ import annotations
 
@@ -12,9 +12,9 @@ from msgspec.structs import asdict
 
 from peerdisco import jobpack
 from peerdisco.messages import TaskError
-from peerdisco.node.api.failures import translated
-from peerdisco.node.api.jobs.calls import calls_of
-from peerdisco.node.api.masking import Mask, mask_for, masked
+from peerdisco.node.api.failures import translate_storage_errors
+from peerdisco.node.api.jobs.calls import describe_calls
+from peerdisco.node.api.masking import Mask, choose_mask, mask_credentials
 from peerdisco.node.coordination import (
     JobPhase,
     JobRefused,
@@ -78,9 +78,9 @@ from peerdisco_webui.http.wire import (
 
 LIST_MAX = 1000
 PAGE_TRIES = 3
-"""Tries for a page of the archive; each try continues where the last one timed out."""
+"""How often a page of finished jobs is requested. Each try continues where the last timed out."""
 WAIT_S_MAX = 30.0
-"""A long poll ends after this time at the latest."""
+"""The maximum duration of a long poll."""
 PAGE_WAIT_S = 0.025
 """How long a listing waits by default for data that the node is reading in the background."""
 
@@ -98,17 +98,17 @@ OUTCOMES = {
 }
 
 _PREDECESSOR = re.compile(r"(?<=^Took over from )\w+")
-"""Matches the former coordinator's id, the only node id that occurs in the text of events."""
+"""Matches the former coordinator's ID, which is the only node ID in the text of any event."""
 
 
 class JobsApi:
-    """All jobs of the cluster, on whichever node they are coordinated.
+    """Gives access to all jobs of the cluster, whichever node coordinates them.
 
     Args:
-        directory: Jobs by name.
-        name_of: Returns the display name of a node id.
-        pack: Makes a job pack of what a user submits.
-        items: Knows which items of a job have no result.
+        directory: Finds jobs by name, and forwards requests to their coordinators.
+        name_of: Returns the display name for a node ID.
+        pack: Builds a job pack from the body of a submission.
+        items: Finds the items of a job that have no result.
     """
 
     def __init__(
@@ -121,35 +121,35 @@ class JobsApi:
         self._items = items
         self._directory = directory
         self._name_of = name_of
-        self._pack = pack
+        self._build_pack = pack
 
     def routes(self) -> tuple[Route, ...]:
         job = "/api/v1/jobs/{name}"
         return (
-            Route("GET", "/api/v1/jobs", self._list, Access.READ),
-            Route("POST", "/api/v1/jobs", self._submit, Access.WRITE),
-            Route("GET", job, self._show, Access.READ),
-            Route("DELETE", job, self._purge, Access.WRITE),
-            Route("POST", "/api/v1/purges", self._purge_all, Access.WRITE),
-            Route("GET", f"{job}/results", self._results, Access.READ),
-            Route("GET", f"{job}/events", self._events, Access.READ),
-            Route("GET", f"{job}/pack", self._send_pack, Access.WRITE),
-            Route("GET", f"{job}/resumable", self._resumable, Access.READ),
-            Route("POST", f"{job}/kill", self._kill, Access.WRITE),
+            Route("GET", "/api/v1/jobs", self._handle_list, Access.READ),
+            Route("POST", "/api/v1/jobs", self._handle_submit, Access.WRITE),
+            Route("GET", job, self._handle_show, Access.READ),
+            Route("DELETE", job, self._handle_purge, Access.WRITE),
+            Route("POST", "/api/v1/purges", self._handle_purge_many, Access.WRITE),
+            Route("GET", f"{job}/results", self._handle_results, Access.READ),
+            Route("GET", f"{job}/events", self._handle_events, Access.READ),
+            Route("GET", f"{job}/pack", self._handle_pack, Access.WRITE),
+            Route("GET", f"{job}/resumable", self._handle_resumable, Access.READ),
+            Route("POST", f"{job}/kill", self._handle_kill, Access.WRITE),
         )
 
-    async def _submit(self, request: web.Request) -> web.Response:
-        """Submit a job; the body is a job pack, or JSON that describes a job of commands.
+    async def _handle_submit(self, request: web.Request) -> web.Response:
+        """Submit a job. The body is a job pack, or JSON that describes a job of shell commands.
 
-        Submitting the same pack again, at any node, yields the same job.
+        Submitting the same pack again, to any node, yields the same job.
         """
         body = await read_body(request, jobpack.PACK_BYTES_MAX)
-        pack = await self._pack(body, caller_of(request))
-        with translated_jobs():
+        pack = await self._build_pack(body, caller_of(request))
+        with translate_job_errors():
             job = await self._directory.submit(pack)
         return json_response(Submitted(name=job.name), status=201)
 
-    async def _list(self, request: web.Request) -> web.Response:
+    async def _handle_list(self, request: web.Request) -> web.Response:
         """List the jobs that the query selects, newest first."""
         page = await self.list(
             prefix=request.query.get("prefix", ""),
@@ -164,64 +164,68 @@ class JobsApi:
         )
         return json_response(page)
 
-    async def _show(self, request: web.Request) -> web.Response:
-        """Respond with a job's status; `wait_s` waits for a version newer than `since`."""
+    async def _handle_show(self, request: web.Request) -> web.Response:
+        """Return a job's status, waiting up to `wait_s` for a version newer than `since`."""
         name = request.match_info["name"]
         wait_s = query_seconds(request, "wait_s", 0.0, most=WAIT_S_MAX)
         since = query_int(request, "since", 0, most=1 << 53)
         if wait_s > 0:
-            return json_response(await self.wait(name, since, wait_s, mask_for(request)))
-        return json_response(await self.status(name, mask_for(request)))
+            return json_response(await self.wait(name, since, wait_s, choose_mask(request)))
+        return json_response(await self.status(name, choose_mask(request)))
 
-    async def _results(self, request: web.Request) -> web.Response:
-        """The URLs of the results, empty until the job is ready; 409 if they lack an item."""
+    async def _handle_results(self, request: web.Request) -> web.Response:
+        """List the URLs of a job's results, which are empty until the job has succeeded.
+
+        The status is 409 if the results lack an item because its worker was lost.
+        """
         job = await self.status(request.match_info["name"])
         if job.state is JobState.READY and job.items_failed:
-            with translated_jobs():
+            with translate_job_errors():
                 lost = await self._items.first_lost(job.name)
             if lost is not None and lost.error is not None:
                 raise errors.Conflict(
                     f"the results of job {job.name} lack item {lost.first}: "
-                    f"{mask_for(request)(lost.error.message)}. "
+                    f"{choose_mask(request)(lost.error.message)}. "
                     f"GET /api/v1/jobs/{job.name}/batches lists the others"
                 )
         return json_response(JobResults(state=job.state, results=job.results))
 
-    async def _events(self, request: web.Request) -> web.Response:
+    async def _handle_events(self, request: web.Request) -> web.Response:
         """List the events after number `after`, filtered by `text`, `node` and `level`."""
         after = query_int(request, "after", 0, most=1 << 53)
         limit = query_int(request, "limit", 100, least=1, most=LIST_MAX)
-        wanted = EventFilter.of(request.query)
-        name, mask = request.match_info["name"], mask_for(request)
+        event_filter = EventFilter.of(request.query)
+        name = request.match_info["name"]
+        mask = choose_mask(request)
         events = await self.events(name, after=after, limit=sys.maxsize, mask=mask)
-        return json_response(EventList(events=tuple(filter(wanted.selects, events))[:limit]))
+        return json_response(EventList(events=tuple(filter(event_filter.selects, events))[:limit]))
 
-    async def _send_pack(self, request: web.Request) -> web.Response:
+    async def _handle_pack(self, request: web.Request) -> web.Response:
         pack = await self.pack(request.match_info["name"])
         return bytes_response(request, pack, "application/octet-stream")
 
-    async def _resumable(self, request: web.Request) -> web.Response:
+    async def _handle_resumable(self, request: web.Request) -> web.Response:
         stages = await self.resumable_stages(request.match_info["name"])
         return json_response(ResumableStages(stages=tuple(stages)))
 
-    async def _kill(self, request: web.Request) -> web.Response:
-        """Stop the job; it becomes dead. An ended job stays as it is."""
-        with translated_jobs():
+    async def _handle_kill(self, request: web.Request) -> web.Response:
+        """Kill a job. A job that has already ended is not changed."""
+        with translate_job_errors():
             await self._directory.kill(request.match_info["name"], by=caller_of(request).user)
         return web.Response(status=204)
 
-    async def _purge(self, request: web.Request) -> web.Response:
-        """Stop and forget the job, and delete its results and its temporary inputs."""
-        with translated_jobs():
+    async def _handle_purge(self, request: web.Request) -> web.Response:
+        """Stop a job, and delete its record, its results and its temporary inputs."""
+        with translate_job_errors():
             await self._directory.purge(request.match_info["name"], by=caller_of(request).user)
         return web.Response(status=204)
 
-    async def _purge_all(self, request: web.Request) -> web.Response:
-        """Purge several jobs, at a fraction of the cost of one after the other."""
+    async def _handle_purge_many(self, request: web.Request) -> web.Response:
+        """Purge several jobs, which is much cheaper than purging them one by one."""
         names = (await read_json(request, JobNames)).jobs
         if len(names) > PURGES_MAX:
             raise errors.BadRequest(f"too many jobs: a request purges at most {PURGES_MAX}")
-        with translated_jobs():
+        with translate_job_errors():
             await self._directory.purge_all(names, by=caller_of(request).user)
         return web.Response(status=204)
 
@@ -238,27 +242,29 @@ class JobsApi:
         with_stages: bool = False,
         is_periodic: bool = False,
     ) -> JobPage:
-        """Jobs whose name begins with the prefix, newest first, after the job `after`.
+        """Return one page of the jobs that match all given filters, newest first.
 
         Args:
-            prefix: The beginning of the name.
-            after: The `next` of the page before.
-            limit: Maximum number of jobs.
-            state: Keys of STATE_FILTERS, with commas between.
-            owner: A user, or `user@host`.
-            name: A part of the name, in any case.
-            wait_s: How long to wait for unread jobs, and then for sizes; 0 leaves sizes out.
+            prefix: The beginning of the job name.
+            after: The `next` field of the previous page.
+            limit: The maximum number of jobs.
+            state: A comma-separated list of keys of `STATE_FILTERS`.
+            owner: A user name, or `user@host`.
+            name: A case-insensitive substring of the job name.
+            wait_s: How long to wait for jobs that are not loaded yet, and again for the jobs'
+                sizes. With 0, the sizes are omitted.
             with_stages: Whether to include each job's stages, as far as the nodes report them.
             is_periodic: Whether the request is repeated every few seconds, and must be cheap.
         """
-        outcomes, listing = _outcomes(state), self._directory.listing
+        outcomes = _parse_state_filter(state)
+        listing = self._directory.listing
         if prefix and jobpack.NAME.fullmatch(prefix) is None:
             return JobPage(jobs=())
 
         def matches(job: ListedJob) -> bool:
             return OUTCOMES[job.status] in outcomes and is_owner(owner, job.owner)
 
-        with translated_jobs():
+        with translate_job_errors():
             if state or owner:
                 found = await listing.search(
                     matches,
@@ -277,7 +283,7 @@ class JobsApi:
         sizes = await listing.sizes(ended, wait_s=wait_s) if wait_s else {}
         return JobPage(
             jobs=tuple(
-                self._line(job, sizes.get(job.name, -1), with_stages=with_stages)
+                self._summarize(job, sizes.get(job.name, -1), with_stages=with_stages)
                 for job in found.jobs
             ),
             next=found.next,
@@ -287,10 +293,11 @@ class JobsApi:
         )
 
     async def active(self) -> Sequence[str]:
+        """Return the names of the jobs that have not ended."""
         return await self._directory.active()
 
     async def all_jobs(self) -> Sequence[JobSummary]:
-        """All jobs, newest first, for callers that need a complete list. Raises Unavailable."""
+        """Return all jobs, newest first. Raises Unavailable if some jobs may be missing."""
         jobs: list[JobSummary] = []
         after = ""
         while True:
@@ -301,125 +308,135 @@ class JobsApi:
             else:
                 raise errors.Unavailable("cannot list all jobs, since not all nodes respond")
             jobs += page.jobs
-            if not (after := page.next):
+            after = page.next
+            if not after:
                 return jobs
 
-    async def status(self, name: str, mask: Mask = masked) -> JobView:
-        with translated_jobs():
-            return self._view(await self._directory.status(name), mask)
+    async def status(self, name: str, mask: Mask = mask_credentials) -> JobView:
+        with translate_job_errors():
+            return self._describe_job(await self._directory.status(name), mask)
 
     async def wait(self, name: str, since: int, timeout_s: float, mask: Mask) -> JobView:
-        """The status once its version exceeds `since`, the job ends, or the timeout expires."""
-        with translated_jobs():
+        """Return a job's status once its version exceeds `since`, it ends, or the time is up."""
+        with translate_job_errors():
             job = await self._directory.wait(name, since=since, timeout_s=timeout_s)
-        return self._view(job, mask)
+        return self._describe_job(job, mask)
 
     async def resumable_stages(self, name: str) -> Sequence[str]:
-        """The stages with finished tasks that a job with `resume` can reuse."""
-        with translated_jobs():
+        """Return the stages whose finished tasks a new job can reuse with the option `resume`."""
+        with translate_job_errors():
             return await self._directory.resumable_stages(name)
 
     async def can_resume(self, job: JobView) -> bool:
-        """Whether a program of this release could take over any of a job's finished tasks."""
+        """Return True if a new job of this release could reuse any of this job's finished tasks."""
         if job.resume_obstacle or not await self.resumable_stages(job.name):
             return False
-        # A pack may be large, so it is read only for what may be a query of an earlier release.
-        if supports(job.wire, Feature.STAGE_INPUTS) or not any(s.description for s in job.stages):
+        # A pack may be large, so it is read only if the job may be a query of an earlier release.
+        may_be_query = any(stage.description for stage in job.stages)
+        if supports(job.wire, Feature.STAGE_INPUTS) or not may_be_query:
             return True
         return not is_earlier_query(jobpack.parse(await self.pack(job.name), python=None).spec)
 
     async def pack(self, name: str) -> bytes:
-        with translated_jobs(), translated(f"the functions of {name}"):
+        """Return a job's pack. Raises NotFound if the pack was never stored."""
+        with translate_job_errors(), translate_storage_errors(f"the functions of {name}"):
             pack = await self._directory.pack(name)
         if not pack:
             raise errors.NotFound(f"the functions of {name} were never stored")
         return pack
 
     async def events(
-        self, name: str, *, after: int, limit: int, mask: Mask = masked
+        self, name: str, *, after: int, limit: int, mask: Mask = mask_credentials
     ) -> Sequence[EventView]:
-        """The events of a job with a number above `after`, oldest first."""
-        with translated_jobs():
+        """Return up to `limit` of a job's events whose number exceeds `after`, oldest first.
+
+        A job keeps only some of its events. Each gap is represented by one placeholder event.
+        """
+        with translate_job_errors():
             status = await self._directory.status(name)
         views: list[EventView] = []
         for number, event in numbered(status):
             if number > after:
                 if number > after + 1:
-                    views.append(_left_out(after, number - 1, event.at))
-                text = _PREDECESSOR.sub(lambda id_: self._name(id_[0]), event.message)
+                    views.append(_describe_omitted_events(after, number - 1, event.at))
+                text = _PREDECESSOR.sub(lambda match: self._find_node_name(match[0]), event.message)
                 text = text if text.startswith(PRINTED) else mask(text)
-                node = self._name(event.node)
+                node = self._find_node_name(event.node)
                 views.append(EventView(number=number, at=event.at, node=node, text=text))
                 after = number
         if status.events_total > after:
             at = views[-1].at if views else status.submitted
-            views.append(_left_out(after, status.events_total, at))
+            views.append(_describe_omitted_events(after, status.events_total, at))
         return views[:limit]
 
-    def _name(self, node: str) -> str:
+    def _find_node_name(self, node: str) -> str:
         return self._name_of(node) if node else ""
 
-    def _line(self, job: ListedJob, size: int, *, with_stages: bool) -> JobSummary:
+    def _summarize(self, job: ListedJob, size: int, *, with_stages: bool) -> JobSummary:
         return JobSummary(
             name=job.name,
             owner=job.owner,
             state=STATES[job.status],
             submitted_at=job.submitted,
             finished_at=job.ended,
-            coordinator=self._name(job.coordinator),
+            coordinator=self._find_node_name(job.coordinator),
             tasks=job.tasks,
             tasks_done=job.tasks_done,
-            stages=tuple(_stage(one, None) for one in job.stages) if with_stages else (),
+            stages=tuple(_describe_stage(stage, None) for stage in job.stages)
+            if with_stages
+            else (),
             items=job.items,
             items_done=job.items_done,
             items_failed=job.items_failed,
-            bad_records=sum(bad_records_in(one.counters) for one in job.stages),
+            bad_records=sum(bad_records_in(stage.counters) for stage in job.stages),
             commands_failed=job.commands_failed,
             function=job.function,
             subject=job.subject,
             outcome=OUTCOMES[job.status],
-            reason=masked(job.reason),
+            reason=mask_credentials(job.reason),
             bytes=size,
         )
 
-    def _view(self, job: JobStatus, mask: Mask) -> JobView:
+    def _describe_job(self, job: JobStatus, mask: Mask) -> JobView:
         summary = job_summary(job)
-        line = asdict(self._line(summary, -1, with_stages=False))
-        line["stages"] = tuple(_stage(one, job.error) for one in job.stages)
-        line["reason"] = mask(summary.reason)
+        fields = asdict(self._summarize(summary, -1, with_stages=False))
+        fields["stages"] = tuple(_describe_stage(stage, job.error) for stage in job.stages)
+        fields["reason"] = mask(summary.reason)
         return JobView(
-            **line,
+            **fields,
             version=job.version,
             inputs=job.inputs,
-            voters=tuple(map(self._name, job.voters)),
+            voters=tuple(map(self._find_node_name, job.voters)),
             term=job.term,
             attempts=tuple(
                 AttemptView(
                     stage=attempt.stage,
                     task=attempt.task,
                     attempt=attempt.attempt,
-                    node=self._name(attempt.node),
+                    node=self._find_node_name(attempt.node),
                     started_at=attempt.since,
                 )
                 for attempt in job.running
             ),
             results=job.results,
-            error=error_view(job.error, mask) if job.error else None,
-            side_results=tuple((key, one.url) for one in job.side_results for key in one.keys),
+            error=describe_error(job.error, mask) if job.error else None,
+            side_results=tuple(
+                (key, result.url) for result in job.side_results for key in result.keys
+            ),
             forecasts=tuple(map(mask, forecasts_in(job.events))),
-            warnings=tuple(map(mask, _warnings(job))),
+            warnings=tuple(map(mask, _list_warnings(job))),
             preparing=preparing_in(job),
-            counters=visible(pair for one in job.stages for pair in one.counters),
-            sampling=tuple(_stage(one, job.error) for one in job.sampling),
+            counters=visible(pair for stage in job.stages for pair in stage.counters),
+            sampling=tuple(_describe_stage(stage, job.error) for stage in job.sampling),
             ranges=job.ranges,
             findings=job.findings,
-            contributions=_contributions(job),
+            contributions=_list_contributions(job),
             wire=job.wire,
             resumable_until=job.resumable_until,
             resume_obstacle=self._directory.resume_obstacle(job),
             resumes=job.resumes,
             cache_changes=job.cache_changes,
-            calls=tuple(calls_of(job)),
+            calls=tuple(describe_calls(job)),
             program=mask(job.run.command) if job.run else "",
             schedule=job.run.schedule if job.run else "",
             parent_run=job.parent_run,
@@ -427,41 +444,47 @@ class JobsApi:
         )
 
 
-def _outcomes(states: str) -> Sequence[Outcome]:
-    """The outcomes that a `state` filter selects; all of them without a filter."""
+def _parse_state_filter(states: str) -> Sequence[Outcome]:
+    """Return the outcomes that a `state` filter selects. An empty filter selects all outcomes."""
+    if not states:
+        return [*Outcome]
     try:
-        return (
-            [one for state in states.split(",") for one in STATE_FILTERS[state]]
-            if states
-            else [*Outcome]
-        )
+        return [outcome for state in states.split(",") for outcome in STATE_FILTERS[state]]
     except KeyError:
         known = ", ".join(STATE_FILTERS)
         raise errors.BadRequest(f"invalid state {states[:40]!r}: use one of {known}") from None
 
 
-def _warnings(job: JobStatus) -> tuple[str, ...]:
-    """The warnings that clients always show."""
+def _list_warnings(job: JobStatus) -> tuple[str, ...]:
+    """Return the warnings that clients always show to the user."""
     is_active = job.status is JobPhase.ACTIVE
     lacks = job.lacks if is_active else ()
     return (*urgent_in(job.events, is_active=is_active), *(f"WARNING: {lack}" for lack in lacks))
 
 
-def _left_out(after: int, number: int, at: float) -> EventView:
-    """A placeholder for dropped events, with the number of the last one."""
+def _describe_omitted_events(after: int, number: int, at: float) -> EventView:
+    """Return a placeholder for the dropped events after `after`, up to and including `number`."""
     return EventView(number=number, at=at, node="", text=f"({number - after} omitted here)")
 
 
-def _contributions(job: JobStatus) -> tuple[tuple[int, str, int, str], ...]:
-    """Only `Job.debug` needs them, so those who wait for a job do not get them again and again."""
+def _list_contributions(job: JobStatus) -> tuple[tuple[int, str, int, str], ...]:
+    """Return (stage, name, size, URL) for each contribution of a finished job's tasks.
+
+    Only `Job.debug` needs them, so they are not sent again and again to a client that waits.
+    """
     if job.status is JobPhase.ACTIVE:
         return ()
-    ordered = sorted(job.side_results, key=lambda one: (one.stage, one.task))
-    return tuple((one.stage, *given, one.url) for one in ordered for given in one.contributed)
+    ordered = sorted(job.side_results, key=lambda result: (result.stage, result.task))
+    return tuple(
+        (result.stage, *contribution, result.url)
+        for result in ordered
+        for contribution in result.contributed
+    )
 
 
-def _stage(stage: StageStatus, error: TaskError | None) -> StageView:
-    is_blamed = error is not None and error.stage == stage.name  # older nodes omit `failed_tasks`
+def _describe_stage(stage: StageStatus, error: TaskError | None) -> StageView:
+    # Older nodes omit `failed_tasks`, so the job's error is used to identify a failed task.
+    has_job_error = error is not None and error.stage == stage.name
     return StageView(
         name=stage.name,
         waiting=stage.waiting,
@@ -470,7 +493,8 @@ def _stage(stage: StageStatus, error: TaskError | None) -> StageView:
         done=stage.done,
         failed=stage.failed,
         reused=stage.reused,
-        failed_tasks=stage.failed_tasks or int(is_blamed and min(stage.pending, stage.failed) > 0),
+        failed_tasks=stage.failed_tasks
+        or int(has_job_error and min(stage.pending, stage.failed) > 0),
         skipped=stage.skipped,
         records_in=stage.records_in,
         records_out=stage.records_out,
@@ -479,16 +503,16 @@ def _stage(stage: StageStatus, error: TaskError | None) -> StageView:
         ends_at=stage.estimate.ends_at if stage.estimate else 0.0,
         estimate_expires_at=stage.estimate.expires_at if stage.estimate else 0.0,
         counters=visible(stage.counters),
-        description=masked(stage.description),
-        decided=tuple(map(masked, stage.decided)),
+        description=mask_credentials(stage.description),
+        decided=tuple(map(mask_credentials, stage.decided)),
         step_counts=step_counts(stage.counters),
         repeated=stage.is_repeated,
-        timing=timing_view(stage.timing),
+        timing=describe_timing(stage.timing),
     )
 
 
-def timing_view(timing: Timing | None) -> TimingView | None:
-    """A timing as REST shows it."""
+def describe_timing(timing: Timing | None) -> TimingView | None:
+    """Convert a task's timing from microseconds into its REST message, which uses seconds."""
     if timing is None:
         return None
     return TimingView(
@@ -502,13 +526,13 @@ def timing_view(timing: Timing | None) -> TimingView | None:
     )
 
 
-def error_view(error: TaskError, mask: Mask) -> ErrorView:
-    """An error as REST shows it."""
+def describe_error(error: TaskError, mask: Mask) -> ErrorView:
+    """Convert a task's error into its REST message, hiding credentials with `mask`."""
     return ErrorView(
         kind=error.kind.value,
         message=mask(error.message),
         traceback=mask(error.traceback),
-        input=mask(_input(error)),
+        input=mask(_describe_failed_input(error)),
         record=error.record,
         place=mask(error.place),
         node=error.node,
@@ -518,18 +542,20 @@ def error_view(error: TaskError, mask: Mask) -> ErrorView:
     )
 
 
-def _input(error: TaskError) -> str:
-    """The input at which a task failed; a segment's URL would mean nothing to users."""
+def _describe_failed_input(error: TaskError) -> str:
+    """Describe the input at which a task failed, in terms that the user knows."""
+    # The URL of a segment would mean nothing to the user.
     if error.input.startswith(SEGMENT):
         return error.origin or "the output of an earlier task"
-    if error.input and f" of {error.input}" in error.origin:  # the task read a split of this input
+    # The task has read a split of this input, and the origin already names the input.
+    if error.input and f" of {error.input}" in error.origin:
         return error.origin
     return f"{error.origin} ({error.input})" if error.origin else error.input
 
 
 @contextlib.contextmanager
-def translated_jobs() -> Iterator[None]:
-    """Convert the errors of `coordination` into those of the API."""
+def translate_job_errors() -> Iterator[None]:
+    """Re-raise any error of job coordination in the `with` block as the corresponding ApiError."""
     try:
         yield
     except NoSuchJob as error:

@@ -1,8 +1,11 @@
-"""REST of the outputs of a job's stages.
+"""The routes that list, locate and download the outputs of a job's stages.
 
-The URL of a kept output identifies it but has no location: `/api/v1/outputs` locates and verifies
-it. It has the same bytes wherever it is found, so a broken download can be resumed. Asking
-for a lost one makes its task run again, so a read-only token may not ask.
+An output that is kept on a node is stored in a *segment*. The output's URL identifies its content,
+but not its location. A client first calls `/api/v1/outputs`, which locates and verifies the
+segment, and then downloads it from `/api/v1/segments`. The bytes are the same at any location, so
+an interrupted download can be resumed.
+
+Locating a lost output makes its task run again, so that route needs write access.
 """
 
 from __future__ import annotations
@@ -30,35 +33,37 @@ from peerdisco_webui.http.security import Access
 from peerdisco_webui.http.wire import json_response, slices
 
 ReadSegment = Callable[[str, int], AsyncGenerator[bytes, None]]
-"""Takes a segment's URL and an offset; yields its size in 8 bytes, then the data."""
+"""Reads the segment at a URL from an offset. Yields the size as 8 bytes, and then the data."""
 CheckSegment = Callable[[str, str, int], Awaitable[None]]
-"""Takes a segment's URL, its digest and an offset; raises OSError unless it is intact."""
+"""Verifies the segment at a URL against a digest, from an offset. Raises OSError if that fails."""
 Span = tuple[int, int]
+"""A byte range as (start, stop), where `stop` is exclusive."""
 
 RECOMPUTING = "the output cannot be read now and is being recomputed; retry later"
 
 
 class OutputsApi:
-    """Outputs of the cluster's jobs, on any node."""
+    """Locates and serves the outputs of jobs, whichever node stores them."""
 
     def __init__(
         self, outputs: OutputReader, read: ReadSegment, check: CheckSegment, peers: Peers
     ) -> None:
         self._peers = peers
         self._outputs = outputs
-        self._read = read
-        self._check = check
+        self._read_segment = read
+        self._check_segment = check
 
     def routes(self) -> tuple[Route, ...]:
         return (
-            Route("GET", "/api/v1/jobs/{name}/stages/{stage}", self._list, Access.WRITE),
-            Route("GET", "/api/v1/outputs", self._find, Access.WRITE),
-            Route("GET", "/api/v1/segments", self._send, Access.READ),
+            Route("GET", "/api/v1/jobs/{name}/stages/{stage}", self._handle_list, Access.WRITE),
+            Route("GET", "/api/v1/outputs", self._handle_locate, Access.WRITE),
+            Route("GET", "/api/v1/segments", self._handle_download, Access.READ),
         )
 
-    async def _list(self, request: web.Request) -> web.Response:
-        """List a finished stage's output URLs; with `partial=1`, those that exist so far."""
-        job, stage = request.match_info["name"], request.match_info["stage"]
+    async def _handle_list(self, request: web.Request) -> web.Response:
+        """List a finished stage's output URLs. With `partial=1`, the stage may be unfinished."""
+        job = request.match_info["name"]
+        stage = request.match_info["stage"]
         if not stage.isdecimal() or len(stage) > 9:
             raise errors.BadRequest("invalid stage: use its number, from 0")
         try:
@@ -68,32 +73,40 @@ class OutputsApi:
         except JobUnreachable as error:
             raise errors.Unavailable(str(error)) from error
         if not found.complete and request.query.get("partial") != "1":
-            why = "is not finished" if found.is_unfinished or not found.ended_by else "is lost"
-            raise errors.NotFound(f"this stage of job {job} {why}")
-        urls = tuple(one.output.url for one in found.outputs)
-        if not all(url.startswith(BLOB) for url in urls):  # else they are results in DDFS
+            reason = "is not finished" if found.is_unfinished or not found.ended_by else "is lost"
+            raise errors.NotFound(f"this stage of job {job} {reason}")
+        urls = tuple(kept.output.url for kept in found.outputs)
+        # Blob URLs are results in DDFS, which clients read directly.
+        if not all(url.startswith(BLOB) for url in urls):
             urls = tuple(dict.fromkeys(output_urls(job, int(stage), found.outputs)))
         return json_response(OutputList(outputs=urls))
 
-    async def _find(self, request: web.Request) -> web.Response:
-        """Locate the output `url`. While it is lost: status 503, or no path with `pending=1`."""
-        place = await self.locate(request.query.get("url", ""))
-        if place is None and request.query.get("pending") != "1":
+    async def _handle_locate(self, request: web.Request) -> web.Response:
+        """Return the download path of the output `url`.
+
+        While the output is lost, the status is 503, or the path is empty if `pending=1` is set.
+        """
+        segment = await self.locate(request.query.get("url", ""))
+        if segment is None and request.query.get("pending") != "1":
             raise errors.Unavailable(RECOMPUTING)
-        path = f"/api/v1/segments?url={quote(place, safe='')}" if place else ""
+        path = f"/api/v1/segments?url={quote(segment, safe='')}" if segment else ""
         return json_response(OutputView(path=path))
 
     async def locate(self, url: str, offset: int = 0, *, recomputes: bool = True) -> str | None:
-        """Find and verify the segment behind an output's URL; None while the output is lost.
+        """Return the URL of the verified segment that stores an output, or None while it is lost.
 
-        `offset` says where a reader continues. Without `recomputes` a loss starts no task. Raises
-        BadRequest and NotFound.
+        Raises BadRequest for an invalid URL, and NotFound if the output no longer exists.
+
+        Args:
+            url: The output's URL.
+            offset: The position at which the reader continues.
+            recomputes: Whether the task of a lost output is run again.
         """
         try:
             place = await self._outputs.locate(url, recomputes=recomputes)
             if place is not None:
                 try:
-                    await self._check(place.urls[0], place.digest, offset)
+                    await self._check_segment(place.urls[0], place.digest, offset)
                 except OSError as error:
                     if recomputes:
                         is_gone = isinstance(error, SegmentMissing)
@@ -105,73 +118,79 @@ class OutputsApi:
             raise errors.NotFound(str(error.args[0])) from error
         return None if place is None else place.urls[0]
 
-    async def _send(self, request: web.Request) -> web.StreamResponse:
+    async def _handle_download(self, request: web.Request) -> web.StreamResponse:
         return await self.send(request, request.query.get("url", ""))
 
     async def send(self, request: web.Request, url: str) -> web.StreamResponse:
-        """The bytes of a segment, or a range of them."""
+        """Respond with the segment at `url`, or with the byte range that the request asks for."""
         response = web.StreamResponse()
         response.content_type = "application/octet-stream"
         try:
-            wanted = await self._range(request, url)
-            moved = await self._move(request, response, url, wanted)
+            span = await self._parse_range(request, url)
+            moved = await self._send_by_mover(request, response, url, span)
             if moved == response.content_length:
                 return response
-            async with aclosing(self._read(url, moved + (wanted[0] if wanted else 0))) as pieces:
+            async with aclosing(
+                self._read_segment(url, moved + (span[0] if span else 0))
+            ) as pieces:
                 size = int.from_bytes(await anext(pieces), "big")
-                left = await _begin(request, response, wanted, size) - moved
-                while left and (piece := await anext(pieces, None)) is not None:
-                    for part in slices(piece[:left]):
+                remaining = await _send_headers(request, response, span, size) - moved
+                while remaining:
+                    piece = await anext(pieces, None)
+                    if piece is None:
+                        break
+                    for part in slices(piece[:remaining]):
                         await response.write(part)
-                        left -= len(part)
+                        remaining -= len(part)
         except ValueError as error:
             raise errors.BadRequest(str(error)) from error
         except OSError as error:
             if not response.prepared:
                 raise errors.Unavailable(f"cannot read the output: {error}") from error
             if request.transport is not None:
-                request.transport.abort()  # a normal close would look complete
+                request.transport.abort()  # After a normal close, the body would look complete.
         return response
 
-    async def _move(
-        self, request: web.Request, response: web.StreamResponse, url: str, wanted: Span | None
+    async def _send_by_mover(
+        self, request: web.Request, response: web.StreamResponse, url: str, span: Span | None
     ) -> int:
-        """Have a mover send as much of a large segment as it can; return how much that was."""
-        client, movers = request.transport, self._peers.movers
+        """Let a mover process send as much of a large segment as it can. Return the bytes sent."""
+        client = request.transport
+        movers = self._peers.movers
         if request.method != hdrs.METH_GET or client is None:
             return 0
         if not (movers.takes(client) or offers_relay(request)):
             return 0
         node, path = split_segment_url(url)
         file, offset, size = await place_of(self._peers, node, path) or ("", 0, 0)
-        start, stop = wanted or (0, size)
+        start, stop = span or (0, size)
         if stop > size or stop - start < movers.bytes_min:
             return 0
         await relay_if_large(request, movers, stop - start)
         if not movers.takes(client):
             return 0
-        await _begin(request, response, wanted, size)
+        await _send_headers(request, response, span, size)
         await flush(request, client)
         moved = movers.copy(node, [(file, offset + start, stop - start)], client)
         return sum([size async for size in moved])
 
-    async def _range(self, request: web.Request, url: str) -> Span | None:
-        """The requested range as (start, end), end exclusive; None for all."""
+    async def _parse_range(self, request: web.Request, url: str) -> Span | None:
+        """Return the byte range that a request asks for, or None for the whole segment."""
         if hdrs.RANGE not in request.headers:
             return None
-        async with aclosing(self._read(url, 0)) as pieces:
+        async with aclosing(self._read_segment(url, 0)) as pieces:
             size = int.from_bytes(await anext(pieces), "big")
         # Disco's clients read everything in ranges, even empty files.
         return byte_range(request.headers[hdrs.RANGE], size) if size else None
 
 
-async def _begin(
-    request: web.Request, response: web.StreamResponse, wanted: Span | None, size: int
+async def _send_headers(
+    request: web.Request, response: web.StreamResponse, span: Span | None, size: int
 ) -> int:
-    """Send the head for a segment of this size, unless that was done; return the body's length."""
-    start, stop = wanted or (0, size)
+    """Send the response headers for a segment, unless already sent. Return the body's length."""
+    start, stop = span or (0, size)
     if not response.prepared:
-        if wanted:
+        if span:
             response.set_status(206)
             response.headers[hdrs.CONTENT_RANGE] = f"bytes {start}-{stop - 1}/{size}"
         response.content_length = stop - start

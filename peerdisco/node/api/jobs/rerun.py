@@ -1,4 +1,4 @@
-"""REST: run a job again, with the same functions, parameters and inputs, as a new job."""
+"""The route that submits a job again, with the same functions, parameters and inputs."""
 
 from __future__ import annotations
 
@@ -10,8 +10,8 @@ from aiohttp import web
 
 from peerdisco import jobpack
 from peerdisco.messages import JobSpec
-from peerdisco.node.api.failures import translated
-from peerdisco.node.api.jobs.jobs import translated_jobs
+from peerdisco.node.api.failures import translate_storage_errors
+from peerdisco.node.api.jobs.jobs import translate_job_errors
 from peerdisco.node.coordination import Coordination
 from peerdisco.node.coordination.catalog.archive import AMBIGUOUS
 from peerdisco.node.coordination.inputs.resolving import (
@@ -32,148 +32,139 @@ from peerdisco_webui.http.wire import caller_of, json_response
 
 
 class RerunApi:
-    """Submits jobs again.
+    """Submits a copy of an earlier job under a new name.
 
     Args:
-        files: Holds the jobs' packs and inputs.
+        storage: Stores the packs and the inputs of jobs.
         coordination: Finds the jobs, and the outputs of other jobs that they read.
-        unique_name: Makes the name of a new job from a prefix.
+        unique_name: Generates the name of a new job from a prefix.
     """
 
     def __init__(
         self,
-        files: Storage,
+        storage: Storage,
         coordination: Coordination,
         unique_name: Callable[[str], str],
     ) -> None:
-        self._files = files
-        self._jobs, self._outputs = coordination.jobs, coordination.outputs
+        self._storage = storage
+        self._jobs = coordination.jobs
+        self._outputs = coordination.outputs
         self._unique_name = unique_name
 
     def routes(self) -> tuple[Route, ...]:
-        return (Route("POST", "/api/v1/jobs/{name}/rerun", self._rerun, Access.WRITE),)
+        return (Route("POST", "/api/v1/jobs/{name}/rerun", self._handle_rerun, Access.WRITE),)
 
-    async def _rerun(self, request: web.Request) -> web.Response:
-        """Submit a job again; if the query gives the new `name`, a retry yields the same job."""
-        new = request.query.get("name", "")
-        if new and jobpack.NAME.fullmatch(new) is None:
-            raise errors.BadRequest(f"invalid job name {new[:40]!r}")
+    async def _handle_rerun(self, request: web.Request) -> web.Response:
+        """Submit a job again. If the query sets the new `name`, a retry yields the same job."""
+        new_name = request.query.get("name", "")
+        if new_name and jobpack.NAME.fullmatch(new_name) is None:
+            raise errors.BadRequest(f"invalid job name {new_name[:40]!r}")
         caller = caller_of(request)
-        submitted = await self.rerun(request.match_info["name"], new, caller.token, caller.user)
+        submitted = await self.rerun(
+            request.match_info["name"], new_name, caller.token, caller.user
+        )
         return json_response(submitted, status=201)
 
     async def rerun(
-        self, name: str, new: str = "", token: str | None = None, by: str = ""
+        self, name: str, new_name: str = "", token: str | None = None, by: str = ""
     ) -> Submitted:
-        """Submit a job again for the user `by`. The new job has the same owner.
+        """Submit a copy of the job `name` on behalf of the user `by`. The owner stays the same.
 
-        Raises NotFound when its functions or inputs are gone, and TagTokenNeeded unless `token`
-        opens the protected tags that it has read.
+        Raises NotFound if the job's functions or inputs no longer exist. Raises TagTokenNeeded if
+        the job has read a protected tag that `token` does not open.
         """
-        with translated_jobs():
-            data = await self._pack_of(name)
+        with translate_job_errors():
+            data = await self._read_pack(name)
         pack = jobpack.parse(data, python=None)
-        new = new or self._unique_name(name.partition("@")[0][:PREFIX_CHARACTERS_MAX])
-        kept = [urls for urls in pack.spec.inputs if any(url.startswith(BLOB) for url in urls)]
+        new_name = new_name or self._unique_name(name.partition("@")[0][:PREFIX_CHARACTERS_MAX])
         if pack.spec.is_open:
             raise errors.Conflict(f"cannot run {name} again: its calls came from an Executor")
-        blobs = dict.fromkeys(url for block in pack.spec.blocks or () for url in block.urls)
-        kept += [(url,) for url in blobs]
-        if (environment := pack.spec.environment) is not None:
-            kept += [(wheel.url,) for wheel in environment.wheels]
-        tag = INPUT_TAG + new if kept else ""
-        # A retry must make the same pack, so the pack has no time of submission.
-        spec = msgspec.structs.replace(
-            pack.spec,
-            name=new,
-            submitted_at=0.0,
-            temporary_tag=tag,
-            parent_run="",
-            rerun_of=name,
-            rerun_by=by,
-        )
-        if spec.reuse is not None and spec.blocks is None:  # the resumed job may be gone
-            afresh = msgspec.structs.replace(spec.reuse, resumes="", resumed_stages=0, ranges=None)
-            spec = msgspec.structs.replace(spec, reuse=afresh if afresh.recipes else None)
-        if spec.output_change is not None:  # it is another write
-            change = msgspec.structs.replace(spec.output_change, earlier=())
-            spec = msgspec.structs.replace(spec, output_change=change)
-        if await self._exists(new):  # A retry may come from another address.
-            spec = msgspec.structs.replace(spec, rerun_by=await self._find_author(new) or by)
+        blob_inputs = _list_blob_inputs(pack.spec)
+        tag = INPUT_TAG + new_name if blob_inputs else ""
+        spec = _copy_spec(pack.spec, name=new_name, input_tag=tag, rerun_of=name, rerun_by=by)
+        if await self._exists(new_name):
+            # This is a retry. It must build the same pack, even if it comes from another address.
+            spec = msgspec.structs.replace(spec, rerun_by=await self._find_author(new_name) or by)
         else:
-            await self._check_name(new)
+            await self._check_name(new_name)
             await self._check_token(name, spec, token)
             await self._check_inputs(name, spec)
-            if kept:
-                await self._keep(name, kept, tag, new)
+            if blob_inputs:
+                await self._tag_inputs(name, blob_inputs, tag, new_name)
         try:
-            with translated_jobs():
+            with translate_job_errors():
                 await self._jobs.submit(jobpack.repacked(data, pack, spec))
         except errors.BadRequest:
-            if tag and not await self._exists(new):
-                with translated():
-                    await self._files.tags.delete(tag, now=True)
+            if tag and not await self._exists(new_name):
+                with translate_storage_errors():
+                    await self._storage.tags.delete(tag, now=True)
             raise
-        return Submitted(name=new)
+        return Submitted(name=new_name)
 
     async def _find_author(self, name: str) -> str:
         """Return who has submitted a rerun, or an empty string if its pack is not stored yet."""
-        with suppress(errors.NotFound), translated_jobs():
-            return jobpack.parse(await self._pack_of(name), python=None).spec.rerun_by
+        with suppress(errors.NotFound), translate_job_errors():
+            return jobpack.parse(await self._read_pack(name), python=None).spec.rerun_by
         return ""
 
     async def _exists(self, name: str) -> bool:
         try:
-            with translated_jobs():
+            with translate_job_errors():
                 await self._jobs.status(name)
         except errors.NotFound:
             return False
         return True
 
-    async def _keep(self, name: str, inputs: Sequence[Sequence[str]], tag: str, owner: str) -> None:
-        """Tag the inputs for the new job, so that they outlive the first one."""
+    async def _tag_inputs(
+        self, name: str, inputs: Sequence[Sequence[str]], tag: str, owner: str
+    ) -> None:
+        """List the inputs in a tag of the new job, so that they outlive the original job."""
         try:
-            with translated(f"the inputs of {name}"):
-                await self._files.tags.replace(tag, inputs, owner=owner)
+            with translate_storage_errors(f"the inputs of {name}"):
+                await self._storage.tags.replace(tag, inputs, owner=owner)
         except errors.NotFound as error:
-            raise _gone(name, error.detail) from error
+            raise _build_gone_error(name, error.detail) from error
 
-    async def _pack_of(self, name: str) -> bytes:
+    async def _read_pack(self, name: str) -> bytes:
         try:
-            with translated(f"the functions of {name}"):
+            with translate_storage_errors(f"the functions of {name}"):
                 pack = await self._jobs.pack(name)
         except errors.NotFound as error:
-            raise _gone(name, "its functions no longer exist") from error
+            raise _build_gone_error(name, "its functions no longer exist") from error
         if not pack:
-            raise _gone(name, "its functions were never stored")
+            raise _build_gone_error(name, "its functions were never stored")
         return pack
 
-    async def _check_name(self, new: str) -> None:
-        """Refuse a name whose archive would replace a tag that Disco saved for another job."""
-        with translated(f"the tag {JOB_TAG}{new}"):
-            if new.startswith(AMBIGUOUS) and await self._files.tags.exists(JOB_TAG + new):
-                raise errors.Conflict(f"the tag {JOB_TAG}{new} exists: choose another job name")
+    async def _check_name(self, new_name: str) -> None:
+        """Raise Conflict if the new job's archive would replace a tag that Disco has saved."""
+        with translate_storage_errors(f"the tag {JOB_TAG}{new_name}"):
+            if new_name.startswith(AMBIGUOUS) and await self._storage.tags.exists(
+                JOB_TAG + new_name
+            ):
+                raise errors.Conflict(
+                    f"the tag {JOB_TAG}{new_name} exists: choose another job name"
+                )
 
     async def _check_token(self, name: str, spec: JobSpec, token: str | None) -> None:
         """Check the token against the job's protected tags, whose entries the pack exposes."""
         for tag in spec.protected_tags:
             try:
-                with translated(f"the tag {tag}"):
-                    await self._files.tags.get(tag, brief=True, caller=Caller(token))
+                with translate_storage_errors(f"the tag {tag}"):
+                    await self._storage.tags.get(tag, brief=True, caller=Caller(token))
             except errors.NotFound as error:
-                raise _gone(name, error.detail) from error
+                raise _build_gone_error(name, error.detail) from error
             except errors.TagTokenNeeded as error:
                 raise errors.TagTokenNeeded(
                     f"cannot run {name} again: {error.detail} (needed for that since 0.3.0)"
                 ) from error
 
     async def _check_inputs(self, name: str, spec: JobSpec) -> None:
-        """Raise NotFound if a tag or a job that is read is gone; blobs are checked by tagging."""
-        tagged = [one for one in named_inputs(spec) if names_tag(one.urls)]
+        """Raise NotFound if an input tag or job is gone. `_tag_inputs` checks the blobs."""
+        tagged = [job_input for job_input in named_inputs(spec) if names_tag(job_input.urls)]
         try:
-            await resolve(tagged, self._files.tags.get)
+            await resolve(tagged, self._storage.tags.get)
         except Unresolvable as error:
-            raise _gone(name, str(error)) from error
+            raise _build_gone_error(name, str(error)) from error
         except StorageError as error:
             raise errors.Unavailable(f"cannot read the inputs of {name}: {error}") from error
         await self._check_outputs(name, [urls[0] for urls in spec.inputs if urls])
@@ -182,11 +173,48 @@ class RerunApi:
         addresses = map(output_address, (url for url in urls if url.startswith(JOB)))
         for job, stage in dict.fromkeys(address[:2] for address in addresses):
             try:
-                with translated_jobs():
+                with translate_job_errors():
                     await self._outputs.outputs(job, stage, [0])
             except LookupError as error:
-                raise _gone(name, str(error.args[0])) from error
+                raise _build_gone_error(name, str(error.args[0])) from error
 
 
-def _gone(name: str, why: str) -> errors.NotFound:
-    return errors.NotFound(f"cannot run {name} again: {why}")
+def _list_blob_inputs(spec: JobSpec) -> list[Sequence[str]]:
+    """Return tag entries for all blobs that a job needs: inputs, blocks of items, and wheels."""
+    entries: list[Sequence[str]] = [
+        urls for urls in spec.inputs if any(url.startswith(BLOB) for url in urls)
+    ]
+    block_urls = dict.fromkeys(url for block in spec.blocks or () for url in block.urls)
+    entries += [(url,) for url in block_urls]
+    if spec.environment is not None:
+        entries += [(wheel.url,) for wheel in spec.environment.wheels]
+    return entries
+
+
+def _copy_spec(
+    original: JobSpec, *, name: str, input_tag: str, rerun_of: str, rerun_by: str
+) -> JobSpec:
+    """Return the specification of a rerun, without the parts that belong to the original run."""
+    # A retry must build the same pack, so the pack contains no submission time.
+    spec = msgspec.structs.replace(
+        original,
+        name=name,
+        submitted_at=0.0,
+        temporary_tag=input_tag,
+        parent_run="",
+        rerun_of=rerun_of,
+        rerun_by=rerun_by,
+    )
+    if spec.reuse is not None and spec.blocks is None:
+        # The job that the original has resumed may be gone by now.
+        reuse = msgspec.structs.replace(spec.reuse, resumes="", resumed_stages=0, ranges=None)
+        spec = msgspec.structs.replace(spec, reuse=reuse if reuse.recipes else None)
+    if spec.output_change is not None:
+        # The rerun is a new write to the output, and resumes no earlier job's write.
+        change = msgspec.structs.replace(spec.output_change, earlier=())
+        spec = msgspec.structs.replace(spec, output_change=change)
+    return spec
+
+
+def _build_gone_error(name: str, reason: str) -> errors.NotFound:
+    return errors.NotFound(f"cannot run {name} again: {reason}")

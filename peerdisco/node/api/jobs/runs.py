@@ -1,4 +1,8 @@
-"""REST of runs: their jobs and their output, and the fence that stops a replaced attempt."""
+"""The routes for runs, which are jobs that execute a user's program on the cluster.
+
+If a run's node fails, the program restarts elsewhere as a new attempt, although the old attempt may
+still be alive. `RunsApi.add_fence` keeps the old attempt from changing anything.
+"""
 
 from __future__ import annotations
 
@@ -11,7 +15,7 @@ from contextlib import suppress
 import msgspec
 from aiohttp import web
 
-from peerdisco.node.api.failures import translated
+from peerdisco.node.api.failures import translate_storage_errors
 from peerdisco.node.api.jobs.jobs import WAIT_S_MAX, JobsApi
 from peerdisco.spec import run_logs
 from peerdisco.spec.run_logs import RUN_HEADER, OutputChunk
@@ -33,7 +37,7 @@ POLL_S = 0.2
 
 
 class RunsApi:
-    """The runs of the cluster whose ID is `cluster_id`."""
+    """Reports the jobs and the output of runs, and rejects requests from superseded attempts."""
 
     def __init__(self, jobs: JobsApi, storage: Storage, cluster_id: str) -> None:
         self._jobs = jobs
@@ -42,22 +46,22 @@ class RunsApi:
 
     def routes(self) -> tuple[Route, ...]:
         return (
-            Route("GET", "/api/v1/jobs/{name}/run", self._show, Access.READ),
-            Route("GET", "/api/v1/jobs/{name}/output", self._output, Access.READ),
+            Route("GET", "/api/v1/jobs/{name}/run", self._handle_show, Access.READ),
+            Route("GET", "/api/v1/jobs/{name}/output", self._handle_output, Access.READ),
         )
 
-    async def _show(self, request: web.Request) -> web.Response:
-        run = await self._status(request.match_info["name"])
+    async def _handle_show(self, request: web.Request) -> web.Response:
+        run = await self._read_run_status(request.match_info["name"])
         return json_response(await self.details(run.name))
 
-    async def _output(self, request: web.Request) -> web.Response:
+    async def _handle_output(self, request: web.Request) -> web.Response:
         """Respond with the output after the position `after`, waiting up to `wait_s` for some."""
         name = request.match_info["name"]
         after = query_int(request, "after", 0, most=1 << 53)
         loop = asyncio.get_running_loop()
         deadline = loop.time() + query_seconds(request, "wait_s", 0.0, most=WAIT_S_MAX)
         while True:
-            has_ended = (await self._status(name)).state.is_final
+            has_ended = (await self._read_run_status(name)).state.is_final
             entries = await self._read_log(run_logs.output_tag(name), after)
             if entries or has_ended or loop.time() >= deadline:
                 break
@@ -93,7 +97,7 @@ class RunsApi:
         return output[-size:].decode(errors="replace")
 
     def add_fence(self, route: Route) -> Route:
-        """Make a route refuse changes from an attempt that has been replaced or killed."""
+        """Wrap a route so that it rejects changes from a replaced or killed attempt of a run."""
         if route.method == "GET" or route.access is Access.PUBLIC:
             return route
 
@@ -119,7 +123,7 @@ class RunsApi:
             "change anything"
         )
 
-    async def _status(self, name: str) -> JobView:
+    async def _read_run_status(self, name: str) -> JobView:
         job = await self._jobs.status(name)
         if not job.program:
             raise errors.NotFound(f"job {name} is not a run. See `peerdisco job events {name}`")
@@ -128,7 +132,7 @@ class RunsApi:
     async def _read_log(self, tag: str, after: int = 0) -> list[str]:
         """Return a log's entries from the oldest, without the first `after` entries."""
         tags = self._storage.tags
-        with suppress(errors.NotFound), translated(f"the tag {tag}"):
+        with suppress(errors.NotFound), translate_storage_errors(f"the tag {tag}"):
             if not after or (await tags.get(tag, brief=True)).entries > after:
                 return [urls[0] for urls in reversed((await tags.get(tag)).urls)][after:]
         return []
@@ -148,7 +152,7 @@ class RunsApi:
         try:
             if not entry.startswith(BLOB):
                 return decode(run_logs.decode_inline(entry), list[OutputChunk])
-            with translated("the run's output"):
+            with translate_storage_errors("the run's output"):
                 data = await self._storage.blobs.read(blob_id(entry), limit_bytes=RECORD_BYTES_MAX)
             return decode(data, list[OutputChunk])
         except (BadMessage, ValueError) as error:

@@ -1,4 +1,4 @@
-"""Builds job packs for clients that cannot: jobs of shell commands, and Disco job packs."""
+"""Builds job packs on the node, for jobs of shell commands and for Disco's job packs."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from peerdisco import jobpack
 from peerdisco.foreign.packs import DiscoPack, PackInput
 from peerdisco.functions.commands import Command, command_functions
 from peerdisco.messages import INPUTS_MAX, Input, JobSpec, RunOptions
-from peerdisco.node.api.failures import translated
+from peerdisco.node.api.failures import translate_storage_errors
 from peerdisco.node.coordination.inputs.resolving import Unresolvable, names_tag, resolve
 from peerdisco.spec.job_names import PREFIX_CHARACTERS_MAX, job_name
 from peerdisco.spec.job_options import Destination, sent_to
@@ -34,15 +34,15 @@ class CommandJob(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_field
     """A job of shell commands, as the JSON body of `POST /api/v1/jobs`.
 
     Attributes:
-        map: The command that gets the lines of an input.
-        reduce: The command that gets the map's output, sorted by key.
-        input: Tags, URLs, or lists of the URLs of replicas.
-        name: Prefix of the job's name.
-        ok_exit: Exit codes that mean success.
-        partitions: Maximum number of reduce tasks.
-        files: Contents in base64, by their paths in the working directory of the commands.
-        owner: A display name. Default: the caller.
-        save_results: Whether the results get the tag `disco:results:<job>`.
+        map: The command that receives the lines of one input.
+        reduce: The command that receives the output of `map`, sorted by key.
+        input: The inputs. Each is a tag, a URL, or a list of the URLs of replicas.
+        name: The prefix of the job's name.
+        ok_exit: The exit codes that mean success.
+        partitions: The maximum number of reduce tasks.
+        files: Maps paths in the commands' working directory to file contents in Base64.
+        owner: The name that is shown as the job's owner. It defaults to the caller.
+        save_results: Whether the results are saved in the tag `disco:results:<job>`.
     """
 
     map: str = ""
@@ -57,69 +57,72 @@ class CommandJob(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_field
 
 
 class _Files(msgspec.Struct, frozen=True):
-    """The `files` of a job, not yet decoded: decoding a million would block the node."""
+    """The undecoded `files` field of a job. Decoding a million files would block the node."""
 
     files: msgspec.Raw = msgspec.Raw()
 
 
 class Submissions:
-    """Makes job packs.
+    """Builds job packs for clients that cannot build a pack themselves.
 
     Args:
-        entropy: Random bytes, for the names of jobs.
-        files: Used to read the input tags that need a token.
+        entropy: Returns random bytes, which make job names unique.
+        storage: Used to read the input tags that need a token.
     """
 
     def __init__(
-        self, wall_time: Callable[[], float], entropy: Callable[[int], bytes], files: Storage
+        self, wall_time: Callable[[], float], entropy: Callable[[int], bytes], storage: Storage
     ) -> None:
-        self._files = files
+        self._storage = storage
         self._wall_time = wall_time
         self._entropy = entropy
 
     async def pack(self, body: bytes, caller: Caller) -> bytes:
-        """The job pack for the body of a submission; a body that is not JSON is the pack itself.
+        """Return the job pack for the body of a submission. A body that is not JSON is a pack.
 
-        Raises BadRequest, TooLarge, and the errors of reading a tag with a token.
+        Raises BadRequest or TooLarge for an invalid job, and ApiError if a protected input tag
+        cannot be read.
         """
         if not body.lstrip().startswith(b"{"):
             return body
-        return await self._command_pack(body, caller)
+        return await self._build_command_pack(body, caller)
 
     def disco_job(
         self, pack: DiscoPack, inputs: Sequence[PackInput], options: RunOptions
     ) -> JobSpec:
-        """The spec of a new job for a Disco job pack. Raises BadRequest."""
+        """Return the specification of a new job that runs a Disco job pack. Raises BadRequest."""
         if not pack.stages:
             raise BadRequest("Invalid job pipeline: it has no stages")
-        _check_count(len(inputs), sum(len(one.urls) for one in inputs))
+        _check_count(len(inputs), sum(len(job_input.urls) for job_input in inputs))
         return jobpack.new_spec(
             self.unique_name(pack.prefix),
             pack.stages,
             {"owner": pack.owner, "save_results": pack.save_results},
-            inputs=tuple(readable(one.urls) for one in inputs),
-            labels=tuple(one.label for one in inputs),
+            inputs=tuple(readable(job_input.urls) for job_input in inputs),
+            labels=tuple(job_input.label for job_input in inputs),
             submitted_at=self._wall_time(),
             wire=Feature.FOREIGN_CODE.since,
             options=options,
             worker=pack.worker,
         )
 
-    async def _command_pack(self, body: bytes, caller: Caller) -> bytes:
+    async def _build_command_pack(self, body: bytes, caller: Caller) -> bytes:
         try:
-            listed = msgspec.json.decode(checked_json(body), type=_Files).files
-            if bytes(listed).count(b",") >= FILES_MAX:
+            raw_files = msgspec.json.decode(checked_json(body), type=_Files).files
+            if bytes(raw_files).count(b",") >= FILES_MAX:
                 raise BadRequest(f"too many files: send at most {FILES_MAX}, or an archive")
             job = msgspec.json.decode(body, type=CommandJob)
         except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
             raise BadRequest(f"invalid job: {error}") from None
         if not (job.map or job.reduce):
             raise BadRequest("invalid job: it needs a `map` or a `reduce` command")
-        _check_count(len(job.input), sum(len(one) for one in job.input if isinstance(one, tuple)))
-        _check_names(job.files)
+        _check_count(
+            len(job.input), sum(len(entry) for entry in job.input if isinstance(entry, tuple))
+        )
+        _check_file_names(job.files)
         commands = {"map": job.map, "reduce": job.reduce}
         functions = {key: Command(line, job.ok_exit) for key, line in commands.items() if line}
-        inputs, protected = await self._inputs(map(_replicas, job.input), caller.token)
+        inputs, protected = await self._resolve_inputs(map(_parse_input, job.input), caller.token)
         values = {
             **command_functions(functions),
             **({"required_files": job.files} if job.files else {}),
@@ -133,8 +136,8 @@ class Submissions:
                 maps=bool(job.map), reduces=bool(job.reduce), partitions=job.partitions
             ),
             values,
-            inputs=tuple(one.urls for one in inputs),
-            origins=tuple(one.origin for one in inputs) if protected else (),
+            inputs=tuple(job_input.urls for job_input in inputs),
+            origins=tuple(job_input.origin for job_input in inputs) if protected else (),
             protected_tags=tuple(protected),
             submitted_at=self._wall_time(),
             wire=Feature.FOREIGN_CODE.since,
@@ -144,29 +147,34 @@ class Submissions:
         except jobpack.BadPack as error:
             raise BadRequest(str(error)) from None
 
-    async def _inputs(
-        self, given: Iterable[tuple[str, ...]], default_token: str | None
+    async def _resolve_inputs(
+        self, url_lists: Iterable[tuple[str, ...]], default_token: str | None
     ) -> tuple[list[Input], list[str]]:
-        """The inputs without tokens, and the protected tags that were replaced by their entries."""
+        """Remove tag tokens from the inputs, and replace each protected tag with its entries.
+
+        Returns the resulting inputs, and the names of the protected tags.
+        """
         inputs: list[Input] = []
         protected: dict[str, None] = {}
-        for urls in given:
+        for urls in url_lists:
             url, token = split_token(urls[0])
             token = default_token if token is None else token
             if token is None or not names_tag(urls):
                 inputs.append(Input(urls))
-            elif (entries := await self._protected_entries(url, token)) is None:
+                continue
+            entries = await self._read_protected_entries(url, token)
+            if entries is None:
                 inputs.append(Input((url,)))
-            else:
-                protected[tag_name(url)] = None
-                inputs += islice((one for one in entries if one.urls), INPUTS_MAX + 1)
-                _check_count(len(inputs), 0)
+                continue
+            protected[tag_name(url)] = None
+            inputs += islice((entry for entry in entries if entry.urls), INPUTS_MAX + 1)
+            _check_count(len(inputs), 0)
         return inputs, list(protected)
 
-    async def _protected_entries(self, url: str, token: str) -> Iterator[Input] | None:
-        """The entries of a tag and of its nested tags; None if it needs no token."""
-        get_tag = partial(self._files.tags.get, caller=TagCaller(token))
-        with translated(f"the input {url}"):
+    async def _read_protected_entries(self, url: str, token: str) -> Iterator[Input] | None:
+        """Return the entries of a tag and its nested tags, or None if the tag needs no token."""
+        get_tag = partial(self._storage.tags.get, caller=TagCaller(token))
+        with translate_storage_errors(f"the input {url}"):
             if not (await get_tag(tag_name(url), brief=True)).read_protected:
                 return None
             try:
@@ -175,7 +183,7 @@ class Submissions:
                 raise BadRequest(f"invalid job: {error}") from None
 
     def unique_name(self, prefix: str) -> str:
-        """A name that no other job has. Raises BadRequest."""
+        """Generate a unique job name from a prefix. Raises BadRequest if the prefix is invalid."""
         if jobpack.NAME.fullmatch(prefix) is None or len(prefix) > PREFIX_CHARACTERS_MAX:
             raise BadRequest(
                 f"invalid job name {prefix[:PREFIX_CHARACTERS_MAX]!r}: use "
@@ -193,8 +201,8 @@ def _check_count(inputs: int, urls: int) -> None:
         )
 
 
-def _check_names(files: Iterable[str]) -> None:
-    """Raises BadRequest for a name that is not a path below a task's directory."""
+def _check_file_names(files: Iterable[str]) -> None:
+    """Raise BadRequest for any name that is not a path inside a task's working directory."""
     for name in files:
         parts = name.split("/")
         if "" in parts or ".." in parts or parts[-1] == "." or "\0" in name:
@@ -203,8 +211,8 @@ def _check_names(files: Iterable[str]) -> None:
             )
 
 
-def _replicas(entry: str | Sequence[str]) -> tuple[str, ...]:
-    """The URLs of an input; a bare name stands for a tag. Raises BadRequest."""
+def _parse_input(entry: str | Sequence[str]) -> tuple[str, ...]:
+    """Return the replica URLs of an input, in which a bare name means a tag. Raises BadRequest."""
     if not isinstance(entry, str):
         if not entry:
             raise BadRequest("invalid job: a list in `input` must have the URLs of replicas")

@@ -1,4 +1,4 @@
-"""REST: the tasks of a job, and a timeline of their attempts."""
+"""The routes for a job's tasks, their stack traces, and the timeline of their attempts."""
 
 from __future__ import annotations
 
@@ -6,8 +6,8 @@ from collections.abc import Callable, Sequence
 
 from aiohttp import web
 
-from peerdisco.node.api.jobs.jobs import timing_view, translated_jobs
-from peerdisco.node.api.masking import Mask, mask_for, masked
+from peerdisco.node.api.jobs.jobs import describe_timing, translate_job_errors
+from peerdisco.node.api.masking import Mask, choose_mask, mask_credentials
 from peerdisco.node.coordination.details.diagnosis import diagnose, waiting
 from peerdisco.node.coordination.details.messages import (
     JobSurvey,
@@ -48,7 +48,7 @@ NUMBER_MAX = 10**9
 
 
 class TasksApi:
-    """The tasks of all jobs."""
+    """Describes the tasks and attempts of any job in the cluster."""
 
     def __init__(self, details: DetailReader, name_of: Callable[[str], str]) -> None:
         self._details = details
@@ -57,49 +57,62 @@ class TasksApi:
     def routes(self) -> tuple[Route, ...]:
         job = "/api/v1/jobs/{name}"
         return (
-            Route("GET", f"{job}/stages/{{stage}}/tasks", self._list, Access.READ),
-            Route("GET", f"{job}/stages/{{stage}}/tasks/{{task}}/stack", self._stack, Access.READ),
-            Route("GET", f"{job}/timeline", self._show, Access.READ),
+            Route("GET", f"{job}/stages/{{stage}}/tasks", self._handle_list, Access.READ),
+            Route(
+                "GET",
+                f"{job}/stages/{{stage}}/tasks/{{task}}/stack",
+                self._handle_stack,
+                Access.READ,
+            ),
+            Route("GET", f"{job}/timeline", self._handle_timeline, Access.READ),
         )
 
-    async def _list(self, request: web.Request) -> web.Response:
+    async def _handle_list(self, request: web.Request) -> web.Response:
         """List a stage's tasks, filtered by `only` and paged by `first` and `limit`."""
         page = await self.tasks(
             request.match_info["name"],
-            _number(request, "stage"),
+            _parse_path_number(request, "stage"),
             only=request.query.get("only", "all"),
             first=query_int(request, "first", 0, most=NUMBER_MAX),
             limit=query_int(request, "limit", 100, least=1, most=LIMIT_MAX),
-            mask=mask_for(request),
+            mask=choose_mask(request),
         )
         return json_response(page)
 
-    async def _stack(self, request: web.Request) -> web.Response:
-        stage, task = _number(request, "stage"), _number(request, "task")
+    async def _handle_stack(self, request: web.Request) -> web.Response:
+        stage = _parse_path_number(request, "stage")
+        task = _parse_path_number(request, "task")
         return json_response(await self.stacks(request.match_info["name"], stage, task))
 
-    async def _show(self, request: web.Request) -> web.Response:
-        return json_response(await self.timeline(request.match_info["name"], mask_for(request)))
+    async def _handle_timeline(self, request: web.Request) -> web.Response:
+        return json_response(await self.timeline(request.match_info["name"], choose_mask(request)))
 
     async def tasks(
-        self, name: str, stage: int, *, only: str, first: int, limit: int, mask: Mask = masked
+        self,
+        name: str,
+        stage: int,
+        *,
+        only: str,
+        first: int,
+        limit: int,
+        mask: Mask = mask_credentials,
     ) -> TaskList:
-        """The tasks of a stage that `only` selects, starting at index `first`."""
+        """Return up to `limit` tasks of a stage that match `only`, starting at index `first`."""
         if only not in list(TaskFilter):
             raise errors.BadRequest(f"invalid only {only[:40]!r}: use {', '.join(TaskFilter)}")
         request = TasksRequest(name, stage, TaskFilter(only), first, limit)
-        with translated_jobs():
+        with translate_job_errors():
             page = await self._details.tasks(request)
-        following = first + len(page.tasks)
+        next_index = first + len(page.tasks)
         return TaskList(
-            tasks=tuple(self._task(task, mask) for task in page.tasks),
+            tasks=tuple(self._describe_task(task, mask) for task in page.tasks),
             total=page.total,
-            next=following if page.tasks and following < page.total else -1,
+            next=next_index if page.tasks and next_index < page.total else -1,
         )
 
     async def stacks(self, name: str, stage: int, task: int) -> StackList:
-        """Where each running attempt of a task is now."""
-        with translated_jobs():
+        """Return the current stack trace of each running attempt of a task."""
+        with translate_job_errors():
             page = await self._details.tasks(TasksRequest(name, stage, TaskFilter.ALL, task, 1))
         if not page.tasks:
             raise errors.NotFound(f"stage {stage} of job {name} has no task {task}")
@@ -107,73 +120,79 @@ class TasksApi:
             StackView(
                 stage=stage,
                 task=task,
-                attempt=one.number,
-                node=self._name(one.node),
-                started_at=one.since,
-                text=await self._details.stack(name, one.node, one.number),
+                attempt=attempt.number,
+                node=self._find_node_name(attempt.node),
+                started_at=attempt.since,
+                text=await self._details.stack(name, attempt.node, attempt.number),
             )
-            for one in page.tasks[0].attempts
-            if not one.until
+            for attempt in page.tasks[0].attempts
+            if not attempt.until
         ]
         return StackList(stacks=tuple(stacks))
 
-    async def timeline(self, name: str, mask: Mask = masked) -> JobTimeline:
-        with translated_jobs():
+    async def timeline(self, name: str, mask: Mask = mask_credentials) -> JobTimeline:
+        """Return when each node ran a job's attempts, with statistics and the job's bottleneck."""
+        with translate_job_errors():
             survey = await self._details.survey(name)
-        found = diagnose(survey, self._name_of)
+        diagnosis = diagnose(survey, self._name_of)
         return JobTimeline(
             at=survey.at,
-            stages=tuple(self._stage(survey, number) for number in range(len(survey.stages))),
-            spans=tuple(self._span(survey, span, mask) for span in survey.spans),
+            stages=tuple(
+                self._describe_stage(survey, number) for number in range(len(survey.stages))
+            ),
+            spans=tuple(self._describe_span(survey, span, mask) for span in survey.spans),
             coordinators=tuple(
                 CoordinatorChange(at=at, node=self._name_of(node))
                 for at, node in survey.coordinators
             ),
-            slow=tuple(self._slow(survey, one) for one in survey.slow),
+            slow=tuple(self._describe_outlier(survey, task) for task in survey.slow),
             builds=tuple(
                 BuildView(node=self._name_of(node), started_at=since, finished_at=until)
                 for node, since, until in survey.builds
             ),
-            diagnosis=Diagnosis(cause=found.cause, text=mask(found.text)) if found else None,
+            diagnosis=Diagnosis(cause=diagnosis.cause, text=mask(diagnosis.text))
+            if diagnosis
+            else None,
             waiting=mask(waiting(survey)),
         )
 
-    def _stage(self, survey: JobSurvey, number: int) -> StageTimes:
+    def _describe_stage(self, survey: JobSurvey, number: int) -> StageTimes:
         stage = survey.stages[number]
         # Older nodes fill only `survey.slow`.
-        slow = stage.slow or [one for one in survey.slow if one.stage == number]
+        slow = stage.slow or [task for task in survey.slow if task.stage == number]
         return StageTimes(
             name=stage.name,
             started_at=stage.opened_at,
             tasks=stage.tasks,
             median_s=stage.median_s,
             median_bytes=stage.median_bytes,
-            spread=_spread(stage.spread) if stage.spread else None,
-            slow=tuple(self._slow(survey, one) for one in slow),
-            large=tuple(self._slow(survey, one) for one in stage.large),
+            spread=_describe_spread(stage.spread) if stage.spread else None,
+            slow=tuple(self._describe_outlier(survey, task) for task in slow),
+            large=tuple(self._describe_outlier(survey, task) for task in stage.large),
         )
 
-    def _name(self, node: str) -> str:
+    def _find_node_name(self, node: str) -> str:
         return self._name_of(node) if node else ""
 
-    def _task(self, task: TaskDetail, mask: Mask) -> TaskView:
-        attempts = tuple(self._attempt(one, mask) for one in task.attempts)
-        good = [one for one in attempts if one.state is AttemptState.DONE]
-        running = [one for one in attempts if one.state is AttemptState.RUNNING]
-        counts = (running or good)[-1:]  # a running attempt supersedes a successful one
-        node = f" on {self._name(task.input_node)}" if task.input_node else ""
+    def _describe_task(self, task: TaskDetail, mask: Mask) -> TaskView:
+        attempts = tuple(self._describe_attempt(attempt, mask) for attempt in task.attempts)
+        successful = [attempt for attempt in attempts if attempt.state is AttemptState.DONE]
+        running = [attempt for attempt in attempts if attempt.state is AttemptState.RUNNING]
+        candidates = running or successful  # A running attempt supersedes a successful one.
+        current = candidates[-1] if candidates else None
+        location = f" on {self._find_node_name(task.input_node)}" if task.input_node else ""
         return TaskView(
             task=task.number,
             state=TaskState(task.state),
-            input=mask(task.input) + node,
+            input=mask(task.input) + location,
             inputs=task.inputs,
             bytes_in=task.bytes_in,
             records_in=task.records_in,
             records_out=task.records_out,
             cpu_s=task.cpu_s,
-            node=counts[0].node if counts else "",
-            started_at=counts[0].started_at if counts else 0.0,
-            finished_at=counts[0].finished_at if counts else 0.0,
+            node=current.node if current else "",
+            started_at=current.started_at if current else 0.0,
+            finished_at=current.finished_at if current else 0.0,
             attempts=task.tries,
             history=attempts,
             results=task.results,
@@ -185,21 +204,21 @@ class TasksApi:
             made_by=task.made_by,
         )
 
-    def _attempt(self, attempt: TaskAttempt, mask: Mask) -> AttemptRecord:
+    def _describe_attempt(self, attempt: TaskAttempt, mask: Mask) -> AttemptRecord:
         return AttemptRecord(
             attempt=attempt.number,
-            node=self._name(attempt.node),
+            node=self._find_node_name(attempt.node),
             started_at=attempt.since,
             finished_at=attempt.until,
             state=AttemptState(attempt.state),
             reason=mask(attempt.reason),
             backup=attempt.backup,
-            timing=timing_view(attempt.timing),
+            timing=describe_timing(attempt.timing),
         )
 
-    def _span(self, survey: JobSurvey, span: Span, mask: Mask) -> SpanView:
+    def _describe_span(self, survey: JobSurvey, span: Span, mask: Mask) -> SpanView:
         return SpanView(
-            node=self._name(span.node),
+            node=self._find_node_name(span.node),
             started_at=span.since,
             finished_at=span.until,
             stage=survey.stages[span.stage].name,
@@ -211,40 +230,40 @@ class TasksApi:
             backup=span.backup,
             retry=span.retry,
             stage_number=span.stage,
-            timing=timing_view(span.timing),
+            timing=describe_timing(span.timing),
         )
 
-    def _slow(self, survey: JobSurvey, task: SlowTask) -> SlowTaskView:
+    def _describe_outlier(self, survey: JobSurvey, task: SlowTask) -> SlowTaskView:
         stage = survey.stages[task.stage]
         return SlowTaskView(
             stage=stage.name,
             task=task.task,
-            node=self._name(task.node),
+            node=self._find_node_name(task.node),
             duration_s=task.took_s,
             median_s=stage.median_s,
             running=task.runs,
             bytes_in=task.bytes_in,
             median_bytes=stage.median_bytes,
-            backup=self._name(task.backup),
+            backup=self._find_node_name(task.backup),
         )
 
 
-def _number(request: web.Request, part: str) -> int:
+def _parse_path_number(request: web.Request, part: str) -> int:
     text = request.match_info[part]
     if not text.isdecimal() or len(text) > 9:
         raise errors.BadRequest(f"invalid {part}: use its number, from 0")
     return int(text)
 
 
-def _spread(spread: Spread) -> SpreadView:
+def _describe_spread(spread: Spread) -> SpreadView:
     return SpreadView(
         tasks=spread.tasks,
-        duration_s=_quantiles(spread.took_s),
-        bytes_in=_quantiles(spread.bytes_in),
-        records_in=_quantiles(spread.records_in),
-        bytes_out=_quantiles(spread.bytes_out),
+        duration_s=_describe_quantiles(spread.took_s),
+        bytes_in=_describe_quantiles(spread.bytes_in),
+        records_in=_describe_quantiles(spread.records_in),
+        bytes_out=_describe_quantiles(spread.bytes_out),
     )
 
 
-def _quantiles(values: Sequence[float]) -> Quantiles:
+def _describe_quantiles(values: Sequence[float]) -> Quantiles:
     return Quantiles(**dict(zip(Quantiles.__struct_fields__, values, strict=True)))

@@ -1,1 +1,1 @@
-"""REST of blobs, tags and files, and of the upkeep of the storage."""
+"""The REST routes for blobs, tags and files, and for administering the storage."""

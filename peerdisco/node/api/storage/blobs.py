@@ -1,7 +1,7 @@
-"""REST of blobs: stream in, stream out, byte ranges.
+"""The routes that upload and download blobs.
 
-A blob never changes, so responses can be cached indefinitely. If a stream fails on our side the
-connection is aborted, so that a truncated response never looks complete.
+A blob never changes, so clients may cache a response indefinitely. If reading a blob fails during a
+download, the connection is aborted, so that a truncated response never looks complete.
 """
 
 from __future__ import annotations
@@ -21,8 +21,8 @@ from peerdisco.dataflow.texts.decoding import MARK_BYTES, encoding_of
 from peerdisco.dataflow.texts.lines import FRAME_BYTES, LinesWriter
 from peerdisco.dataflow.texts.streams import blocks_of_lines
 from peerdisco.machine import Movers, NoMovers
-from peerdisco.node.api.failures import translated
-from peerdisco.node.api.storage.bodies import body_of
+from peerdisco.node.api.failures import translate_storage_errors
+from peerdisco.node.api.storage.bodies import read_blob_pieces
 from peerdisco.node.api.storage.packs import has_pack
 from peerdisco.node.api.storage.relays import relay_if_large
 from peerdisco.node.api.storage.uploads import Uploads
@@ -56,20 +56,20 @@ from peerdisco_webui.http.wire import (
 )
 
 COUNT_MAX = 1 << 53
-"""A bound for parsing `replicas`; the storage enforces the real limit."""
+"""The upper bound for parsing the parameter `replicas`. The storage enforces the real limit."""
 OWNER_MAX = 255
 OFFSET_MAX = 1 << 60
 READER_TIMEOUT_S = 3600.0
-"""Downloads are aborted if the client reads nothing for this time; programs may be slow."""
-_BLOB = re.compile("b3-[0-9a-f]{64}")
-_PLAIN = re.compile(r"[A-Za-z0-9 _.,:;=@$+()\-]+")
+"""A download is aborted if the client reads nothing for this long. Clients may be slow programs."""
+_BLOB_ID = re.compile("b3-[0-9a-f]{64}")
+_PLAIN_FILENAME = re.compile(r"[A-Za-z0-9 _.,:;=@$+()\-]+")
 _OWNER = re.compile(rf"[A-Za-z0-9_.:@\-]{{0,{OWNER_MAX}}}")
 
 log = logging.getLogger(__name__)
 
 
 class BlobsApi:
-    """The blobs of the cluster, wherever they are stored."""
+    """Stores and serves blobs, whichever nodes hold their replicas."""
 
     def __init__(self, storage: Storage, movers: Movers | None = None) -> None:
         self._storage = storage
@@ -79,22 +79,24 @@ class BlobsApi:
     def routes(self) -> tuple[Route, ...]:
         upload = "/api/v1/uploads/{name}"
         return (
-            Route("POST", "/api/v1/blobs", self._put, Access.WRITE),
-            Route("GET", "/api/v1/blobs", self._list, Access.READ),
-            Route("GET", "/api/v1/blobs/{id}", self._get, Access.READ),
-            Route("GET", RELAY_PATH, self._relay, Access.WRITE),
-            Route("POST", upload, self._interrupt, Access.WRITE),
-            Route("PUT", upload, self._resume, Access.WRITE),
+            Route("POST", "/api/v1/blobs", self._handle_upload, Access.WRITE),
+            Route("GET", "/api/v1/blobs", self._handle_list, Access.READ),
+            Route("GET", "/api/v1/blobs/{id}", self._handle_download, Access.READ),
+            Route("GET", RELAY_PATH, self._handle_relay, Access.WRITE),
+            Route("POST", upload, self._handle_interrupt, Access.WRITE),
+            Route("PUT", upload, self._handle_resume, Access.WRITE),
         )
 
-    async def _put(self, request: web.Request) -> web.Response:
-        """Store the body for an `owner`, with `replicas` copies made at once.
+    async def _handle_upload(self, request: web.Request) -> web.Response:
+        """Store the request body as a blob.
 
-        `durability` sets what the response guarantees; its default is that of the tag.
+        The query may have these parameters:
+        - `owner` names the blob's owner. A job's blobs are deleted when the job is purged.
+        - `replicas` is the number of copies that the upload creates.
+        - `durability` sets what the response guarantees, and defaults to the tag's setting.
+        - `tag` is the tag that will list the blob, so that a quota can reject the blob early.
 
-        A job's blobs are deleted when the job is purged. `tag` is the tag that will list the blob,
-        so that quotas can refuse it before it is sent. With a name in `X-Peerdisco-Upload` the put
-        can be resumed on a new connection; see `uploads.py`.
+        With a name in the header `X-Peerdisco-Upload`, the upload can be resumed (`uploads.py`).
         """
         replicas = query_int(request, "replicas", 0, most=COUNT_MAX)
         owner = request.query.get("owner", "")
@@ -102,7 +104,8 @@ class BlobsApi:
             raise BadRequest(
                 f"invalid owner: use at most {OWNER_MAX} characters from A-Z a-z 0-9 _ . : @ -"
             )
-        durability, caller = query_durability(request), caller_of(request)
+        durability = query_durability(request)
+        caller = caller_of(request)
 
         async def put(source: AsyncIterator[Piece]) -> BlobView:
             return await self.put(
@@ -121,27 +124,24 @@ class BlobsApi:
                 return json_response(await put(body), status=201)
         return json_response(await self.uploads.begin(name, request, put), status=201)
 
-    async def _relay(self, request: web.Request) -> web.Response:
-        """For peerdisco's clients, before a large upload: let a mover do the connection's TLS."""
+    async def _handle_relay(self, request: web.Request) -> web.Response:
+        """Hand the TLS connection to a mover, at a client's request before a large upload."""
         await relay_if_large(request, self._movers)
         return web.Response(status=204)
 
-    async def _interrupt(self, request: web.Request) -> web.Response:
+    async def _handle_interrupt(self, request: web.Request) -> web.Response:
         """Tell a client that lost its connection how many bytes of its upload have arrived."""
         size = await self.uploads.interrupt(request.match_info["name"])
         return json_response(UploadView(size=size))
 
-    async def _resume(self, request: web.Request) -> web.Response:
-        """Resume an upload at byte `offset`; the response is that of the put."""
+    async def _handle_resume(self, request: web.Request) -> web.Response:
+        """Resume an upload at byte `offset`. The response is the same as for a whole upload."""
         offset = query_int(request, "offset", 0, most=OFFSET_MAX)
         blob = await self.uploads.resume(request.match_info["name"], offset, request)
         return json_response(blob, status=201)
 
-    async def _list(self, request: web.Request) -> web.Response:
-        """The sizes of up to 100 blobs, whose `ids` are separated by commas.
-
-        Blobs that cannot be found are left out.
-        """
+    async def _handle_list(self, request: web.Request) -> web.Response:
+        """List the sizes of the blobs in the comma-separated `ids`, omitting any missing blob."""
         ids = request.query.get("ids", "").split(",")
         if len(ids) > LISTED_BLOBS_MAX:
             raise BadRequest(f"too many ids: ask for at most {LISTED_BLOBS_MAX} blobs at a time")
@@ -154,8 +154,8 @@ class BlobsApi:
         await each(ids, look_up)
         return json_response(BlobList(blobs=tuple(found[blob] for blob in ids if blob in found)))
 
-    async def _get(self, request: web.Request) -> web.StreamResponse:
-        """The bytes of a blob, or one range of them; a browser saves them as `name`."""
+    async def _handle_download(self, request: web.Request) -> web.StreamResponse:
+        """Download a blob or a byte range. A browser saves the file under the parameter `name`."""
         return await self.send(request, request.match_info["id"], request.query.get("name", ""))
 
     async def send(
@@ -167,26 +167,30 @@ class BlobsApi:
         lenient: bool = False,
         shown_as: str = "",
     ) -> web.StreamResponse:
-        """Respond with a blob, a range of it, or 304 if the client has it.
+        """Respond with a blob or a byte range of it, or with status 304 if the client has it.
 
-        With `lenient` a range that cannot be served is ignored, as HTTP allows, not refused.
-        `shown_as` is the media type of a blob that a browser may display.
+        Args:
+            request: The request, whose range and conditional headers are obeyed.
+            blob_id: The blob to send.
+            filename: The name under which a browser saves the blob.
+            lenient: Whether an invalid range is ignored, as HTTP allows, instead of rejected.
+            shown_as: A media type that lets a browser display the blob instead of saving it.
         """
         blob = await self.stat(blob_id)
         if not may_write(request):
-            with translated(f"the blob {blob.id}"):
-                is_secret = await has_pack(self._storage, blob.id, blob.size)
-            if is_secret:
+            with translate_storage_errors(f"the blob {blob.id}"):
+                is_pack = await has_pack(self._storage, blob.id, blob.size)
+            if is_pack:
                 refuse_read_only(request)
         check_match(request.headers, blob.id)
         if not_modified(request.headers, blob.id):
-            return web.Response(status=304, headers=_headers(blob, filename))
-        wanted = _range(request, blob, lenient=lenient)
-        start, stop = wanted or (0, blob.size)
-        response = web.StreamResponse(status=206 if wanted else 200)
+            return web.Response(status=304, headers=_build_blob_headers(blob, filename))
+        span = _parse_range(request, blob, lenient=lenient)
+        start, stop = span or (0, blob.size)
+        response = web.StreamResponse(status=206 if span else 200)
         response.content_type = "application/octet-stream"
         response.content_length = stop - start
-        response.headers.update(_headers(blob, filename))
+        response.headers.update(_build_blob_headers(blob, filename))
         if shown_as:
             response.content_type = shown_as
             response.headers[hdrs.CONTENT_DISPOSITION] = "inline"
@@ -200,9 +204,9 @@ class BlobsApi:
         except Exception as error:
             if not response.prepared:
                 raise
-            # An error message at this point would be taken for bytes of the blob.
-            bug = not isinstance(error, OSError | ApiError)
-            log.warning(f"blob_stream_broken id={blob.id} error={error!r}", exc_info=bug)
+            # The client would mistake an error message at this point for part of the blob.
+            is_bug = not isinstance(error, OSError | ApiError)
+            log.warning(f"blob_stream_broken id={blob.id} error={error!r}", exc_info=is_bug)
             if request.transport is not None:
                 request.transport.abort()
         return response
@@ -210,7 +214,11 @@ class BlobsApi:
     async def _send_range(
         self, request: web.Request, response: web.StreamResponse, blob: str, start: int, stop: int
     ) -> None:
-        """A mover sends whole chunks, but not the first: if that fails, the status can say so."""
+        """Send a byte range of a blob, with the help of a mover process if the range is large.
+
+        This node always sends the first chunk itself, so that it can still respond with an error
+        status if the blob is unreadable. The mover then sends whole chunks.
+        """
 
         async def stream(start: int, stop: int) -> None:
             async with self.open(blob, offset=start, size=stop - start) as pieces:
@@ -218,20 +226,21 @@ class BlobsApi:
                 async for piece in pieces:
                     await write_piece(response, piece)
 
-        client, border = request.transport, start - start % CHUNK_BYTES + CHUNK_BYTES
-        if stop - border >= self._movers.bytes_min and client and self._movers.takes(client):
-            await stream(start, border)
+        client = request.transport
+        boundary = start - start % CHUNK_BYTES + CHUNK_BYTES
+        if stop - boundary >= self._movers.bytes_min and client and self._movers.takes(client):
+            await stream(start, boundary)
             await flush(request, client)
-            with translated(f"the blob {blob}"):
+            with translate_storage_errors(f"the blob {blob}"):
                 async with self._storage.blobs.open(blob) as reader:
-                    moved = reader.move(border, stop - border, client)
-                    start = border + sum([size async for size in moved])
+                    moved = reader.move(boundary, stop - boundary, client)
+                    start = boundary + sum([size async for size in moved])
         if start < stop:
             await stream(start, stop)
 
     def body(self, request: web.Request) -> aclosing[AsyncGenerator[Piece, None]]:
-        """The body of a request as the source of a `put`, for the duration of a block."""
-        return aclosing(body_of(request, self._movers))
+        """Return a context manager that provides a request's body as a source for `put`."""
+        return aclosing(read_blob_pieces(request, self._movers))
 
     async def put(
         self,
@@ -244,13 +253,13 @@ class BlobsApi:
         size: int = 0,
         caller: Caller = ANONYMOUS,
     ) -> BlobView:
-        """Store a stream durably for an owner. If the source raises, nothing is stored.
+        """Store a stream as a blob. If the source raises an exception, nothing is stored.
 
-        `tag` is the tag that will list it and `size` its length, as far as they are known: quotas
-        use them to raise OverQuota before the first byte. `durability` defaults to the tag's
-        attribute `ddfs:durability`.
+        `tag` is the tag that will list the blob, and `size` is the blob's length. If they are
+        known, a quota can raise OverQuota before the first byte is read. `durability` defaults to
+        the tag's attribute `ddfs:durability`.
         """
-        with translated("new blobs"):
+        with translate_storage_errors("new blobs"):
             info = await self._storage.put(
                 source,
                 tag=tag,
@@ -270,20 +279,20 @@ class BlobsApi:
         durability: messages.Durability | None = None,
         caller: Caller = ANONYMOUS,
     ) -> BlobView:
-        """Store whole lines as one chunk, in the form in which jobs and clients read texts.
+        """Store complete lines of UTF-8 text as one chunk, in the format that jobs read.
 
-        The chunk is byte for byte what `peerdisco ddfs chunk` would make.
+        The chunk has exactly the bytes that `peerdisco ddfs chunk` would produce.
         """
-        lines = _utf8(lines)
+        lines = _require_utf8(lines)
         file = io.BytesIO()
         writer = LinesWriter(file)
         for block in blocks_of_lines(io.BytesIO(lines), len(lines), FRAME_BYTES):
             writer.write(block)
-            await asyncio.sleep(0)  # a frame takes milliseconds: do not block the loop
+            await asyncio.sleep(0)  # Each frame takes milliseconds, so let other tasks run.
         writer.close()
         stored = file.getvalue()
         return await self.put(
-            _once(stored),
+            _yield_once(stored),
             replicas=None,
             durability=durability,
             tag=tag,
@@ -292,17 +301,22 @@ class BlobsApi:
         )
 
     async def stat(self, blob: str) -> BlobView:
-        if _BLOB.fullmatch(blob) is None:
+        """Return a blob's size. Raises NotFound if the ID is invalid or the blob does not exist."""
+        if _BLOB_ID.fullmatch(blob) is None:
             raise NotFound(f"invalid blob id {blob!r}: expected b3- and 64 hexadecimal digits")
-        with translated(f"the blob {blob}"):
+        with translate_storage_errors(f"the blob {blob}"):
             return BlobView(id=blob, size=await self._storage.blobs.size(blob))
 
     async def copies(
         self, blobs: Sequence[str], attributes: Mapping[str, str], *, has_more: bool
     ) -> TagCopies:
-        """Count the copies of some blobs of a tag with these attributes."""
-        valid = [blob for blob in blobs if _BLOB.fullmatch(blob)]
-        with translated("the blobs"):
+        """Count the replicas of some of a tag's blobs, and compare them with the desired number.
+
+        The tag's `attributes` determine that number. `has_more` states that the tag has further
+        blobs, and is only copied into the result.
+        """
+        valid = [blob for blob in blobs if _BLOB_ID.fullmatch(blob)]
+        with translate_storage_errors("the blobs"):
             copies = await self._storage.health.copies(valid, attributes)
         return TagCopies(
             wanted=copies.wanted,
@@ -317,14 +331,14 @@ class BlobsApi:
     async def open(
         self, blob: str, *, offset: int, size: int
     ) -> AsyncIterator[AsyncIterator[bytes]]:
-        """Stream `size` verified bytes from the offset. Raises OSError rather than end early."""
-        with translated(f"the blob {blob}"):
+        """Stream `size` verified bytes of a blob from `offset`. A short read raises an error."""
+        with translate_storage_errors(f"the blob {blob}"):
             async with self._storage.blobs.get(blob, offset=offset, size=size) as pieces:
                 yield pieces
 
 
-def _utf8(text: bytes) -> bytes:
-    """A text without its byte order mark; raises BadRequest unless it is UTF-8 text."""
+def _require_utf8(text: bytes) -> bytes:
+    """Return text without its byte order mark. Raises BadRequest for UTF-16 and UTF-32 text."""
     encoding = encoding_of(text[:MARK_BYTES])
     if encoding != "utf-8":
         raise BadRequest(
@@ -333,19 +347,22 @@ def _utf8(text: bytes) -> bytes:
     return text.removeprefix(BOM_UTF8)
 
 
-async def _once(data: bytes) -> AsyncIterator[bytes]:
+async def _yield_once(data: bytes) -> AsyncIterator[bytes]:
     yield data
 
 
 async def write_piece(response: web.StreamResponse, piece: bytes) -> None:
-    """Write a piece; raises TimeoutError if the client stops reading."""
+    """Write bytes to a response. Raises TimeoutError if the client stops reading."""
     for part in slices(piece):
         async with asyncio.timeout(READER_TIMEOUT_S):
             await response.write(part)
 
 
 async def flush(request: web.Request, client: asyncio.Transport) -> None:
-    """Wait until all is in the socket, so that a mover can go on; raises like `write_piece`."""
+    """Wait until all buffered bytes are in the socket, so that a mover can continue the response.
+
+    Raises TimeoutError if the client stops reading, and ConnectionResetError if it disconnects.
+    """
     low, high = client.get_write_buffer_limits()
     client.set_write_buffer_limits(0)
     async with asyncio.timeout(READER_TIMEOUT_S):
@@ -355,39 +372,40 @@ async def flush(request: web.Request, client: asyncio.Transport) -> None:
     client.set_write_buffer_limits(high, low)
 
 
-def _headers(blob: BlobView, filename: str) -> dict[str, str]:
+def _build_blob_headers(blob: BlobView, filename: str) -> dict[str, str]:
     return {
         hdrs.ACCEPT_RANGES: "bytes",
         hdrs.ETAG: f'"{blob.id}"',
         hdrs.CACHE_CONTROL: "private, max-age=31536000, immutable",
-        **download_headers(filename, blob.id),
+        **build_download_headers(filename, blob.id),
     }
 
 
-def download_headers(filename: str, otherwise: str = "download") -> dict[str, str]:
-    """The headers that make a browser save a file, never run it: files may hold anything."""
+def build_download_headers(filename: str, default: str = "download") -> dict[str, str]:
+    """Return the headers that make a browser save a file instead of displaying it.
+
+    A stored file may contain anything, including scripts that the browser must not run.
+    """
+    parameter = _format_filename(filename) or _format_filename(default)
     return {
-        hdrs.CONTENT_DISPOSITION: f"attachment; {_filename(filename) or _filename(otherwise)}",
+        hdrs.CONTENT_DISPOSITION: f"attachment; {parameter}",
         "Content-Security-Policy": "default-src 'none'; sandbox",
     }
 
 
-def _filename(name: str) -> str:
-    """The name under which a browser saves a file (RFC 6266), without any directory."""
+def _format_filename(name: str) -> str:
+    """Return the `filename` parameter of Content-Disposition (RFC 6266), or "" for no name."""
     name = printable_name(name).rpartition("/")[2].replace("\\", "_")
     if name in ("", ".", ".."):
         return ""
-    if _PLAIN.fullmatch(name):
+    if _PLAIN_FILENAME.fullmatch(name):
         return f'filename="{name}"'
     quoted = quote(name, safe="")
     return f"filename=\"{quoted}\"; filename*=UTF-8''{quoted}"
 
 
-def _range(request: web.Request, blob: BlobView, *, lenient: bool) -> tuple[int, int] | None:
-    """The requested range as (start, end), end exclusive; None for all.
-
-    Ranges apply to GET only.
-    """
+def _parse_range(request: web.Request, blob: BlobView, *, lenient: bool) -> tuple[int, int] | None:
+    """Return the requested byte range as (start, exclusive end), or None for the whole blob."""
     if request.method != hdrs.METH_GET or not range_holds(request.headers, blob.id):
         return None
     try:

@@ -1,7 +1,7 @@
-"""The body of a request as the source of a put: a mover receives most of a large one.
+"""Reads the body of an upload, and lets a mover process receive most of a large body.
 
-The mover reads the connection behind the back of the HTTP parser. So from then on the bytes are
-counted here, and the connection ends with the response.
+The mover reads directly from the socket, so aiohttp's HTTP parser never sees those bytes. This
+module therefore counts the remaining bytes itself, and the connection is closed after the response.
 """
 
 from __future__ import annotations
@@ -19,18 +19,25 @@ from peerdisco_dht.blobs.moving import FileWanted, Moved, Piece
 from peerdisco_webui.http.wire import IS_LAST, arriving, send_continue, stream_body
 
 
-def body_of(request: web.Request, movers: Movers, offset: int = 0) -> AsyncGenerator[Piece, None]:
-    """The pieces of a blob from `offset` on; raises as `stream_body` does. Must be closed."""
+def read_blob_pieces(
+    request: web.Request, movers: Movers, offset: int = 0
+) -> AsyncGenerator[Piece, None]:
+    """Yield a request's body as the pieces of a blob. The caller must close the generator.
+
+    `offset` is the position in the blob at which the body begins. This raises the same errors as
+    `stream_body`.
+    """
     size = request.content_length or 0
-    is_large = size - -offset % CHUNK_BYTES >= max(movers.bytes_min, INLINE_BYTES_MAX + 1)
+    bytes_to_boundary = -offset % CHUNK_BYTES
+    is_large = size - bytes_to_boundary >= max(movers.bytes_min, INLINE_BYTES_MAX + 1)
     is_plain = hdrs.UPGRADE not in request.headers and hdrs.TRANSFER_ENCODING not in request.headers
     if is_large and is_plain and request.transport is not None and movers.takes(request.transport):
-        return _with_mover(request, movers, offset, size)
+        return _read_with_mover(request, movers, offset, size)
     return stream_body(request)
 
 
 def stop_mover(request: web.Request) -> bool:
-    """End a body with what has arrived, if a mover has been reading it; return whether one has."""
+    """Stop the mover that receives a request's body. Return False if no mover is involved."""
     if not request.get(IS_LAST) or request.transport is None:
         return False
     with suppress(OSError):
@@ -38,56 +45,69 @@ def stop_mover(request: web.Request) -> bool:
     return True
 
 
-def size_of(piece: Piece) -> int:
-    """How many bytes of the body a piece stands for."""
-    return piece.size if isinstance(piece, Moved) else len(piece) if isinstance(piece, bytes) else 0
+def count_body_bytes(piece: Piece) -> int:
+    """Return how many bytes of the request body a piece represents."""
+    if isinstance(piece, Moved):
+        return piece.size
+    return len(piece) if isinstance(piece, bytes) else 0
 
 
-async def _with_mover(
-    request: web.Request, movers: Movers, offset: int, left: int
+async def _read_with_mover(
+    request: web.Request, movers: Movers, offset: int, remaining: int
 ) -> AsyncGenerator[Piece, None]:
     await send_continue(request)
-    head, gap = b"", -offset % CHUNK_BYTES
+    head = b""
+    bytes_to_boundary = -offset % CHUNK_BYTES
     async with aclosing(arriving(request)) as pieces:
-        while gap:  # a mover begins at the border of a chunk
-            data = await anext(pieces)
-            data, head = data[:gap], data[gap:]
-            gap, left = gap - len(data), left - len(data)
+        while bytes_to_boundary:  # A mover can only start at a chunk boundary.
+            received = await anext(pieces)
+            data = received[:bytes_to_boundary]
+            head = received[bytes_to_boundary:]
+            bytes_to_boundary -= len(data)
+            remaining -= len(data)
             yield data
-        yield (wanted := FileWanted())
-        async with aclosing(_moved(request, movers, head, left, wanted.file)) as moved:
+        file_request = FileWanted()
+        yield file_request  # The consumer fills in the file to which the mover may write.
+        moved = _receive_by_mover(request, movers, head, remaining, file_request.file)
+        async with aclosing(moved):
             async for piece in moved:
-                left -= size_of(piece)
-                _end_unless(request, left)
+                remaining -= count_body_bytes(piece)
+                _finish_if_complete(request, remaining)
                 yield piece
-        while left:
-            data = (await anext(pieces))[:left]
-            left -= len(data)
-            _end_unless(request, left)
+        while remaining:
+            data = (await anext(pieces))[:remaining]
+            remaining -= len(data)
+            _finish_if_complete(request, remaining)
             yield data
 
 
-async def _moved(
+async def _receive_by_mover(
     request: web.Request, movers: Movers, head: bytes, size: int, file: FileWriter | None
 ) -> AsyncGenerator[Moved | bytes, None]:
-    """Yield what the parser has taken of the next `size` bytes, and what a mover then receives."""
-    content, client = request.content, request.transport
+    """Let a mover receive the next `size` bytes of a body into `file`, and yield its progress.
+
+    `head` contains the first of those bytes, which were already read. If no mover can be used, this
+    yields only the bytes that the HTTP parser has buffered.
+    """
+    content = request.content
+    client = request.transport
     head = b"".join((head, *iter(content.read_nowait, b"")))
     if file is None or client is None or client.is_closing() or content.is_eof():
         yield head
         return
-    client.pause_reading()  # no await since the last read: the next byte is still in the socket
+    # There was no await since the last read, so the next byte is still in the socket.
+    client.pause_reading()
     request[IS_LAST] = True
     try:
         async with aclosing(movers.receive(client, head, size, file)) as received:
-            async for one in received:
-                yield one if isinstance(one, bytes) else Moved(*one)
+            async for piece in received:
+                yield piece if isinstance(piece, bytes) else Moved(*piece)
     finally:
         client.resume_reading()
 
 
-def _end_unless(request: web.Request, left: int) -> None:
-    """Tell the server that the body has ended: it would wait for the bytes that it has not seen."""
-    if not left and request.get(IS_LAST):
+def _finish_if_complete(request: web.Request, remaining: int) -> None:
+    """End the request once no bytes remain, or aiohttp would wait for the bytes that it missed."""
+    if not remaining and request.get(IS_LAST):
         request.protocol.close()
         request.content.feed_eof()

@@ -1,7 +1,7 @@
-"""Recognises blobs that contain a job's pack, which a read-only token must not see.
+"""Recognizes blobs that contain a job pack, which a read-only token must not download.
 
-Such a token cannot read the tags that list them, and so does not learn their ids. This check is for
-a caller who has learnt an id anyway, as from a report of damage.
+Such a token cannot read the tags that list packs, so it does not normally know their blob IDs. This
+check stops a caller who has found an ID elsewhere, for example in a report of corruption.
 """
 
 from __future__ import annotations
@@ -15,18 +15,19 @@ from peerdisco_dht import Storage
 
 HEAD_BYTES = 512
 _ARCHIVE = re.compile(rb"[\x83-\x97](?:[\x83-\x97]|\x98.)([\x61-\x77]|\x78.)", re.DOTALL)
-"""The CBOR of an `ArchivedJob` up to the job's name: two arrays, and the length of a text."""
+"""Matches the CBOR encoding of an `ArchivedJob` up to the job's name, and captures its length."""
 
 
 async def has_pack(storage: Storage, blob: str, size: int) -> bool:
-    """Whether a blob is a pack, or a job's archive, which may contain one."""
+    """Return True if a blob is a job pack, or a job's archive, which may contain a pack."""
     if size < len(jobpack.MAGIC):
         return False
     async with storage.blobs.get(blob, offset=0, size=min(size, HEAD_BYTES)) as pieces:
         head = b"".join([piece async for piece in pieces])
-    if found := _ARCHIVE.match(head):
-        length = found[1][1] if len(found[1]) == 2 else found[1][0] - 0x60
-        name = head[found.end() :][:length].decode(errors="replace")
+    if match := _ARCHIVE.match(head):
+        # CBOR stores a short string's length in the type byte, and a longer one's in the next byte.
+        length = match[1][1] if len(match[1]) == 2 else match[1][0] - 0x60
+        name = head[match.end() :][:length].decode(errors="replace")
         if jobpack.NAME.fullmatch(name):
             with suppress(LookupError, PermissionError):
                 return blob_url(blob) in (await storage.tags.get(JOB_TAG + name)).urls[0]

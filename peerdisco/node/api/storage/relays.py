@@ -1,9 +1,14 @@
-"""Large bodies over TLS: the client begins its session anew with a mover, which relays it.
+"""Hands a TLS connection to a mover process, so that the mover can transfer a large body.
 
-A TLS session cannot change its process, and other HTTP clients cannot begin a second one. Ours
-offer that in a header. The response is then 101, and they repeat their request after the handshake.
-It arrives on a plain connection from the mover, is authorized like any other, and a mover can
-carry its body.
+A TLS session cannot move to another process, so the client must start a new session:
+
+1. peerdisco's clients offer this in a request header. Other HTTP clients cannot do it.
+
+2. The node passes the socket to a mover, and responds with status 101.
+
+3. The client performs a TLS handshake with the mover, and repeats its request.
+
+4. The mover relays the request over a plain connection, where it is authorized as usual.
 """
 
 from __future__ import annotations
@@ -18,35 +23,39 @@ from peerdisco_common.rest.messages import RELAY_HEADER
 from peerdisco_webui.http.listener import RELAYED
 
 RELAYED_BYTES_MIN = 4 << 20
-"""A shorter body costs a node less than a second handshake and a repeated request."""
+"""For a shorter body, a second handshake and a repeated request cost more than they save."""
 
 
 class Relayed(ConnectionResetError):
-    """The request's connection is a mover's now, so its response goes nowhere."""
+    """Raised in a handler whose connection now belongs to a mover, so that it sends no response."""
 
 
 def offers_relay(request: web.Request) -> bool:
-    """Whether the event loop does the TLS of this request, and its client would let a mover."""
+    """Return True if a request uses TLS, and its client offers to reconnect to a mover."""
     return RELAY_HEADER in request.headers and request.get_extra_info("ssl_object") is not None
 
 
 async def relay_if_large(request: web.Request, movers: Movers, size: float = math.inf) -> None:
-    """Raise Relayed if a body of this size is worth it, and a mover has taken the connection."""
+    """Hand the connection to a mover and raise Relayed, if a body of `size` bytes justifies it.
+
+    This returns normally if the client has not offered a relay, or if no mover is available.
+    """
     client = request.transport
     if client is None or not offers_relay(request):
         return
     if size < max(RELAYED_BYTES_MIN, movers.bytes_min):
         return
-    ours, theirs = socket.socketpair()
-    with theirs:  # without a mover, this ends the plain connection again
-        await request.app[RELAYED].serve(ours, client)
+    server_end, mover_end = socket.socketpair()
+    # If no mover takes its end of the pair, closing that end also closes the plain connection.
+    with mover_end:
+        await request.app[RELAYED].serve(server_end, client)
         if client.is_closing() or client.get_write_buffer_size():
             return
         try:
-            movers.relay(client.get_extra_info("socket").fileno(), theirs.fileno())
+            movers.relay(client.get_extra_info("socket").fileno(), mover_end.fileno())
         except OSError:
             return
-    # No await from here on: the next bytes that arrive are the mover's.
+    # Nothing may await from here on, because the next bytes that arrive belong to the mover.
     client.write(b"HTTP/1.1 101 Switching Protocols\r\n\r\n")
     client.abort()
     raise Relayed

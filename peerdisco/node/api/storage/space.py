@@ -1,4 +1,4 @@
-"""REST of what fills the disks: the tree of tags with sizes, and the retention of ended jobs."""
+"""The routes that show which tags fill the disks, and that set the retention of finished jobs."""
 
 from __future__ import annotations
 
@@ -8,8 +8,8 @@ from bisect import bisect_right
 
 from aiohttp import web
 
-from peerdisco.node.api.failures import translated
-from peerdisco.node.api.jobs.jobs import PAGE_WAIT_S, WAIT_S_MAX, translated_jobs
+from peerdisco.node.api.failures import translate_storage_errors
+from peerdisco.node.api.jobs.jobs import PAGE_WAIT_S, WAIT_S_MAX, translate_job_errors
 from peerdisco.node.api.storage.tags import TagsApi
 from peerdisco.node.coordination.retention import Limits, Retention, RetentionState
 from peerdisco_common.rest.errors import BadRequest
@@ -33,7 +33,7 @@ JOBS_MAX = 1 << 53
 
 
 class SpaceApi:
-    """The handlers for the sizes of tags, and for the retention of ended jobs."""
+    """Reports the sizes of tags, and manages the policy that purges old jobs."""
 
     def __init__(self, tree: TagTree, retention: Retention, tags: TagsApi) -> None:
         self._tags = tags
@@ -42,13 +42,13 @@ class SpaceApi:
 
     def routes(self) -> tuple[Route, ...]:
         return (
-            Route("GET", "/api/v1/usage/tree", self._show_tree, Access.READ),
-            Route("GET", "/api/v1/retention", self._show_retention, Access.READ),
-            Route("PUT", "/api/v1/retention", self._set_retention, Access.ADMIN),
-            Route("POST", "/api/v1/retention/needed", self._needed, Access.WRITE),
+            Route("GET", "/api/v1/usage/tree", self._handle_tree, Access.READ),
+            Route("GET", "/api/v1/retention", self._handle_show_retention, Access.READ),
+            Route("PUT", "/api/v1/retention", self._handle_set_retention, Access.ADMIN),
+            Route("POST", "/api/v1/retention/needed", self._handle_needed, Access.WRITE),
         )
 
-    async def _show_tree(self, request: web.Request) -> web.Response:
+    async def _handle_tree(self, request: web.Request) -> web.Response:
         sort = request.query.get("sort", TreeOrder.SIZE)
         if sort not in list(TreeOrder):
             raise BadRequest(f"invalid sort {sort[:40]!r}: use size or name")
@@ -63,17 +63,17 @@ class SpaceApi:
         )
         return json_response(page)
 
-    async def _show_retention(self, request: web.Request) -> web.Response:
+    async def _handle_show_retention(self, request: web.Request) -> web.Response:
         del request
         return json_response(await self.retention())
 
-    async def _set_retention(self, request: web.Request) -> web.Response:
+    async def _handle_set_retention(self, request: web.Request) -> web.Response:
         return json_response(await self.set_retention(await read_json(request, RetentionPolicy)))
 
-    async def _needed(self, request: web.Request) -> web.Response:
-        """List which of the given jobs a bulk purge should spare."""
+    async def _handle_needed(self, request: web.Request) -> web.Response:
+        """Report which of the given jobs are still needed, so that a bulk purge can skip them."""
         names = (await read_json(request, JobNames)).jobs
-        with translated_jobs(), translated():
+        with translate_job_errors(), translate_storage_errors():
             return json_response(NeededJobs(reasons=await self._retention.needed(names)))
 
     async def tree(
@@ -88,58 +88,64 @@ class SpaceApi:
         refresh: bool = False,
         fresh_factor: float = 1.0,
     ) -> TreePage:
-        """The tags and folders directly below a prefix, as of the latest count.
+        """Return the tags and folders directly below a prefix, with their sizes at the last scan.
 
-        `after` applies only when sorting by name; `fresh_factor` is passed to `TagTree.level`.
+        `after` skips to a name, and applies only when sorting by name. `wait_s`, `refresh` and
+        `fresh_factor` are passed to `TagTree.level`.
         """
-        with translated():
-            counted = await self._tree.level(
+        with translate_storage_errors():
+            scan = await self._tree.level(
                 prefix, wait_s=wait_s, refresh=refresh, fresh_factor=fresh_factor
             )
         now = asyncio.get_running_loop().time()
         changed = tuple(
             TagChange(name=name, exists=exists, age_s=now - at)
             for name, (at, exists) in self._tags.changes.items()
-            if name.startswith(prefix) and (counted.level is None or now - at <= counted.age_s)
+            if name.startswith(prefix) and (scan.level is None or now - at <= scan.age_s)
         )
-        if (level := counted.level) is None:
-            return TreePage(prefix=prefix, tags_read=counted.tags_read, changed=changed)
+        level = scan.level
+        if level is None:
+            return TreePage(prefix=prefix, tags_read=scan.tags_read, changed=changed)
         children = level.by_name if sort is TreeOrder.NAME else level.largest_first
         if after and sort is TreeOrder.NAME:
             first += bisect_right(children, after, key=lambda child: child.name)
         return TreePage(
             prefix=prefix,
             rows=tuple(
-                TreeRow(name=one.name, is_folder=one.is_folder, tags=one.tags, bytes=one.bytes)
-                for one in children[first : first + limit]
+                TreeRow(
+                    name=child.name, is_folder=child.is_folder, tags=child.tags, bytes=child.bytes
+                )
+                for child in children[first : first + limit]
             ),
             total=len(children),
             next=first + limit if first + limit < len(children) else -1,
             tags=level.total.tags,
             bytes=level.total.bytes,
             unknown=level.total.unknown,
-            age_s=counted.age_s,
-            tags_read=counted.tags_read,
-            problem=counted.problem,
+            age_s=scan.age_s,
+            tags_read=scan.tags_read,
+            problem=scan.problem,
             changed=changed,
         )
 
     async def retention(self) -> RetentionView:
-        """The retention policy for ended jobs, and what the latest sweep did."""
-        with translated("the retention of jobs"):
-            return _view(await self._retention.state())
+        """Return the retention policy for finished jobs, and the result of its latest check."""
+        with translate_storage_errors("the retention of jobs"):
+            return _describe_retention(await self._retention.state())
 
     async def set_retention(self, policy: RetentionPolicy) -> RetentionView:
-        """Replace the policy; one without limits turns retention off."""
+        """Replace the retention policy. A policy without limits disables automatic purging."""
         if policy.max_age_s is not None and not 0 < policy.max_age_s < math.inf:
             raise BadRequest("invalid max_age_s: use seconds above 0, or null for no limit")
         if policy.max_jobs is not None and not 0 < policy.max_jobs < JOBS_MAX:
             raise BadRequest("invalid max_jobs: use a number above 0, or null for no limit")
-        with translated("the retention of jobs"):
-            return _view(await self._retention.set(Limits(policy.max_age_s, policy.max_jobs)))
+        with translate_storage_errors("the retention of jobs"):
+            return _describe_retention(
+                await self._retention.set(Limits(policy.max_age_s, policy.max_jobs))
+            )
 
 
-def _view(state: RetentionState) -> RetentionView:
+def _describe_retention(state: RetentionState) -> RetentionView:
     return RetentionView(
         max_age_s=state.limits.age_s_max,
         max_jobs=state.limits.jobs_max,

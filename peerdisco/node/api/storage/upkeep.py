@@ -1,4 +1,7 @@
-"""REST of the storage: garbage collection, the layout, what nodes hold, quotas, lookups of keys."""
+"""The routes with which operators administer the storage.
+
+They cover garbage collection, the layout, repair, scrubbing, quotas and the lookup of keys.
+"""
 
 from __future__ import annotations
 
@@ -9,7 +12,7 @@ from typing import TypeVar
 
 from aiohttp import web
 
-from peerdisco.node.api.failures import translated
+from peerdisco.node.api.failures import translate_storage_errors
 from peerdisco.node.joining.layout_group import LayoutGroup
 from peerdisco_common.rest.errors import BadRequest, Conflict, NotFound
 from peerdisco_common.rest.upkeep import (
@@ -79,12 +82,12 @@ N = TypeVar("N", LayoutNode, PlannedNode, NodeStorage, NodeScrub)
 
 
 class StorageApi:
-    """The storage of the whole cluster, as operators see it.
+    """Lets operators inspect and maintain the storage of the whole cluster.
 
     Args:
-        layout_group: Changes the layout.
-        alive: Ids of the nodes that are alive or only suspected, this one included.
-        name_of: Returns the display name of a node id.
+        layout_group: Commits changes to the layout.
+        alive: Returns the IDs of the nodes that are alive or suspected, including this node.
+        name_of: Returns the display name for a node ID.
     """
 
     def __init__(
@@ -101,36 +104,36 @@ class StorageApi:
 
     def routes(self) -> tuple[Route, ...]:
         return (
-            Route("GET", "/api/v1/gc", self._collection, Access.READ),
-            Route("POST", "/api/v1/gc", self._collect, Access.ADMIN),
-            Route("GET", "/api/v1/layout", self._layout, Access.READ),
-            Route("POST", "/api/v1/layout", self._change, Access.ADMIN),
-            Route("POST", "/api/v1/layout/plan", self._plan, Access.WRITE),
-            Route("GET", "/api/v1/storage", self._holdings, Access.READ),
-            Route("POST", "/api/v1/repair", self._repair, Access.ADMIN),
-            Route("GET", "/api/v1/scrub", self._scrubs, Access.READ),
-            Route("POST", "/api/v1/scrub", self._scrub, Access.ADMIN),
-            Route("GET", "/api/v1/usage", self._usage, Access.READ),
-            Route("GET", "/api/v1/quotas", self._quotas, Access.READ),
-            Route("PUT", "/api/v1/quotas", self._set_quota, Access.ADMIN),
-            Route("DELETE", "/api/v1/quotas", self._remove_quota, Access.ADMIN),
-            Route("GET", "/api/v1/dht", self._find, Access.READ),
+            Route("GET", "/api/v1/gc", self._handle_show_gc, Access.READ),
+            Route("POST", "/api/v1/gc", self._handle_control_gc, Access.ADMIN),
+            Route("GET", "/api/v1/layout", self._handle_show_layout, Access.READ),
+            Route("POST", "/api/v1/layout", self._handle_change_layout, Access.ADMIN),
+            Route("POST", "/api/v1/layout/plan", self._handle_plan, Access.WRITE),
+            Route("GET", "/api/v1/storage", self._handle_holdings, Access.READ),
+            Route("POST", "/api/v1/repair", self._handle_repair, Access.ADMIN),
+            Route("GET", "/api/v1/scrub", self._handle_show_scrubs, Access.READ),
+            Route("POST", "/api/v1/scrub", self._handle_start_scrub, Access.ADMIN),
+            Route("GET", "/api/v1/usage", self._handle_usage, Access.READ),
+            Route("GET", "/api/v1/quotas", self._handle_list_quotas, Access.READ),
+            Route("PUT", "/api/v1/quotas", self._handle_set_quota, Access.ADMIN),
+            Route("DELETE", "/api/v1/quotas", self._handle_remove_quota, Access.ADMIN),
+            Route("GET", "/api/v1/dht", self._handle_find_key, Access.READ),
         )
 
     # -- garbage collection
 
-    async def _collection(self, request: web.Request) -> web.Response:
+    async def _handle_show_gc(self, request: web.Request) -> web.Response:
         del request
         return json_response(await self.collection())
 
-    async def _collect(self, request: web.Request) -> web.Response:
+    async def _handle_control_gc(self, request: web.Request) -> web.Response:
         return json_response(
             await self.collect((await read_json(request, CollectionRequest)).action)
         )
 
     async def collection(self) -> CollectionView:
-        """The newest garbage collection and its progress."""
-        with translated("the state of the garbage collection"):
+        """Return the progress or the result of the latest garbage collection."""
+        with translate_storage_errors("the state of the garbage collection"):
             state = await self._storage.collector.state()
             progress = await self._storage.collector.progress()
         tallies = tuple(
@@ -153,22 +156,22 @@ class StorageApi:
             nodes=progress.nodes,
             participants=progress.participants,
             tallies=tallies,
-            failed=self._failure_reason(progress),
+            failed=self._describe_failure(progress),
             sample=sample,
             began_at=state.began,
         )
 
-    def _failure_reason(self, progress: CollectionProgress) -> str:
-        """The reason of a failure, with node ids replaced by names."""
+    def _describe_failure(self, progress: CollectionProgress) -> str:
+        """Return why a garbage collection has failed, with node IDs replaced by display names."""
         reason = progress.failed
         for node in self._storage.layout.nodes:
             reason = reason.replace(node.id, self._name_of(node.id))
         return reason
 
     async def collect(self, action: CollectionAction) -> CollectionView:
-        """Start a garbage collection or a dry run, hold collections, or release them."""
+        """Start a garbage collection or a dry run, or suspend or resume garbage collection."""
         collector = self._storage.collector
-        with translated():
+        with translate_storage_errors():
             match action:
                 case CollectionAction.RUN | CollectionAction.DRY_RUN:
                     await collector.start(dry_run=action is CollectionAction.DRY_RUN)
@@ -178,23 +181,23 @@ class StorageApi:
 
     # -- the layout
 
-    async def _layout(self, request: web.Request) -> web.Response:
+    async def _handle_show_layout(self, request: web.Request) -> web.Response:
         del request
         return json_response(await self.layout())
 
-    async def _change(self, request: web.Request) -> web.Response:
+    async def _handle_change_layout(self, request: web.Request) -> web.Response:
         return json_response(await self.change(await read_json(request, LayoutRequest)))
 
     async def layout(self) -> LayoutView:
-        """The layout, and what each node holds."""
+        """Return the storage layout, with the amount of data that each node stores."""
         layout = self._storage.layout
         inventory = await self._storage.health.inventory()
         shares = self._storage.shares()
         alive = self._alive()
         nodes = []
         for node in layout.nodes:
-            holding = inventory.holdings.get(node.id)
-            known = holding or NodeInventory(replicas=(-1, -1), leaving=(-1, -1))
+            unknown = NodeInventory(replicas=(-1, -1), leaving=(-1, -1))
+            holding = inventory.holdings.get(node.id) or unknown
             nodes.append(
                 LayoutNode(
                     id=node.id,
@@ -204,12 +207,12 @@ class StorageApi:
                     state=node.state.value,
                     alive=node.id in alive,
                     partitions=shares.get(node.id, 0),
-                    blobs=known.replicas[0],
-                    bytes=known.replicas[1],
-                    leaving_blobs=known.leaving[0],
-                    leaving_bytes=known.leaving[1],
-                    trash_bytes=known.trash[1],
-                    cache_bytes=known.caches[1],
+                    blobs=holding.replicas[0],
+                    bytes=holding.replicas[1],
+                    leaving_blobs=holding.leaving[0],
+                    leaving_bytes=holding.leaving[1],
+                    trash_bytes=holding.trash[1],
+                    cache_bytes=holding.caches[1],
                 )
             )
         return LayoutView(
@@ -221,15 +224,15 @@ class StorageApi:
             awaited=tuple(map(self._name_of, self._storage.awaited())),
             given_up=tuple(map(self._name_of, layout.lost)),
             voters=tuple(self._name_of(voter) for voter in layout.voters),
-            nodes=_in_order(nodes),
+            nodes=_sort_by_name(nodes),
         )
 
-    async def _plan(self, request: web.Request) -> web.Response:
+    async def _handle_plan(self, request: web.Request) -> web.Response:
         return json_response(await self.plan(await read_json(request, LayoutRequest)))
 
     async def plan(self, change: LayoutRequest) -> LayoutPlan:
-        """What a change of the layout would move."""
-        command = self._command(change)
+        """Predict how much data a layout change would move. Raises Conflict if it is invalid."""
+        command = self._build_command(change)
         plan = await self._storage.movement(command)
         if plan.refused:
             raise Conflict(plan.refused)
@@ -248,7 +251,7 @@ class StorageApi:
             for share in plan.shares
         ]
         return LayoutPlan(
-            nodes=_in_order(nodes),
+            nodes=_sort_by_name(nodes),
             moved=plan.partitions,
             homes=plan.replicas,
             blobs=plan.blobs_moved,
@@ -258,39 +261,43 @@ class StorageApi:
             copies_before=sum(share.partitions_before for share in plan.shares) // PARTITIONS,
             stale=plan.stale / PARTITIONS,
             lost=plan.lost / PARTITIONS,
-            needs_force=self._undrained(self._node(change.node), inventory) if is_removal else "",
+            needs_force=self._find_removal_obstacle(self._find_node_id(change.node), inventory)
+            if is_removal
+            else "",
         )
 
-    def _undrained(self, node: str, inventory: Inventory) -> str:
-        """Why removing a node needs force; empty if it does not."""
-        why = inventory.undrained(node, self._storage.layout.node(node))
-        return f"{self._name_of(node)} {why}" if why and not self._is_empty(node) else ""
+    def _find_removal_obstacle(self, node: str, inventory: Inventory) -> str:
+        """Return why a node cannot be removed without force, or "" if it can."""
+        reason = inventory.undrained(node, self._storage.layout.node(node))
+        return f"{self._name_of(node)} {reason}" if reason and not self._is_empty(node) else ""
 
     def _is_empty(self, node: str) -> bool:
-        """Whether a node was stopped after it had been drained or removed."""
+        """Return True if a node was stopped after it had been drained or removed."""
         entry = self._storage.layout.node(node)
         is_gone = entry is not None and entry.state is NodeState.GONE and node not in self._alive()
         return is_gone or self._layout_group.has_left(node)
 
     async def change(self, change: LayoutRequest) -> LayoutView:
-        command = self._command(change)
+        """Commit a layout change, and return the new layout. Raises Conflict if it is refused."""
+        command = self._build_command(change)
         if change.action is LayoutAction.REMOVE and not change.force:
-            node = self._node(change.node)
+            node = self._find_node_id(change.node)
             inventory = await self._storage.health.inventory()
-            if undrained := self._undrained(node, inventory):
-                raise Conflict(undrained)
+            if obstacle := self._find_removal_obstacle(node, inventory):
+                raise Conflict(obstacle)
         refused = await self._layout_group.change(command)
         if refused:
             raise Conflict(refused)
         return await self.layout()
 
-    def _command(self, change: LayoutRequest) -> Command:
+    def _build_command(self, change: LayoutRequest) -> Command:
         match change.action:
             case LayoutAction.DRAIN:
-                return SetState(self._node(change.node), NodeState.DRAINING)
+                return SetState(self._find_node_id(change.node), NodeState.DRAINING)
             case LayoutAction.ADD:
-                node = self._node(change.node)
-                if node not in self._alive():  # it would count as a replica, but hold no tags
+                node = self._find_node_id(change.node)
+                # A dead node would count as a replica without storing any tags.
+                if node not in self._alive():
                     raise Conflict(
                         f"{self._name_of(node)} is not responding: start it first (since 0.2.0)"
                     )
@@ -300,18 +307,18 @@ class StorageApi:
             case LayoutAction.REGISTER_REPLICAS:
                 return RequestRegisterReplicas(change.replicas)
             case LayoutAction.GIVE_UP:
-                node = self._node(change.node)
+                node = self._find_node_id(change.node)
                 if node in self._alive():
                     raise Conflict(f"{self._name_of(node)} is alive: drain it instead")
                 return GiveUp((node,))
             case LayoutAction.REMOVE:
-                node = self._node(change.node)
-                # A living node would be added again as soon as it was removed.
-                living = node in self._alive()
-                return SetState(node, NodeState.GONE) if living else RemoveNodes((node,))
+                node = self._find_node_id(change.node)
+                # A live node that was removed from the layout would be added again at once.
+                is_alive = node in self._alive()
+                return SetState(node, NodeState.GONE) if is_alive else RemoveNodes((node,))
 
-    def _node(self, text: str) -> str:
-        """The id of a node of the layout, even of a removed one, given its id or name."""
+    def _find_node_id(self, text: str) -> str:
+        """Return the ID of the storage node with this ID or name, even if it was just removed."""
         layout = self._storage.layout
         placements = (layout.placement, *layout.previous)
         nodes = dict.fromkeys(node.id for placement in placements for node in placement.nodes)
@@ -324,27 +331,29 @@ class StorageApi:
 
     # -- what nodes hold
 
-    async def _holdings(self, request: web.Request) -> web.Response:
+    async def _handle_holdings(self, request: web.Request) -> web.Response:
         del request
         return json_response(await self.holdings())
 
-    async def _repair(self, request: web.Request) -> web.Response:
-        """Let every node look for missing copies now."""
+    async def _handle_repair(self, request: web.Request) -> web.Response:
+        """Make every node check for missing replicas now."""
         del request
         missed = await self._storage.health.repair()
         return json_response(RepairStarted(missed=tuple(map(self._name_of, missed))))
 
     async def holdings(self) -> StorageView:
-        """What each node holds, and the progress of its repair."""
+        """Return how much data each node stores, and the progress of its repairs."""
         inventory = await self._storage.health.inventory()
         conditions = await self._storage.health.conditions()
         nodes = [
-            self._node_storage(node, inventory.holdings.get(node.id), conditions.get(node.id))
+            self._describe_node_storage(
+                node, inventory.holdings.get(node.id), conditions.get(node.id)
+            )
             for node in self._storage.layout.nodes
         ]
-        return StorageView(nodes=_in_order(nodes))
+        return StorageView(nodes=_sort_by_name(nodes))
 
-    def _node_storage(
+    def _describe_node_storage(
         self, node: StorageNode, holding: NodeInventory | None, condition: Condition | None
     ) -> NodeStorage:
         name = self._name_of(node.id)
@@ -362,28 +371,28 @@ class StorageApi:
             leaving_bytes=holding.leaving[1],
             cache_bytes=holding.caches[1],
             trash_bytes=holding.trash[1],
-            repair=_repair_view(condition.repair),
+            repair=_describe_repair(condition.repair),
         )
 
-    async def _scrub(self, request: web.Request) -> web.Response:
+    async def _handle_start_scrub(self, request: web.Request) -> web.Response:
         """Start a scrub on every node."""
         await self._storage.health.scrub()
-        return await self._scrubs(request)
+        return await self._handle_show_scrubs(request)
 
-    async def _scrubs(self, request: web.Request) -> web.Response:
+    async def _handle_show_scrubs(self, request: web.Request) -> web.Response:
         del request
         return json_response(await self.scrubs())
 
     async def scrubs(self) -> ScrubView:
-        """The progress of the scrub on each node."""
+        """Return the progress of each node's scan for corrupt blobs."""
         conditions = await self._storage.health.conditions()
         nodes = [
-            self._node_scrub(node.id, conditions.get(node.id))
+            self._describe_node_scrub(node.id, conditions.get(node.id))
             for node in self._storage.layout.nodes
         ]
-        return ScrubView(nodes=_in_order(nodes))
+        return ScrubView(nodes=_sort_by_name(nodes))
 
-    def _node_scrub(self, node: str, condition: Condition | None) -> NodeScrub:
+    def _describe_node_scrub(self, node: str, condition: Condition | None) -> NodeScrub:
         name = self._name_of(node)
         if condition is None:
             return NodeScrub(id=node, name=name, answers=False)
@@ -391,17 +400,18 @@ class StorageApi:
         return NodeScrub(
             id=node,
             name=name,
-            running=_pass_view(state.running),
-            last=_pass_view(state.last),
+            running=_describe_scrub_pass(state.running),
+            last=_describe_scrub_pass(state.last),
             aside=state.aside,
         )
 
     # -- usage and quotas
 
-    async def _usage(self, request: web.Request) -> web.Response:
+    async def _handle_usage(self, request: web.Request) -> web.Response:
         """Count the tags, blobs and bytes that are under `prefix` or belong to `owner`."""
-        prefix, owner = request.query.get("prefix", ""), request.query.get("owner", "")
-        with translated():
+        prefix = request.query.get("prefix", "")
+        owner = request.query.get("owner", "")
+        with translate_storage_errors():
             (used,) = await self._storage.usage.count([UsageQuery(prefix, owner or None)])
         view = UsageView(
             prefix=prefix,
@@ -413,13 +423,13 @@ class StorageApi:
         )
         return json_response(view)
 
-    async def _quotas(self, request: web.Request) -> web.Response:
+    async def _handle_list_quotas(self, request: web.Request) -> web.Response:
         del request
         return json_response(await self.quotas())
 
     async def quotas(self, *, count: bool = True) -> QuotaList:
-        """List all quotas; `count` adds their usage, which takes reading their tags."""
-        with translated("the quotas and their tags"):
+        """List all quotas. With `count`, their tags are read to report the current usage too."""
+        with translate_storage_errors("the quotas and their tags"):
             if count:
                 counted = await self._storage.quotas.usage()
             else:
@@ -438,62 +448,68 @@ class StorageApi:
         ]
         return QuotaList(quotas=tuple(views))
 
-    async def _set_quota(self, request: web.Request) -> web.Response:
-        """Set a quota, replacing the one of the same kind and name."""
+    async def _handle_set_quota(self, request: web.Request) -> web.Response:
+        """Set a quota, replacing any quota of the same kind and name."""
         quota = await read_json(request, QuotaView)
         limits = [limit for limit in (quota.bytes, quota.tags) if limit is not None]
         if not limits or min(limits) < 0:
             raise BadRequest("a quota must limit bytes or tags, with values of 0 or more")
         kind = StorageQuotaKind(quota.kind.value)
-        with translated():
+        with translate_storage_errors():
             await self._storage.quotas.set(Quota(kind, quota.name, quota.bytes, quota.tags))
         return web.Response(status=204)
 
-    async def _remove_quota(self, request: web.Request) -> web.Response:
-        """Remove the quota of `kind` and `name`, if it exists."""
-        kind, name = request.query.get("kind", ""), request.query.get("name", "")
+    async def _handle_remove_quota(self, request: web.Request) -> web.Response:
+        """Remove the quota with the given `kind` and `name`, if it exists."""
+        kind = request.query.get("kind", "")
+        name = request.query.get("name", "")
         if kind not in list(StorageQuotaKind):
             raise BadRequest("invalid kind of quota: use owner or prefix")
-        with translated():
+        with translate_storage_errors():
             await self._storage.quotas.remove(StorageQuotaKind(kind), name)
         return web.Response(status=204)
 
     # -- lookups
 
-    async def _find(self, request: web.Request) -> web.Response:
+    async def _handle_find_key(self, request: web.Request) -> web.Response:
         """Look up which nodes hold the replicas of a key."""
-        digest = _key_of(request.query.get("key", ""))
+        digest = _parse_key(request.query.get("key", ""))
         storage = self._storage
-        reporter, nearest = "", tuple[str, ...]()
-        epoch, replicas = storage.layout.epoch, storage.replica_set(digest)
+        reporter = ""
+        nearest = tuple[str, ...]()
+        epoch = storage.layout.epoch
+        replicas = storage.replica_set(digest)
         if storage.kademlia is not None:
             with contextlib.suppress(Unavailable):
                 found = await storage.kademlia.find(digest)
-                reporter, nearest = self._name_of(found.reported_by), found.nearest
+                reporter = self._name_of(found.reported_by)
+                nearest = found.nearest
                 if found.epoch > epoch:
-                    epoch, replicas = found.epoch, found.replicas
+                    epoch = found.epoch
+                    replicas = found.replicas
         if request.query["key"].startswith(TAG) and storage.layout.register_replicas:
-            # Lookups find the replicas of blobs.
-            epoch, replicas = storage.layout.epoch, storage.register_set(digest)
+            # A lookup returns the replica set for blobs, but tags have their own replica sets.
+            epoch = storage.layout.epoch
+            replicas = storage.register_set(digest)
         view = FoundView(
             key=digest.hex(),
             partition=partition_of_key(digest),
             epoch=epoch,
-            home=self._places(replicas),
+            home=self._describe_places(replicas),
             told_by=reporter,
-            nearest=self._places(nearest),
+            nearest=self._describe_places(nearest),
         )
         return json_response(view)
 
-    def _places(self, nodes: Sequence[str]) -> tuple[Place, ...]:
+    def _describe_places(self, nodes: Sequence[str]) -> tuple[Place, ...]:
         return tuple(Place(id=node, name=self._name_of(node)) for node in nodes)
 
 
-def _in_order(nodes: Sequence[N]) -> tuple[N, ...]:
+def _sort_by_name(nodes: Sequence[N]) -> tuple[N, ...]:
     return tuple(sorted(nodes, key=lambda node: (node.name, node.id)))
 
 
-def _repair_view(progress: RepairProgress) -> RepairView:
+def _describe_repair(progress: RepairProgress) -> RepairView:
     return RepairView(
         walking=progress.walking,
         checked=progress.checked,
@@ -506,7 +522,7 @@ def _repair_view(progress: RepairProgress) -> RepairView:
     )
 
 
-def _pass_view(scrub: ScrubPass | None) -> PassView | None:
+def _describe_scrub_pass(scrub: ScrubPass | None) -> PassView | None:
     if scrub is None:
         return None
     return PassView(
@@ -519,8 +535,8 @@ def _pass_view(scrub: ScrubPass | None) -> PassView | None:
     )
 
 
-def _key_of(text: str) -> bytes:
-    """The 160-bit key of a blob, a tag, or hexadecimal digits."""
+def _parse_key(text: str) -> bytes:
+    """Return the 160-bit DHT key for a blob ID, a tag URL, or 40 hexadecimal digits."""
     if not text:
         raise BadRequest("no key: add a blob, tag://NAME, or 40 hexadecimal digits")
     blob = _BLOB.fullmatch(text)

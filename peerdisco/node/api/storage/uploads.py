@@ -1,8 +1,14 @@
-"""Resumable uploads: one put whose bytes may arrive in several requests.
+"""Resumable uploads, in which the bytes of one blob may arrive in several requests.
 
-When a connection breaks, the put keeps what it has spooled and hashed, and reads the rest from the
-next request with the same upload name. A blob is invisible until its last byte has arrived, and an
-abandoned put deletes its data, like any put whose source fails.
+When a connection breaks, the node keeps the bytes that it has received and hashed. For example:
+
+1. The client sends 100 MB under a random upload name, and the connection breaks after 60 MB.
+
+2. The client calls `interrupt`, which closes the old connection and returns the offset 60 MB.
+
+3. The client calls `resume` with the other 40 MB, and receives the response for the whole blob.
+
+A blob is invisible until its last byte has arrived, and an abandoned upload deletes its data.
 """
 
 from __future__ import annotations
@@ -17,7 +23,7 @@ from dataclasses import dataclass, field
 from aiohttp import web
 
 from peerdisco.machine import Movers
-from peerdisco.node.api.storage.bodies import body_of, size_of, stop_mover
+from peerdisco.node.api.storage.bodies import count_body_bytes, read_blob_pieces, stop_mover
 from peerdisco_common.bounded import BoundedDict
 from peerdisco_common.rest.errors import BadRequest, Conflict, NotFound, TooSlow, Unavailable
 from peerdisco_common.rest.messages import UPLOAD_HEADER, BlobView
@@ -26,7 +32,7 @@ from peerdisco_dht.blobs.moving import Piece
 SUSPENDED_TIMEOUT_S = 180.0
 """How long an upload waits for its client after its connection broke."""
 SUSPENDED_MAX = 4
-"""Maximum number of suspended uploads: each occupies a file and an upload slot."""
+"""The maximum number of suspended uploads. Each occupies a file and an upload slot."""
 MOVER_WAIT_S = 2.0
 """How long an interrupted upload waits to learn what its mover has received."""
 STORED_MAX = 1000
@@ -53,7 +59,10 @@ class _Delivery:
 
 @dataclass(slots=True, eq=False)
 class _Upload:
-    """A running put: `size` of `total` bytes have arrived. Without a delivery it is suspended."""
+    """An unfinished upload, of which `size` out of `total` bytes have arrived.
+
+    The upload is *suspended* while `delivery` is None, which means that no request supplies bytes.
+    """
 
     total: int
     size: int = 0
@@ -63,7 +72,7 @@ class _Upload:
 
 
 class Uploads:
-    """The resumable uploads at this node."""
+    """Manages the resumable uploads that this node receives."""
 
     def __init__(self, movers: Movers) -> None:
         self._movers = movers
@@ -72,14 +81,18 @@ class Uploads:
         self._stored: BoundedDict[str, BlobView] = BoundedDict(STORED_MAX)
 
     async def serve(self, _: web.Application) -> AsyncIterator[None]:
-        """Run uploads while the application serves; abandon unfinished ones at its end."""
+        """Run uploads while the web application runs, and abandon unfinished ones at its end."""
         async with asyncio.TaskGroup() as self._group:
             yield
             for name in list(self._running):
-                self._give_up(name)
+                self._abandon(name)
 
     async def begin(self, name: str, request: web.Request, put: Put) -> BlobView:
-        """Put the body of a request and of those that resume it; raises like `put`."""
+        """Start a resumable upload with a request's body, and return the stored blob.
+
+        `put` stores the blob. It keeps running if this request fails, so that `resume` can
+        continue.
+        """
         if _NAME.fullmatch(name) is None:
             raise BadRequest(f"invalid {UPLOAD_HEADER}: use 16-64 characters from A-Z a-z 0-9 _ -")
         if request.content_length is None:
@@ -89,59 +102,63 @@ class Uploads:
         assert self._group is not None, "requests come while the application serves"
         upload = self._running[name] = _Upload(request.content_length)
         upload.task = self._group.create_task(self._run(name, upload, put))
-        return await self._follow(upload, request)
+        return await self._attach_request(upload, request)
 
     async def interrupt(self, name: str) -> int:
-        """Cut off an upload's old connection, and return the number of bytes received."""
+        """Close an upload's old connection, and return the number of bytes that have arrived."""
         upload = self._running.get(name)
         delivery = upload.delivery if upload and upload.size < upload.total else None
         if delivery and stop_mover(delivery.request):
             await asyncio.wait([delivery.response], timeout=MOVER_WAIT_S)
-        return self._cut_off(name)
+        return self._close_old_connection(name)
 
-    def _cut_off(self, name: str) -> int:
+    def _close_old_connection(self, name: str) -> int:
         if name in self._stored:
             return self._stored[name].size
         upload = self._find(name)
         if upload.delivery is not None and upload.size < upload.total:
-            older = upload.delivery.request
-            if older.transport is not None:
-                older.transport.abort()
-                older.protocol.force_close()  # or the server would keep reading this body
-            older.content.set_exception(_superseded())  # or the put would keep waiting for it
-            self._suspend(name, upload, upload.delivery, _superseded())
+            old_request = upload.delivery.request
+            if old_request.transport is not None:
+                old_request.transport.abort()
+                old_request.protocol.force_close()  # Or the server would keep reading this body.
+            # Without an exception, `_read_pieces` would keep waiting for the old body.
+            old_request.content.set_exception(_build_superseded_error())
+            self._suspend(name, upload, upload.delivery, _build_superseded_error())
         return upload.size
 
     async def resume(self, name: str, offset: int, request: web.Request) -> BlobView:
-        """Resume at an offset, which must be the size that `interrupt` returned."""
+        """Continue an upload with a request's body. `offset` must be what `interrupt` returned."""
         if name in self._stored and offset == self._stored[name].size:
             return self._stored[name]
         upload = self._find(name)
-        if offset != self._cut_off(name) or request.content_length != upload.total - offset:
+        if (
+            offset != self._close_old_connection(name)
+            or request.content_length != upload.total - offset
+        ):
             raise Conflict(f"the upload must resume at byte {upload.size} of {upload.total}")
-        return await self._follow(upload, request)
+        return await self._attach_request(upload, request)
 
     def _find(self, name: str) -> _Upload:
         if name not in self._running:
             raise NotFound("unknown or expired upload on this node: start it again")
         return self._running[name]
 
-    async def _follow(self, upload: _Upload, request: web.Request) -> BlobView:
-        """Make a request the upload's source, and wait until the put or the request ends."""
+    async def _attach_request(self, upload: _Upload, request: web.Request) -> BlobView:
+        """Read an upload's next bytes from a request, and wait until the upload or request ends."""
         if upload.delivery is not None:
-            upload.delivery.fail(_superseded())
+            upload.delivery.fail(_build_superseded_error())
         upload.delivery = _Delivery(request, asyncio.get_running_loop().create_future())
         upload.has_delivery.set()
         return await upload.delivery.response
 
     async def _run(self, name: str, upload: _Upload, put: Put) -> None:
-        """Run the put, and respond to the request that is current when it ends.
+        """Store the blob, and pass the result to the request that is attached at that time.
 
-        No reference to a failure may be kept: it holds the file that was being written, and an open
-        file occupies disk space even after it was removed.
+        No reference to an exception may be kept. Its traceback refers to the file that was being
+        written, and an open file occupies disk space even after it was deleted.
         """
         try:
-            async with aclosing(self._pieces(name, upload)) as pieces:
+            async with aclosing(self._read_pieces(name, upload)) as pieces:
                 blob = await put(pieces)
         except Exception as error:
             log.info(f"upload_failed error={error!r}")
@@ -158,7 +175,7 @@ class Uploads:
                 upload.delivery.fail(Unavailable("the node is stopping"))
             upload.delivery = upload.task = None
 
-    async def _pieces(self, name: str, upload: _Upload) -> AsyncGenerator[Piece, None]:
+    async def _read_pieces(self, name: str, upload: _Upload) -> AsyncGenerator[Piece, None]:
         """Yield an upload's bytes from its successive requests."""
         while upload.size < upload.total:
             try:
@@ -170,17 +187,20 @@ class Uploads:
                 ) from None
             delivery = upload.delivery
             if delivery is None:
-                continue  # that request failed before this task woke up
+                continue  # The request failed before this task woke up.
             try:
-                async with aclosing(body_of(delivery.request, self._movers, upload.size)) as pieces:
+                async with aclosing(
+                    read_blob_pieces(delivery.request, self._movers, upload.size)
+                ) as pieces:
                     async for piece in pieces:
                         if upload.delivery is not delivery:
-                            break  # the client was given a smaller offset, and resends these
-                        upload.size += size_of(piece)
+                            break  # The client was told an earlier offset, and resends this piece.
+                        upload.size += count_body_bytes(piece)
                         yield piece
                         if upload.size == upload.total:
                             return
-            except Exception as error:  # after any failure, another request may deliver the rest
+            # After any failure, another request may still deliver the rest.
+            except Exception as error:
                 self._suspend(name, upload, delivery, error)
             else:
                 self._suspend(
@@ -188,22 +208,22 @@ class Uploads:
                 )
 
     def _suspend(self, name: str, upload: _Upload, delivery: _Delivery, reason: Exception) -> None:
-        """Suspend an upload; if there are too many, abandon the oldest."""
+        """Suspend an upload, and abandon the oldest suspended uploads if there are too many."""
         if upload.delivery is not delivery:
-            return  # already suspended or resumed
+            return  # The upload was already suspended or resumed.
         delivery.fail(reason)
         upload.delivery = None
         upload.has_delivery.clear()
-        self._running[name] = self._running.pop(name)
-        waiting = [other for other, each in self._running.items() if each.delivery is None]
-        for other in waiting[:-SUSPENDED_MAX]:
-            self._give_up(other)
+        self._running[name] = self._running.pop(name)  # This moves the upload to the end.
+        suspended = [key for key, other in self._running.items() if other.delivery is None]
+        for oldest in suspended[:-SUSPENDED_MAX]:
+            self._abandon(oldest)
 
-    def _give_up(self, name: str) -> None:
+    def _abandon(self, name: str) -> None:
         task = self._running.pop(name).task
         assert task is not None
         task.cancel()
 
 
-def _superseded() -> Exception:
+def _build_superseded_error() -> Exception:
     return ConnectionResetError("the client resumed on a new connection")
