@@ -69,14 +69,12 @@ from peerdisco_gossip import Member, MemberChanged, Membership, MemberState
 logger = logging.getLogger(__name__)
 
 DAMAGED = b"damaged"
-"""The response of a node that cannot store the log, because its log is corrupt or it is ephemeral.
-"""
+"""The response of a node that cannot store the log, as it is ephemeral or its log is corrupt."""
 CALL_TIMEOUT_S = 5.0
 PROPOSE_TIMEOUT_S = 10.0
 UPKEEP_INTERVAL_S = 0.5
 LEADERLESS_S = 10.0
-"""After this long without a leader, a node that the layout omits asks whether it is still a voter.
-"""
+"""After this long without a leader, a node that the layout omits asks if it is still a voter."""
 LIVING = (MemberState.ALIVE, MemberState.SUSPECT)
 ANNOUNCERS_SHARE = 32
 """One in this many nodes announces the epoch of the newest layout.

@@ -46,8 +46,7 @@ def claim_directory(root: Path) -> Iterator[None]:
     with contextlib.ExitStack() as stack:
         try:
             _make_directory(root)
-            # This first check keeps the lock file out of a directory that does not belong to a
-            # node.
+            # This first check keeps the lock file out of an unrelated directory.
             _check_format(root)
             lock = os.open(root / "lock", os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
             stack.callback(os.close, lock)

@@ -39,8 +39,7 @@ JOBS_MAX = 50
 DRAINING = "draining"
 OUT = "taken out of the table of nodes"
 NO_SLOTS = "has no slots in the table of nodes"
-"""A node with 0 slots is paused with this reason, because jobs know how to wait for paused nodes.
-"""
+"""A node with 0 slots is paused with this reason, because jobs already wait for paused nodes."""
 KIB = 1024
 TABLE_MAX = 10_000
 """The maximum number of nodes in a table, after its ranges are expanded."""

@@ -50,8 +50,7 @@ T = TypeVar("T")
 
 LIST_PAGE = 10_000
 PREFIX_PARTS = "abcdefgh"
-"""Placeholder names for the segments of a prefix in a path. A route needs a fixed number of them.
-"""
+"""Names for the path segments of a prefix, because a route needs a fixed number of segments."""
 URLS = "ddfs:urls"
 TOKENS = {"ddfs:read-token": TagTokenKind.READ, "ddfs:write-token": TagTokenKind.WRITE}
 RESERVED = "ddfs:"

@@ -137,13 +137,10 @@ class RerunApi:
 
     async def _check_name(self, new_name: str) -> None:
         """Raise Conflict if the new job's archive would replace a tag that Disco has saved."""
-        with translate_storage_errors(f"the tag {JOB_TAG}{new_name}"):
-            if new_name.startswith(AMBIGUOUS) and await self._storage.tags.exists(
-                JOB_TAG + new_name
-            ):
-                raise errors.Conflict(
-                    f"the tag {JOB_TAG}{new_name} exists: choose another job name"
-                )
+        tag = JOB_TAG + new_name
+        with translate_storage_errors(f"the tag {tag}"):
+            if new_name.startswith(AMBIGUOUS) and await self._storage.tags.exists(tag):
+                raise errors.Conflict(f"the tag {tag} exists: choose another job name")
 
     async def _check_token(self, name: str, spec: JobSpec, token: str | None) -> None:
         """Check the token against the job's protected tags, whose entries the pack exposes."""

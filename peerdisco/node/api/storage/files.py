@@ -42,8 +42,7 @@ from peerdisco_webui.http.wire import (
 NAME_BYTES_MAX = 1024
 ROW_BYTES_MAX = 4 << 20
 AHEAD_BYTES = 5 * ROW_BYTES_MAX
-"""How much is buffered before a thread cuts the next frame, so that the thread never has to wait.
-"""
+"""How much is buffered before a thread cuts the next frame, so that the thread never waits."""
 REPLACE_TRIES = 5
 
 Entries = tuple[tuple[str, ...], ...]
