@@ -100,7 +100,9 @@ def check_stored(node, client, data):
     assert data == get(node, id_of(data)).read()
 
 
-def test_a_mover_carries_a_blob_both_ways_and_nothing_behind_it(node, mover, data):
+def test_a_mover_transfers_a_blob_in_both_directions_and_ignores_a_pipelined_request(
+    node, mover, data
+):
     before = written(mover)
     with begin(node, "POST /api/v1/blobs", len(data), "Expect: 100-continue") as client:
         assert client.recv(100) == b"HTTP/1.1 100 Continue\r\n\r\n"
@@ -149,7 +151,7 @@ def test_the_daemon_sends_the_rest_of_a_temporary_result_to_a_client_that_stalls
 
 @stalls
 @pytest.mark.usefixtures("mover")
-def test_the_daemon_goes_on_for_a_client_that_stalls(node, data):
+def test_the_daemon_takes_over_from_the_mover_when_a_client_stalls(node, data):
     with begin(node, "POST /api/v1/blobs", len(data)) as client:
         client.sendall(data[: 5 * MIB + 3])
         time.sleep(1.5 * TIMEOUT_S)
@@ -170,7 +172,7 @@ def test_the_daemon_writes_what_a_mover_cannot(node, mover, data):
 
 
 @pytest.mark.usefixtures("mover")
-def test_a_short_body_is_no_blob_until_it_is_resumed(node, data):
+def test_a_truncated_upload_is_invisible_until_it_is_resumed(node, data):
     name, cut = "a" * 16, 5 * MIB + 3
     with begin(node, "POST /api/v1/blobs", len(data), f"X-Peerdisco-Upload: {name}") as client:
         client.sendall(data[:cut])
@@ -206,7 +208,7 @@ def test_a_client_resumes_an_upload_whose_mover_is_lost(node, mover, data, fault
 
 @pytest.mark.quick
 @pytest.mark.parametrize("fault", ["killed mover", "damaged copy"])
-def test_a_download_that_fails_is_short_and_never_wrong(node, mover, data, fault):
+def test_a_failed_download_is_truncated_but_never_corrupt(node, mover, data, fault):
     blob = DDFS(node.address).cluster.put_blob(data).id
     if fault == "damaged copy":
         with (node.node.peers.movers._root / file_path(blob)).open("r+b") as file:
@@ -235,7 +237,7 @@ def secure(node, monkeypatch):
 
 
 @pytest.mark.quick
-def test_a_mover_does_the_tls_of_large_bodies_and_each_request_needs_its_token(secure, mover, data):
+def test_a_mover_handles_tls_for_large_bodies_and_each_request_needs_a_token(secure, mover, data):
     before = written(mover)
     with closing(Session(parse_target(secure))) as session:
         assert id_of(data) == Cluster(session).put_blob(data).id
@@ -249,7 +251,7 @@ def test_a_mover_does_the_tls_of_large_bodies_and_each_request_needs_its_token(s
 
 
 @pytest.mark.slow
-def test_a_client_goes_on_when_the_mover_of_its_tls_dies(node, secure, mover, data):
+def test_a_client_recovers_when_its_tls_mover_dies(node, secure, mover, data):
     class Fatal(io.BytesIO):
         def read(self, size=-1):
             if self.tell() > len(data) // 2 and mover.is_running():

@@ -56,7 +56,7 @@ async def statuses(port, *paths):
     return found
 
 
-async def test_a_trusted_network_gets_discos_rest_and_nothing_else(whole_node):
+async def test_a_trusted_network_can_reach_only_discos_api(whole_node):
     async with ports(whole_node, DiscoClients.TRUSTED_NETWORK) as port:
         paths = ("/disco/ctrl/joblist", "/ddfs/tags", "/api/v1/status", "/", "/api/v1/jobs")
         assert [200, 200, 404, 404, 404] == await statuses(port, *paths)
@@ -69,12 +69,12 @@ async def test_a_trusted_network_gets_discos_rest_and_nothing_else(whole_node):
                     assert answer.status == 403
 
 
-async def test_without_the_setting_the_network_gets_no_answer(whole_node):
+async def test_the_port_for_disco_clients_is_closed_by_default(whole_node):
     async with ports(whole_node, DiscoClients.LOCAL) as port:
         assert [None] == await statuses(port, "/disco/ctrl/joblist")
 
 
-def test_the_page_names_the_nodes_that_answer_everybody():
+def test_the_status_names_the_nodes_that_trust_the_network():
     facts = NodeFacts(name="ada", trusts_network=True)
     member = Member("1", ("10.0.0.1", 8990), MemberState.ALIVE, 1, 0, {FACTS_KEY: encode(facts)})
     (notice,) = open_to_network([member])
@@ -82,7 +82,7 @@ def test_the_page_names_the_nodes_that_answer_everybody():
     assert () == open_to_network([])
 
 
-def test_a_client_port_on_the_network_leaves_none_for_discos_programs(tmp_path):
+def test_trusted_network_requires_the_client_port_on_loopback(tmp_path):
     options = Options(data=tmp_path, http="0.0.0.0:9000", disco_clients="trusted-network")
     with pytest.raises(Exception, match="leave --http on"):
         _build_config(tmp_path, options, Invitation(None, None, ()))

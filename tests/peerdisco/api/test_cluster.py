@@ -65,8 +65,8 @@ def test_a_dead_node_has_no_load():
     assert [(3, 5, 7), (3, 5, 7), (0, -1, 0), (0, -1, 0)] == busy
 
 
-def test_a_drained_node_is_not_missed():
-    """Three healthy nodes were "out of reach" after two drained ones had been switched off."""
+def test_a_stopped_drained_node_is_not_reported_as_down():
+    """Regression: three healthy nodes were "out of reach" after two drained nodes had stopped."""
     members = [*map(member, (A, B)), member(C, Belief.DEAD), member(D, Belief.DEAD)]
     drained = [StorageNode(C, state=NodeState.DRAINING), StorageNode(D, state=NodeState.GONE)]
     cluster = views(members, [StorageNode(A), StorageNode(B), *drained])
@@ -74,8 +74,8 @@ def test_a_drained_node_is_not_missed():
     assert "not responding" not in judge(cluster.status(), cluster.members()).headline
 
 
-def test_a_storage_node_not_seen_since_the_restart_is_missed():
-    """One node of three that restarted alone reported a healthy but small cluster."""
+def test_a_storage_node_not_seen_since_the_restart_is_reported_as_down():
+    """Regression: one node of three that restarted alone reported a healthy but small cluster."""
     cluster = views([member(A)], [StorageNode(node) for node in (A, B, C)])
     unmet = cluster.members()[1:]
     assert [(B, MemberState.DEAD), (C, MemberState.DEAD)] == [(one.id, one.state) for one in unmet]
@@ -89,7 +89,7 @@ def test_a_draining_node_not_seen_since_the_restart_is_listed():
 
 
 def test_every_node_reports_a_layout_group_without_majority():
-    """Nodes that are not voters reported a healthy cluster while no node could be replaced."""
+    """Regression: non-voters reported a healthy cluster while no node could be replaced."""
     members = [*map(member, (A, B)), member(C, Belief.DEAD), member(D, Belief.DEAD)]
     assert views(members, [], (B, C, D)).status().stuck == ("layout",)
     assert views(members, [], (A, B, D)).status().stuck == ()

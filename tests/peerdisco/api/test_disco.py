@@ -218,7 +218,7 @@ async def test_tokens_are_read_from_basic_authorization(disco):
     assert await ask(disco, "GET", "/ddfs/tag/tokens/ddfs:write-token", token="s:3") == (200, None)
 
 
-async def test_where_the_api_needs_a_token_a_password_is_not_a_token_of_a_tag(
+async def test_a_cluster_token_in_basic_authorization_is_not_used_as_a_tag_token(
     whole_node, monkeypatch
 ):
     def verify(token):

@@ -15,7 +15,7 @@ def events(*numbers):
     return [EventView(number=number, at=0.0, node="", text="x" * number) for number in numbers]
 
 
-def test_offsets_hold_when_the_job_has_dropped_its_first_events():
+def test_offsets_stay_valid_after_the_job_drops_its_first_events():
     logs = EventLogs()
     before = bytes(logs.extend(JOB, events(1, 2, 3)))
     after = logs.extend(JOB, events(3, 4))
@@ -24,7 +24,7 @@ def test_offsets_hold_when_the_job_has_dropped_its_first_events():
     assert (logs.find_last_number(JOB), after.count(b"\n")) == (4, 4)
 
 
-def test_the_job_that_was_not_asked_for_longest_is_forgotten(monkeypatch):
+def test_the_least_recently_requested_log_is_evicted(monkeypatch):
     monkeypatch.setattr(event_logs, "BYTES_MAX", 100)
     logs, jobs = EventLogs(), [(name, 1.0) for name in "abc"]
     for job in (jobs[0], jobs[1], jobs[0], jobs[2]):

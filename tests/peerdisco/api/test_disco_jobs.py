@@ -273,15 +273,15 @@ async def test_slashes_in_a_prefix_of_tags_are_colons(disco):
     assert await get(disco, "/ddfs/tags/a/b/c/d") == ["a:b:c:d:e"]
 
 
-async def test_connections_end_with_the_answer(disco):
-    """Some programs read until then."""
+async def test_the_connection_is_closed_after_each_response(disco):
+    """Some programs read until the connection closes."""
     for path, status in (("/disco/version", 200), ("/ddfs/tags/logs/", 200), ("/ddfs/none", 404)):
         async with disco.get(path) as answer:
             assert (answer.status, answer.headers["Connection"]) == (status, "close")
 
 
 @pytest.mark.quick
-async def test_settings_decide_about_new_jobs(disco):
+async def test_saved_settings_apply_to_new_jobs(disco):
     assert await get(disco, "/disco/ctrl/get_settings") == {}
     for wrong in ("many", "-1", "9" * 30, "9" * 5000):
         await post(disco, "/disco/ctrl/save_settings", {"max_failure_rate": wrong}, 400)
@@ -296,7 +296,7 @@ async def test_settings_decide_about_new_jobs(disco):
 
 
 @pytest.mark.quick
-async def test_nodes_are_a_table_and_have_figures(disco):
+async def test_the_config_table_and_nodeinfo_describe_the_nodes(disco):
     table = await get(disco, "/disco/ctrl/load_config_table")
     [[name, slots]] = table
     info = (await get(disco, "/disco/ctrl/nodeinfo"))[name]
@@ -328,8 +328,8 @@ async def test_nodes_are_a_table_and_have_figures(disco):
     assert isinstance(await get(disco, "/disco/version"), str)
 
 
-async def test_nodes_have_figures_while_a_job_is_being_purged(disco, whole_node, monkeypatch):
-    """It was in the list, and is gone when its tasks are asked for."""
+async def test_nodeinfo_works_while_a_job_is_being_purged(disco, whole_node, monkeypatch):
+    """The job is listed as active, but is gone when its tasks are requested."""
 
     async def listed(**_):
         gone = JobSummary(name="gone@1", owner="", state=JobState.ACTIVE, submitted_at=1.0)
@@ -359,7 +359,7 @@ async def test_nodes_have_figures_while_a_job_is_being_purged(disco, whole_node,
         ("a%2fb/00/no/1.0/0", None, 400),
     ],
 )
-async def test_odd_requests_are_no_internal_errors(disco, path, value, status):
+async def test_malformed_requests_cause_no_internal_errors(disco, path, value, status):
     method = "GET" if value is None else "POST"
     url = URL(f"/disco/{path}", encoded=True)
     async with disco.request(method, url, data=json.dumps(value)) as answer:
@@ -409,7 +409,7 @@ async def test_outputs_of_a_finished_stage_can_be_read_while_the_next_one_runs(d
 
 
 async def test_results_wait_for_the_active_one_among_many_jobs(disco):
-    """A client that asks for the same jobs again and again relies on it for its pauses."""
+    """A client that polls the same jobs in a loop relies on this wait to pace itself."""
     pack = disco_pack({**MAPREDUCE, "input": ["raw://a"]}, "#!/bin/sh\nexec sleep 20\n")
     _, name = await post(disco, "/disco/job/new", pack)
     names, began = [*(f"no{number}" for number in range(150)), name], time.monotonic()
@@ -431,7 +431,7 @@ async def test_tags_are_found_by_the_nodes_that_store_them():
             assert await post(disco, "/ddfs/ctrl/hosted_tags", "no", 404) == "Unknown host."
 
 
-async def test_the_events_after_the_last_one_are_empty_and_no_error(disco):
+async def test_reading_past_the_last_event_returns_an_empty_response(disco):
     name, _ = await finished(disco, disco_pack({**MAPREDUCE, "input": ["raw://a"]}, WORKER))
     path = f"/disco/ctrl/rawevents?name={name}"
     async with disco.get(path, headers={"Range": "bytes=1000000-"}) as response:

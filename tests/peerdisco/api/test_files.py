@@ -43,7 +43,7 @@ def test_a_table_gets_the_entries_of_ddfs_chunk(whole_node, ddfs, tmp_path, monk
     assert ddfs.urls(f"client:{encoding}") == ddfs.urls(encoding)
 
 
-def test_a_name_that_the_tag_has_is_refused_kept_or_replaced(whole_node, ddfs):
+def test_a_duplicate_file_name_is_refused_kept_or_replaced(whole_node, ddfs):
     def contents():
         return [file.read() for file in ddfs.pull("twice")]
 
@@ -81,7 +81,7 @@ def test_a_file_that_is_added_while_another_is_replaced_stays(whole_node, ddfs, 
     ],
     ids=["no name", "outside", "option", "compressed", "long line"],
 )
-def test_what_is_refused_makes_no_tag(whole_node, ddfs, body, query, words):
+def test_a_refused_upload_creates_no_tag(whole_node, ddfs, body, query, words):
     status, problem = post(whole_node, "refused", body, **query)
     assert 400 == status
     assert words in problem

@@ -12,7 +12,7 @@ def bearer(token):
     return {"Authorization": f"Bearer {token}"}
 
 
-async def test_only_a_join_token_gets_it(whole_node, web):
+async def test_the_installer_requires_a_join_token(whole_node, web):
     tokens = connect(whole_node.address).tokens
     for token in ("forged", tokens.create(name="all").client, tokens.create(read_only=True).client):
         async with web.get(PATH, headers=bearer(token)) as response:

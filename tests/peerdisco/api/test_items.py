@@ -131,7 +131,7 @@ def test_a_job_that_was_killed_when_its_log_was_lost_is_shown_as_ended(cluster, 
 
 
 @pytest.mark.quick
-async def test_a_map_runs_again_after_the_first_is_purged_and_calls_do_not(
+async def test_a_rerun_of_a_map_survives_a_purge_and_executor_jobs_cannot_be_rerun(
     web, cluster, whole_node, calls
 ):
     items = [(os.urandom(size),) for size in (10_000, 1 << 20)]

@@ -41,7 +41,9 @@ def archived(whole_node, *names):
 
 
 @pytest.mark.parametrize("prefix", ["oob:", "results:"])
-async def test_jobs_and_the_values_beside_jobs_are_told_apart(web, whole_node, cluster, prefix):
+async def test_job_archives_are_not_confused_with_discos_out_of_band_tags(
+    web, whole_node, cluster, prefix
+):
     plain, saving = ended(cluster), ended(cluster)
     odd, values = prefix + plain, f"disco:job:{prefix}{saving}"
     DDFS(cluster).push(values, [(BytesIO(b"value"), "key")])
@@ -57,7 +59,7 @@ async def test_jobs_and_the_values_beside_jobs_are_told_apart(web, whole_node, c
     assert [saving] == [job.name for job in cluster.all_jobs()]
 
 
-def test_lists_of_all_jobs_go_on_after_the_first_page(cluster, monkeypatch):
+def test_listing_all_jobs_reads_every_page(cluster, monkeypatch):
     monkeypatch.setattr("peerdisco.node.api.jobs.jobs.LIST_MAX", 2)
     monkeypatch.setattr("peerdisco.client.cluster.PAGE_SIZE", 2)
     names = [ended(cluster) for _ in range(5)][::-1]
@@ -66,7 +68,7 @@ def test_lists_of_all_jobs_go_on_after_the_first_page(cluster, monkeypatch):
 
 
 @pytest.mark.quick
-async def test_lists_of_all_jobs_are_whole_or_fail(web, whole_node, cluster, monkeypatch):
+async def test_listing_all_jobs_fails_rather_than_omit_jobs(web, whole_node, cluster, monkeypatch):
     name, views = ended(cluster), whole_node.node.api.jobs
     whole, gaps = views.list, []
 

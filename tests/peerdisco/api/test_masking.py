@@ -38,7 +38,7 @@ def test_credentials_are_masked(text, shown):
         "which key? key=value",
     ],
 )
-def test_all_else_stays(text):
+def test_text_without_credentials_is_unchanged(text):
     assert text == mask_credentials(text)
 
 

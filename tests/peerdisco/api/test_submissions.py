@@ -64,7 +64,7 @@ async def test_json_has_the_limits_of_all_json(body):
         ({"map": "cat", "input": [], "ok_exit": []}, ">= 1 - at `$.ok_exit`"),
     ],
 )
-async def test_a_job_that_cannot_run_is_refused_in_words(web, job, reason):
+async def test_an_invalid_job_is_refused_with_an_explanation(web, job, reason):
     status, answer = await submit(web, **job)
     assert status == 400
     assert reason in answer["detail"]
@@ -83,7 +83,7 @@ async def test_too_many_items_are_refused_before_a_pack_is_made(job, reason):
         await Submissions(float, bytes, None).pack(json.dumps({"map": "cat", **job}).encode(), ADA)
 
 
-def test_so_are_too_many_inputs_in_a_pack_of_disco():
+def test_too_many_inputs_in_a_disco_pack_are_refused():
     inputs = (PackInput(0, ("raw://a",)),) * (INPUTS_MAX + 1)
     pack = DiscoPack(
         "a", "ada", "worker", (StageSpec("map", Grouping.SPLIT),), inputs, False, {}, b""

@@ -80,7 +80,7 @@ async def test_refusals_do_not_repeat_the_token(web, cluster, entry, expected):
 
 
 @pytest.mark.quick
-async def test_a_token_in_the_entry_of_a_tag_is_in_no_error(web, cluster):
+async def test_errors_never_show_a_token_from_a_tag_entry(web, cluster):
     async with web.put("/api/v1/tags/outer", json={"urls": [[URL]]}) as response:
         assert response.status == 200
     _, answer = await submit(web, "outer")
@@ -104,7 +104,7 @@ async def test_a_pack_of_disco_with_a_token_is_refused(web, pack):
     assert (word, "tag://wages has a token" in reason, TOKEN in reason) == ("error", True, False)
 
 
-def test_so_is_a_python_job_with_a_token_in_a_further_replica(cluster):
+def test_a_python_job_with_a_token_in_a_later_replica_url_is_refused(cluster):
     with pytest.raises(BadJob, match="tag://wages has a token"):
         Job("j", cluster).run(input=[["raw://a", URL]], map=echo)
 

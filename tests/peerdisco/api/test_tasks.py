@@ -45,7 +45,7 @@ async def get(web, path, status=200):
         return await response.json()
 
 
-async def test_a_task_tells_its_input_its_work_and_its_output(web, whole_node):
+async def test_a_task_reports_its_input_work_and_output(web, whole_node):
     path = await submit(web, "raw://word", "raw://other", origins=("words.txt", ""))
     whole_node.do(whole_node.node.coordination.jobs._until_over, path.rpartition("/")[2])
     page = await get(web, f"{path}/stages/0/tasks?limit=1")
@@ -80,7 +80,7 @@ async def test_failed_attempts_are_in_the_task_and_in_the_timeline(web):
         ("stages/0/tasks?limit=0", 400),
     ],
 )
-async def test_a_bad_question_about_tasks_is_refused(web, path, status):
+async def test_an_invalid_task_query_is_refused(web, path, status):
     await get(web, f"/api/v1/jobs/none/{path}", status)
 
 
@@ -111,7 +111,7 @@ async def test_a_job_runs_again_with_the_same_functions_parameters_and_inputs(we
     assert before["results"] == after["results"], "equal results are equal blobs"
 
 
-async def test_what_runs_again_outlives_the_first_job(web):
+async def test_a_rerun_outlives_the_original_job(web):
     first = await submit(web, await store(web, b"unique words\n", "me"))
     name = unique_job_name("mine")
     assert {"name": name} == await rerun(web, first, name=name)

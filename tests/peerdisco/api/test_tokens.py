@@ -103,7 +103,7 @@ async def test_a_token_is_listed_until_it_is_revoked(cluster, stranger, by):
         connect(made.client).members()
 
 
-async def test_a_token_that_was_never_listed_is_revoked_by_itself(whole_node, cluster, stranger):
+async def test_an_unlisted_token_can_be_revoked_by_its_text(whole_node, cluster, stranger):
     token, _ = whole_node.node.access.issue("client", 3600)
     assert (await ask(stranger, token))[0] == 200
     cluster.tokens.revoke(token)
@@ -111,7 +111,7 @@ async def test_a_token_that_was_never_listed_is_revoked_by_itself(whole_node, cl
 
 
 @pytest.mark.quick
-def test_a_revocation_names_the_tokens_that_stay(cluster):
+def test_a_revocation_lists_the_derived_tokens_that_stay_valid(cluster):
     parent = cluster.tokens.create(name="parent")
     child = connect(parent.client).tokens.create(name="child")
     assert child.id in cluster.tokens.revoke("parent").notices[1]
@@ -133,7 +133,7 @@ def test_a_name_that_is_unknown_or_ambiguous_revokes_nothing(cluster):
 @pytest.mark.parametrize(
     "body", [{"readonly": True}, {"ttl_s": 0}, {"ttl_s": 1e30}, {"name": "a\nb"}, {"name": "-"}, []]
 )
-async def test_a_bad_wish_gets_no_token(web, body):
+async def test_invalid_token_options_are_refused(web, body):
     assert (await ask(web, "", "/api/v1/tokens", "POST", json=body))[0] == 400
 
 
@@ -198,7 +198,7 @@ async def test_logging_out_ends_a_session_but_not_a_pasted_token(cluster, strang
 
 
 def test_every_route_for_read_only_tokens_has_been_checked(whole_node):
-    """A new one belongs into READABLE only if it changes and runs nothing, and shows no secret."""
+    """Add a route to READABLE only if it changes nothing, runs nothing and shows no secret."""
     routes = [one for one in whole_node.app()[ROUTES] if one.access is Access.READ]
     assert [one.path for one in routes if not READABLE.fullmatch(one.path)] == []
     assert {one.method for one in routes} == {"GET"}
@@ -232,8 +232,10 @@ def contents(cluster, tmp_path_factory):
 
 
 @pytest.mark.quick
-async def test_a_read_only_token_on_all_routes(whole_node, cluster, stranger, contents):
-    """It changes nothing, and no response has a pack, a token, or the id of a blob with code."""
+async def test_a_read_only_token_changes_nothing_and_sees_no_secret_on_any_route(
+    whole_node, cluster, stranger, contents
+):
+    """No response may contain a pack, a token, or the ID of a blob with code."""
     (jobs, hidden), token = contents, cluster.tokens.create(read_only=True).client
     files = DDFS(cluster)
     tags = files.list()
@@ -298,10 +300,8 @@ def test_a_read_only_program_reads_results_and_data_but_runs_nothing(cluster, co
 
 
 @pytest.mark.quick
-async def test_the_file_of_the_nodes_own_user_is_renewed(
-    whole_node, cluster, tmp_path, monkeypatch
-):
-    """When its token was revoked, and when it is old."""
+async def test_the_client_file_is_renewed(whole_node, cluster, tmp_path, monkeypatch):
+    """The file is rewritten when its token is revoked, and when the token is old."""
     monkeypatch.setenv("HOME", str(tmp_path))
     monkeypatch.setattr(client_file, "CHECK_INTERVAL_S", 0.01)
     access, path = whole_node.node.access, tmp_path / CLIENT_PATH
@@ -327,7 +327,7 @@ async def test_the_file_of_the_nodes_own_user_is_renewed(
     assert list(tmp_path.glob(".config/peerdisco/*")) == []
 
 
-async def test_what_a_named_token_stores_is_owned_by_that_name_at_once_at_any_node(nodes):
+async def test_a_new_tokens_name_becomes_the_owner_of_its_data_on_any_node(nodes):
     async with nodes[0].client(nodes[0].app(), headers=WRITE) as maker:
         app = nodes[1].app(authorize=nodes[1].node.access.policy())
         async with nodes[1].client(app, headers=WRITE) as other:

@@ -51,7 +51,7 @@ def test_the_number_of_slots_respects_the_limits_of_the_container(
     assert f"slots={slots} record_mib_each={record_mib} cores={cores}" in caplog.text
 
 
-def test_records_stay_within_the_memory_that_is_told_and_within_what_is_there(monkeypatch):
+def test_record_memory_respects_both_configured_and_available_memory(monkeypatch):
     monkeypatch.setattr(capacity, "allowed_memory", lambda: 4 << 30)
     less, more = (
         configure_capacity(CONFIG, memory="1G"),
@@ -97,7 +97,7 @@ def test_a_gpu_whose_file_cannot_be_opened_is_not_counted(tmp_path):
     assert ("0",) == allowed_gpus({}, tmp_path)
 
 
-def test_a_node_is_told_how_many_gpus_but_keeps_to_those_that_it_may_use(monkeypatch):
+def test_the_gpus_option_is_limited_to_the_visible_devices(monkeypatch):
     monkeypatch.delenv(CUDA, raising=False)
     assert 100 == len(configure_capacity(CONFIG, gpus="100").gpus)
     monkeypatch.setenv(CUDA, "5,7")

@@ -42,7 +42,7 @@ async def read(machine, join=None, join_file=None, secret_file=None, seeds=None)
         ({"secret_file": "one", "join_file": "empty"}, "not both"),
     ],
 )
-async def test_a_new_node_refuses(machine, options, message):
+async def test_a_new_node_refuses_invalid_join_options(machine, options, message):
     with pytest.raises(ConfigurationError, match=message):
         await read(machine, **options)
 

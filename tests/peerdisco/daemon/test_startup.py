@@ -92,7 +92,7 @@ def test_a_name_that_is_not_valid_utf_8_is_accepted(tmp_path):
 
 
 def test_ports_are_checked_for_ipv4_and_ipv6():
-    """A port taken for IPv6 only was reported in the words of asyncio."""
+    """Regression: a port that was taken only for IPv6 caused a raw asyncio error."""
     peer, client = free_ports("127.0.0.1", 2)
     with socket.socket(socket.AF_INET6) as other:
         other.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)

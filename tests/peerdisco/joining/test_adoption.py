@@ -52,7 +52,7 @@ async def test_a_new_directory_joins_at_once(machine):
 
 
 @pytest.mark.quick
-async def test_an_empty_cluster_is_left_with_its_layout_group(machine):
+async def test_leaving_an_empty_cluster_deletes_its_layout_group(machine):
     await save_secret(machine.disk, OURS)
     await machine.disk.write(ROSTER_PATH, b"old friends")
     await put(machine, "log", b"raft/layout/hard", b"raft/layout/log/1", b"dht/layout")
@@ -66,7 +66,7 @@ async def test_an_empty_cluster_is_left_with_its_layout_group(machine):
     ("store", "key"),
     [("log", b"dht/register/00/t/x"), ("log", b"raft/job/x/hard"), ("index", b"dht/blob/x")],
 )
-async def test_data_keeps_its_cluster(machine, store, key):
+async def test_a_node_with_data_cannot_join_another_cluster(machine, store, key):
     await save_secret(machine.disk, OURS)
     await put(machine, "log", b"raft/layout/hard")
     await put(machine, store, key)

@@ -319,7 +319,7 @@ def test_a_drained_node_leaves_when_it_is_stopped(scene, is_graceful):
     scene.until(lambda: len(scene.node("a").storage.layout.nodes) == 3, 5.0)
 
 
-def test_a_node_that_is_stopped_while_it_drains_is_missed(scene):
+def test_a_node_that_is_stopped_while_it_drains_is_reported_as_down(scene):
     api, removal = drain(scene)
     scene.cluster.kill("d")
     scene.world.run_for(15.0)

@@ -158,7 +158,7 @@ def test_a_token_identifies_its_cluster():
 
 
 async def test_a_grant_and_a_certificate_may_arrive_in_parts():
-    """Half a certificate was taken for that of an impostor."""
+    """Regression: a partly received certificate was mistaken for an impostor's certificate."""
 
     async def in_parts(response, request):
         parts = web.StreamResponse(status=response.status)

@@ -265,7 +265,7 @@ def test_the_layout_group_is_recovered_when_all_voters_are_lost():
 
 
 def test_a_recovered_group_has_three_voters_again():
-    """The new log stayed on one node, and would have been lost with it."""
+    """Regression: the new log stayed on one node, and would have been lost with it."""
     with World(35) as world:
         names = NAMES[:3]
         spread = Spread(world, names)

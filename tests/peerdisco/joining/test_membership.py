@@ -85,7 +85,7 @@ async def test_the_size_of_a_cluster_excludes_removed_nodes() -> None:
 
 
 async def test_a_job_runs_on_nodes_with_its_python_version() -> None:
-    """Half of a cluster had a newer system, took all tasks first, and failed each of them."""
+    """Regression: nodes with a newer Python took all tasks first, and failed each of them."""
     membership = Membership(
         ME, 1, ("10.0.0.1", 8990), Silence(), unreachable, GossipConfig(), random.Random(1)
     )

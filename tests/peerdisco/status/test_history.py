@@ -83,7 +83,7 @@ def with_cluster(test):
 
 
 @with_cluster
-async def test_a_sum_fetches_each_sample_once_and_only_while_somebody_looks(cluster):
+async def test_samples_are_fetched_once_and_only_on_request(cluster):
     cluster.start("a")
     cluster.start("b", ahead_s=-3 * 3600)
     await asyncio.sleep(7200 + 5)
@@ -155,7 +155,7 @@ class Told(feed.Feed):
         return [f"{event.name} {event.kind}" for event in reversed(self.events())][1:]
 
 
-def test_the_feed_tells_the_life_of_a_node():
+def test_the_feed_lists_each_state_change_of_a_node():
     told = Told()
     assert (told.kinds(), told.since("b")) == ([], 0)
     told.hear(replace(member("c"), metadata={}), member("c"), member("c"))

@@ -73,7 +73,7 @@ async def test_a_node_shows_how_busy_the_others_are_now(loads):
     assert all(load.since == 5 for load in shown.values())
 
 
-async def test_what_a_node_announces_after_its_last_answer_is_shown(loads, members):
+async def test_gossip_that_is_newer_than_the_last_poll_takes_precedence(loads, members):
     loads["bob"]._runner = runner(ended=(3, 1, 0))
     await loads["ada"].refresh()
     assert loads["ada"].of(members[1]).slots_busy == 0
@@ -82,7 +82,9 @@ async def test_what_a_node_announces_after_its_last_answer_is_shown(loads, membe
     assert (9, (3, 1, 0)) == (shown.slots_busy, shown.ended)
 
 
-async def test_however_many_look_a_node_is_asked_once_in_a_while(loads, network, monkeypatch):
+async def test_polls_are_rate_limited_regardless_of_the_number_of_viewers(
+    loads, network, monkeypatch
+):
     monkeypatch.setattr("peerdisco.node.status.load.POLLED_NODES_PER_S", 1)
     await loads["ada"].refresh()
     sent = network.sent

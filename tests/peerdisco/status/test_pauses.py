@@ -162,7 +162,7 @@ async def test_a_fault_of_all_machines_pauses_a_third_of_them(quick, monkeypatch
         task.cancel()
 
 
-async def test_a_cluster_of_two_spares_no_node(quick):
+async def test_no_node_pauses_itself_in_a_cluster_of_two(quick):
     cluster = Cluster("a", "b")
     await cluster.faults("a", [f"job{number}" for number in range(FAULTY_JOBS)])
     assert [] == cluster.paused()

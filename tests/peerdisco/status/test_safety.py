@@ -42,7 +42,7 @@ def cluster(**loads):
     ]
 
 
-def test_nothing_is_missing_if_every_node_says_so():
+def test_no_weakness_is_listed_if_all_nodes_report_none():
     assert list_weaknesses(LAYOUT, cluster(), LONG_AGO) == ()
     assert fewest_copies(cluster()) == -1
     assert list_stuck_groups(cluster()) == ()
@@ -65,7 +65,7 @@ def test_a_problem_of_one_node_is_reported_by_all(load, what, seconds):
 
 
 def test_moving_registers_are_reported_first_with_the_longest_time():
-    """`status` said that one node could be lost, and its loss then lost tags."""
+    """Regression: `status` said that one node could be lost, and its loss then lost tags."""
     moving = msgspec.structs.replace(LAYOUT, previous=(LAYOUT.placement,))
     (lack,) = list_weaknesses(moving, cluster(eve=NodeLoad(since=SINCE, safe_s=20)), LONG_AGO)
     assert ("tags and jobs are moving to other nodes", 20) == (lack.what, lack.seconds)
@@ -98,7 +98,7 @@ def test_reports_fit_into_gossip():
     assert load_now(3, 1 << 50, condition, LAYOUT, 0.0, (1, groups)).groups == ()
 
 
-def test_without_one_estimate_there_is_no_total():
+def test_the_remaining_time_is_unknown_if_one_node_has_no_estimate():
     condition = Condition(RepairProgress(since=SINCE - 1, walk_s=12.0))
     assert load_now(0, 0, condition, LAYOUT, 30.0, (1, ())).safe_s == 30
     assert load_now(0, 0, condition, LAYOUT, -1.0, (1, ())).safe_s == -1
