@@ -7,7 +7,7 @@ from dataclasses import dataclass
 
 @dataclass(frozen=True, slots=True)
 class ExecutionConfig:
-    """Limits and timeouts of one node.
+    """The limits and timeouts with which a node runs tasks.
 
     Attributes:
         slots: The number of tasks that run at the same time. The default is the node's `--slots`.

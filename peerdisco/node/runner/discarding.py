@@ -22,7 +22,7 @@ from peerdisco.spec.written_output import COMMIT
 from peerdisco.worker.messages import Check, Completed, RunTask, decode_response, encode
 from peerdisco_dht import Blobs
 
-AT_ONCE_MAX = 2
+CONCURRENT_WORKERS_MAX = 2
 DISCARD_S_MAX = 900.0
 """The timeout of a removal, including the time spent queueing and rebuilding an environment."""
 
@@ -37,7 +37,7 @@ class Discarder:
         self._processes = processes
         self._blobs = blobs
         self._config = config
-        self._turns = asyncio.Semaphore(AT_ONCE_MAX)
+        self._permits = asyncio.Semaphore(CONCURRENT_WORKERS_MAX)
         self._numbers = count()
 
     async def discard(
@@ -54,8 +54,9 @@ class Discarder:
         Raises OSError, BadMessage and NoEnvironment.
         """
         name = f"%discard-{next(self._numbers)}"  # no job has such a directory
-        directory, config = f"{SPOOL}/{name}", self._config
-        async with asyncio.timeout(DISCARD_S_MAX), self._turns, AsyncExitStack() as stack:
+        directory = f"{SPOOL}/{name}"
+        config = self._config
+        async with asyncio.timeout(DISCARD_S_MAX), self._permits, AsyncExitStack() as stack:
             stack.push_async_callback(self._disk.remove_tree, directory)
             path = await Spool(self._disk, directory, config.spool_bytes_max).save("pack", pack)
             processes = self._processes
@@ -65,19 +66,31 @@ class Discarder:
             stack.callback(processes.forget, name)
             process = await processes.start_worker(name, path, variables.own, variables.inherited)
             stack.push_async_callback(self._end, process)
-            task = Assignment(spec.name, name, len(spec.stages) - 1, COMMIT, 0, 0, 0, (), 0, True)
+            task = Assignment(
+                job=spec.name,
+                pack=name,
+                stage=len(spec.stages) - 1,
+                stage_name=COMMIT,
+                task=0,
+                attempt=0,
+                label=0,
+                inputs=(),
+                partitions=0,
+                final=True,
+            )
             request = RunTask(
-                task,
-                path,
-                (),
-                directory,
-                config.memory_bytes_max,
-                f"{directory}/work",
+                assignment=task,
+                pack_path=path,
+                inputs=(),
+                output_directory=directory,
+                memory_bytes_max=config.memory_bytes_max,
+                work_directory=f"{directory}/work",
                 check=Check(discards=tuple(jobs), aborts=not jobs),
             )
-            await process.send(encode(request), _Unheard())
+            await process.send(encode(request), _NullSink())
             while (frame := await process.receive()) is not None:
-                if isinstance(response := decode_response(frame), Completed):
+                response = decode_response(frame)
+                if isinstance(response, Completed):
                     if isinstance(response.outcome, Failed):
                         raise OSError(variables.mask.apply(response.outcome.error.message))
                     return
@@ -89,6 +102,6 @@ class Discarder:
             await process.wait()
 
 
-class _Unheard:
+class _NullSink:
     def write(self, data: bytes) -> None:
         """Discard what the job's modules print while they are loaded."""

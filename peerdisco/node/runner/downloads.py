@@ -87,6 +87,8 @@ class _Window:
 
 @dataclass(slots=True)
 class _Download:
+    """The state of one stream: its source, and the windows that are in the spool."""
+
     size: int
     source: Source
     window_bytes: int
@@ -99,7 +101,7 @@ class _Download:
 
 
 class Downloads:
-    """The streams of one attempt.
+    """Downloads the inputs that one attempt reads as streams.
 
     Attributes:
         window_bytes: The window size of streams that are added from now on; see `expect`.
@@ -120,8 +122,8 @@ class Downloads:
     def expect(self, streams: int) -> None:
         """Set the window size so that this many streams fit into the download buffer together."""
         buffer = self._config.fetch_buffer_bytes
-        share = buffer // (WINDOWS_HELD * max(1, streams))
-        self.window_bytes = max(share, min(PIECE_BYTES, buffer))
+        fair_bytes = buffer // (WINDOWS_HELD * max(1, streams))
+        self.window_bytes = max(fair_bytes, min(PIECE_BYTES, buffer))
 
     def local(self, extents: Sequence[Extent]) -> Stream:
         """Return a stream over bytes that are already on this node."""
@@ -143,7 +145,8 @@ class Downloads:
         read at once, so this call raises the errors of its source.
         """
         self._count += 1
-        number, window_bytes = self._count, window_bytes or self.window_bytes
+        number = self._count
+        window_bytes = window_bytes or self.window_bytes
         if size <= min(self._inline_bytes, window_bytes):
             self._inline_bytes -= size
             async with aclosing(begun or source(0, size)) as pieces:
@@ -175,16 +178,16 @@ class Downloads:
         download.keeps_all |= wanted.keep
         try:
             if wanted.is_whole:
-                return await self._whole(download)
+                return await self._copy_whole(download)
             if wanted.size:
-                return await self._exact(download, wanted.offset, wanted.size)
-            return await self._in_window(download, wanted)
+                return await self._fetch_exact(download, wanted.offset, wanted.size)
+            return await self._wait_for_window(download, wanted)
         except SourceFailed as failed:
             if isinstance(failed.error, OtherVersion) and not wanted.keep:
                 return Extent("", 0, 0)
             raise
 
-    async def _whole(self, download: _Download) -> Extent:
+    async def _copy_whole(self, download: _Download) -> Extent:
         assert download.copy is not None
         self._files += 1
         async with self.spool.creating(f"whole-{self._files}") as file:
@@ -196,7 +199,7 @@ class Downloads:
                 raise SourceFailed(error) from error
         return Extent(file.path, 0, file.size)
 
-    async def _exact(self, download: _Download, offset: int, size: int) -> Extent:
+    async def _fetch_exact(self, download: _Download, offset: int, size: int) -> Extent:
         """Fetch exactly this range, and delete the file of the previous exact request."""
         if download.exact is not None:
             await self.spool.remove(download.exact.path, download.exact.arrived)
@@ -206,28 +209,22 @@ class Downloads:
             raise window.error
         return Extent(window.path, 0, window.arrived)
 
-    async def _in_window(self, download: _Download, wanted: ExtentWanted) -> Extent:
+    async def _wait_for_window(self, download: _Download, wanted: ExtentWanted) -> Extent:
         """Wait for the wanted byte, prefetch the next window, and drop distant windows."""
         number, within = divmod(wanted.offset, download.window_bytes)
         start, stop = wanted.within
-        needed = (
-            range(start // download.window_bytes, -(-stop // download.window_bytes) + 1)
-            if stop
-            else ()
-        )
+        needed = range(0)
+        if stop:
+            needed = range(start // download.window_bytes, -(-stop // download.window_bytes) + 1)
         window = download.windows.get(number) or self._fetch(download, number)
         has_next = (number + 1) * download.window_bytes < download.size
         if has_next and number + 1 not in download.windows:
             self._fetch(download, number + 1)
-        for other, one in list(download.windows.items()):
-            if (
-                abs(other - number) > 1
-                and other not in needed
-                and one.is_over
-                and not download.keeps_all
-            ):
-                del download.windows[other]
-                await self.spool.remove(one.path, one.arrived)
+        for other_number, other in list(download.windows.items()):
+            is_distant = abs(other_number - number) > 1 and other_number not in needed
+            if is_distant and other.is_over and not download.keeps_all:
+                del download.windows[other_number]
+                await self.spool.remove(other.path, other.arrived)
         while window.arrived <= within:
             if window.error is not None:
                 raise window.error
@@ -259,7 +256,8 @@ class Downloads:
 
         async def fetch_rest() -> None:
             nonlocal begun
-            pieces, begun = begun or download.source(start + file.size, size - file.size), None
+            pieces = begun or download.source(start + file.size, size - file.size)
+            begun = None  # A retry must request the remaining bytes anew.
             await _copy(pieces, file, window)
             if file.size != size:
                 raise ConnectionResetError(f"received {file.size} of {size} bytes")
@@ -270,7 +268,7 @@ class Downloads:
             window.path = file.path
             try:
                 if download.move is not None:
-                    with _of_spool():
+                    with _blame_spool():
                         await file.move(download.move, start, size, partial(window.note, file))
                 if file.size < size:
                     await with_retries(fetch_rest, self._config)
@@ -295,7 +293,8 @@ class _SpoolFailed(Exception):
 
 
 @contextmanager
-def _of_spool() -> Iterator[None]:
+def _blame_spool() -> Iterator[None]:
+    """Mark an OSError in the block as a failure of the local disk."""
     try:
         yield
     except OSError as error:
@@ -305,6 +304,6 @@ def _of_spool() -> Iterator[None]:
 async def _copy(pieces: AsyncGenerator[bytes, None], file: SpoolFile, window: _Window) -> None:
     async with aclosing(pieces):
         async for piece in pieces:
-            with _of_spool():
+            with _blame_spool():
                 await file.write(piece)
             window.note(file)

@@ -33,7 +33,7 @@ from peerdisco_common.rest.errors import BadRequest
 from peerdisco_webui.http.wire import PLAIN, WINDOW_BITS, decompressed
 
 WHOLE, PARTIAL = 200, 206
-ABOUT_RANGES = (PARTIAL, 400, 416, 501)
+RANGE_STATUSES = (PARTIAL, 400, 416, 501)
 """The statuses with which a server sends or refuses a range. After a refusal, the whole document
 may still be available."""
 SMALL_BYTES = 256 << 10
@@ -56,7 +56,7 @@ WAIT_S_MAX = 120.0
 """How often and how long an attempt waits for a server that sends `Retry-After`."""
 
 
-Note = Callable[[str], object]
+OnVersion = Callable[[str], object]
 """A callback that receives the version of the document being read; see `input_versions.py`."""
 
 
@@ -72,34 +72,36 @@ class NoDocument(BadResponse):
     """The URL has no document, so a retry is useless."""
 
 
-class _Direct:
+class _MoverAccess:
     """Lets movers fetch ranges of a document by repeating a request that has succeeded.
 
     Movers are not used through a proxy, or after one of them has failed to deliver a whole range.
     """
 
     def __init__(self, movers: Movers, response: aiohttp.ClientResponse, size: int) -> None:
-        asked = response.request_info
+        request = response.request_info
         self._movers = movers
         self._size = size
-        self._url = str(asked.url.with_user(None))
-        self._headers = {str(name): value for name, value in asked.headers.items()}
-        self._same = {name: response.headers.get(name, "").strip() for name in SAME_HEADERS}
-        self._works = proxy_for(asked.url) is None
+        self._url = str(request.url.with_user(None))
+        self._headers = {str(name): value for name, value in request.headers.items()}
+        self._expected_headers = {
+            name: response.headers.get(name, "").strip() for name in SAME_HEADERS
+        }
+        self._is_usable = proxy_for(request.url) is None
 
     async def move(self, offset: int, size: int, file: FileWriter) -> AsyncGenerator[int, None]:
         """Append a range of the document to `file`, yielding the byte counts; see `Move`."""
-        if not self._works or size < self._movers.bytes_min:
+        if not self._is_usable or size < self._movers.bytes_min:
             return
         span = f"{offset}-{offset + size - 1}"
         headers = self._headers | {"Range": f"bytes={span}"}
-        expected = self._same | {"Content-Range": f"bytes {span}/{self._size}"}
+        expected = self._expected_headers | {"Content-Range": f"bytes {span}/{self._size}"}
         wanted = WebRange(self._url, headers, expected, size)
         async with aclosing(self._movers.fetch(wanted, file)) as sizes:
             async for moved in sizes:
                 size -= moved
                 yield moved
-        self._works &= not size
+        self._is_usable &= not size
 
 
 @dataclass(frozen=True, slots=True)
@@ -116,8 +118,8 @@ class Document:
     ) -> AsyncGenerator[bytes, None]:
         """Yield a range of bytes. Raises OtherVersion, and OSError with a reason for the user."""
         last = offset + size - 1
-        async with _response(self.url, {"Range": f"bytes={offset}-{last}"}, config) as response:
-            found = _range_in(response)
+        async with _request(self.url, {"Range": f"bytes={offset}-{last}"}, config) as response:
+            found = _parse_content_range(response)
             is_same = validator_of_headers(response.headers.get) == self.validator
             # Each range is a separate request. Without this check, a task could read a mixture of
             # two versions of the document.
@@ -125,35 +127,41 @@ class Document:
                 raise OtherVersion("it was changed while it was being read")
             async for piece in response.content.iter_chunked(PIECE_BYTES):
                 yield piece[:size]
-                if (size := size - len(piece)) <= 0:
+                size -= len(piece)
+                if size <= 0:
                     break
 
 
 async def open_http(
-    url: str, file: SpoolFile, config: ExecutionConfig, validator: str, note: Note, movers: Movers
+    url: str,
+    file: SpoolFile,
+    config: ExecutionConfig,
+    validator: str,
+    on_version: OnVersion,
+    movers: Movers,
 ) -> Document | None:
     """Return a `Document` if the URL is large and can be read in ranges.
 
     Otherwise, copy the whole document to `file` and return None.
     """
-    async with _response(url, _first_headers(validator, in_ranges=True), config) as response:
+    async with _request(url, _first_headers(validator, in_ranges=True), config) as response:
         found = validator_of_headers(response.headers.get)
         if response.status == WHOLE:
             await _copy(response, file, validator)
-            note(_version(response, file.size))
+            on_version(_version(response, file.size))
             return None
-        match _range_in(response):
+        match _parse_content_range(response):
             case (0, end, size) if end == size:
                 await _copy(response, file, validator)
                 if file.size != size:
                     raise BadResponse(f"the server sent {file.size} of {size} bytes")
-                note(_version(response, size))
+                on_version(_version(response, size))
                 return None
             case (0, _, size) if found:
-                _check(found, validator)
-                note(_version(response, size))
-                return Document(url, size, found, _Direct(movers, response, size).move)
-    await fetch_http(url, file, config, validator, note, movers)
+                _require_validator(found, validator)
+                on_version(_version(response, size))
+                return Document(url, size, found, _MoverAccess(movers, response, size).move)
+    await fetch_http(url, file, config, validator=validator, on_version=on_version, movers=movers)
     return None
 
 
@@ -162,21 +170,22 @@ async def fetch_http(
     file: SpoolFile,
     config: ExecutionConfig,
     validator: str = "",
-    note: Note | None = None,
+    on_version: OnVersion | None = None,
     movers: Movers | None = None,
 ) -> None:
     """Copy a document to `file`. If `validator` is given, the document must still match it.
 
     Raises OSError with a reason for the user.
     """
-    async with _response(url, _first_headers(validator, in_ranges=False), config) as response:
-        if movers is not None and (size := _size_in_ranges(response)) >= MOVED_COPY_BYTES_MIN:
-            _check(validator_of_headers(response.headers.get), validator)
-            await _copy_with_mover(url, response, size, file, config, movers)
+    async with _request(url, _first_headers(validator, in_ranges=False), config) as response:
+        size = 0 if movers is None else _size_in_ranges(response)
+        if movers is not None and size >= MOVED_COPY_BYTES_MIN:
+            _require_validator(validator_of_headers(response.headers.get), validator)
+            await _copy_with_mover(url, response, size, file, config=config, movers=movers)
         else:
             await _copy(response, file, validator)
-        if note is not None:
-            note(_version(response, file.size))
+        if on_version is not None:
+            on_version(_version(response, file.size))
 
 
 async def current_version(
@@ -189,18 +198,23 @@ async def current_version(
     version, for example because compression hides the size, a plain request follows.
     """
     for headers in (_first_headers(validator, in_ranges=in_ranges), {}):
-        async with _response(url, headers, config) as response:
+        async with _request(url, headers, config) as response:
             size = None
-            if found := _range_in(response):
+            if found := _parse_content_range(response):
                 size = found[2]
             elif response.status == WHOLE and _coding(response) not in WINDOW_BITS:
                 size = response.content_length
-            if response.status in (WHOLE, PARTIAL) and (version := _version(response, size)):
+            version = _version(response, size) if response.status in (WHOLE, PARTIAL) else ""
+            if version:
                 return version
     return ""
 
 
 def _first_headers(validator: str, *, in_ranges: bool) -> dict[str, str]:
+    """Return the headers of the first request for a document.
+
+    To match a `validator`, the request refuses gzip, because an ETag depends on the encoding.
+    """
     wanted = {"Range": f"bytes=0-{0 if validator else SMALL_BYTES - 1}"} if in_ranges else {}
     return wanted if validator else wanted | GZIP
 
@@ -210,7 +224,7 @@ def _version(response: aiohttp.ClientResponse, size: int | None) -> str:
 
 
 @asynccontextmanager
-async def _response(
+async def _request(
     url: str, headers: Mapping[str, str], config: ExecutionConfig
 ) -> AsyncIterator[aiohttp.ClientResponse]:
     """Request a document or a range of it, and retry as `Retry-After` asks."""
@@ -233,39 +247,39 @@ async def _follow(
 ) -> AsyncIterator[aiohttp.ClientResponse]:
     """Follow a URL's redirects and yield the last response; errors get readable reasons."""
     limits = aiohttp.ClientTimeout(total=None, sock_connect=silence_s, sock_read=silence_s)
-    place = _parsed(url)
-    accepted = (WHOLE, *ABOUT_RANGES) if "Range" in headers else (WHOLE,)
+    target = _parse_url(url)
+    accepted = (WHOLE, *RANGE_STATUSES) if "Range" in headers else (WHOLE,)
     # aiohttp's own decompression does not notice a truncated gzip stream.
     async with aiohttp.ClientSession(
         timeout=limits, auto_decompress=False, headers={"Accept-Encoding": "identity", **headers}
     ) as session:
         for _ in range(1 + REDIRECTS_MAX):
-            proxy = proxy_for(place)  # aiohttp would use the first URL's proxy for all redirects
-            with _explained(place, proxy, silence_s):
-                async with session.get(place, proxy=proxy, allow_redirects=False) as response:
+            proxy = proxy_for(target)  # aiohttp would use the first URL's proxy for all redirects
+            with _translate_errors(target, proxy, silence_s):
+                async with session.get(target, proxy=proxy, allow_redirects=False) as response:
                     if response.status in accepted:
                         yield response
                         return
                     if response.status not in REDIRECTS or "Location" not in response.headers:
-                        raise _refusal(response)
-            place = place.join(_parsed(response.headers["Location"]))
+                        raise _make_status_error(response)
+            target = target.join(_parse_url(response.headers["Location"]))
     raise BadResponse(f"more than {REDIRECTS_MAX} redirects")
 
 
 @contextmanager
-def _explained(place: URL, proxy: URL | None, silence_s: float) -> Iterator[None]:
+def _translate_errors(target: URL, proxy: URL | None, silence_s: float) -> Iterator[None]:
     """Translate the HTTP client's errors into errors with a reason for the user."""
     try:
         yield
     except (aiohttp.InvalidURL, UnicodeError) as error:  # a host like a..b raises UnicodeError
-        raise NoDocument(f"{place} is not a valid URL") from error
+        raise NoDocument(f"{target} is not a valid URL") from error
     except BadResponse as error:
         raise type(error)(str(error) + via_proxy(proxy), error.wait_s) from error
     except (TimeoutError, aiohttp.ClientError, ValueError, BadRequest) as error:
-        raise ConnectionError(_reason(error, silence_s) + via_proxy(proxy)) from error
+        raise ConnectionError(_describe_error(error, silence_s) + via_proxy(proxy)) from error
 
 
-def _range_in(response: aiohttp.ClientResponse) -> tuple[int, int, int] | None:
+def _parse_content_range(response: aiohttp.ClientResponse) -> tuple[int, int, int] | None:
     """Return the start, end and document size of an uncompressed partial response, or None."""
     found = _CONTENT_RANGE.fullmatch(response.headers.get("Content-Range", "").strip())
     coding = _coding(response)
@@ -274,7 +288,7 @@ def _range_in(response: aiohttp.ClientResponse) -> tuple[int, int, int] | None:
     return int(found[1]), int(found[2]) + 1, int(found[3])
 
 
-def _check(found: str, validator: str) -> None:
+def _require_validator(found: str, validator: str) -> None:
     if validator and found != validator:
         raise NoDocument(CHANGED)
 
@@ -288,7 +302,7 @@ async def _copy(response: aiohttp.ClientResponse, file: SpoolFile, validator: st
 
     Unknown content encodings are ignored, because some servers put a charset in that header.
     """
-    _check(validator_of_headers(response.headers.get), validator)
+    _require_validator(validator_of_headers(response.headers.get), validator)
     coding = _coding(response)
     if coding == "br":
         raise NoDocument("the server sent Brotli, which was not requested and is not supported")
@@ -311,6 +325,7 @@ async def _copy_with_mover(
     response: aiohttp.ClientResponse,
     size: int,
     file: SpoolFile,
+    *,
     config: ExecutionConfig,
     movers: Movers,
 ) -> None:
@@ -319,20 +334,21 @@ async def _copy_with_mover(
     The original response stays open as the last resort, because the URL may work only once.
     """
     validator = validator_of_headers(response.headers.get)
-    document = Document(url, size, validator, _Direct(movers, response, size).move)
+    document = Document(url, size, validator, _MoverAccess(movers, response, size).move)
     await file.move(document.move, 0, size)
     if 0 < file.size < size:  # by now the server may have dropped the response that nobody reads
         with suppress(BadResponse, OtherVersion, ConnectionError):
             async with aclosing(document.pieces(config, file.size, size - file.size)) as rest:
                 await file.write_all(rest)
-    if (unwanted := file.size) < size:
+    if file.size < size:
+        unwanted = file.size  # The response starts with the bytes that the file has already.
         async for piece in response.content.iter_chunked(PIECE_BYTES):
             if len(piece) > unwanted:
                 await file.write(piece[unwanted:])
             unwanted = max(0, unwanted - len(piece))
 
 
-def _refusal(response: aiohttp.ClientResponse) -> BadResponse:
+def _make_status_error(response: aiohttp.ClientResponse) -> BadResponse:
     reason = f"the server returned {response.status} {response.reason}"
     if 400 <= response.status < 500 and response.status not in TRANSIENT:
         return NoDocument(reason)
@@ -355,14 +371,14 @@ def _retry_after(headers: Mapping[str, str]) -> float | None:
     return None
 
 
-def _parsed(url: str) -> URL:
+def _parse_url(url: str) -> URL:
     try:
         return to_encoded_url(url)
     except ValueError as error:
         raise NoDocument(f"{url} is not a valid URL") from error
 
 
-def _reason(error: Exception, silence_s: float) -> str:
+def _describe_error(error: Exception, silence_s: float) -> str:
     if isinstance(error, TimeoutError):
         return f"the server sent nothing for {silence_s:.0f} s"
     if isinstance(error, aiohttp.ClientHttpProxyError):

@@ -46,21 +46,22 @@ class JobBlobs:
         self._fetches = 0
 
     @asynccontextmanager
-    async def held(
+    async def hold(
         self, job: str, urls: Sequence[str], hashed: Container[str] = ()
     ) -> AsyncIterator[dict[str, str]]:
         """Yield a map from each URL to a local path that stays valid within the block.
 
         Local replicas of the URLs in `hashed` are not verified here, so their reader must verify
-        them; see `damaged`. Raises blob storage errors and OSError.
+        them; see `find_damaged`. Raises blob storage errors and OSError.
         """
         paths: dict[str, str] = {}
         used: list[_Copy] = []
 
         async def find(url: str) -> None:
-            is_here = (job, url) in self._copies and self._copies[job, url].size
+            is_cached = (job, url) in self._copies and self._copies[job, url].size
             path_of = self._blobs.unverified_path if url in hashed else self._blobs.local_path
-            if not is_here and (path := await path_of(blob_id(url))):
+            path = None if is_cached else await path_of(blob_id(url))
+            if path:
                 paths[url] = path
                 return
             # Inserting the copy again moves it to the end of the eviction order.
@@ -81,14 +82,14 @@ class JobBlobs:
             for copy in used:
                 copy.users -= 1
 
-    async def damaged(self, job: str, urls: Iterable[str]) -> str | None:
+    async def find_damaged(self, job: str, urls: Iterable[str]) -> str | None:
         """Verify the local replicas of these blobs, and return the URL of a corrupt one, if any.
 
         Corrupt replicas are set aside.
         """
         replicas = [url for url in urls if (job, url) not in self._copies]
-        bad = [url for url in replicas if await self._blobs.local_path(blob_id(url)) is None]
-        return next(iter(bad), None)
+        damaged = [url for url in replicas if await self._blobs.local_path(blob_id(url)) is None]
+        return next(iter(damaged), None)
 
     def forget(self, job: str) -> None:
         """Forget an ended job's copies; their files are removed with the job's directory."""
@@ -116,6 +117,7 @@ class JobBlobs:
         copy.size = size
 
     async def _trim(self) -> None:
+        """Evict the least recently used copies that are not in use, until the cache fits."""
         while self._bytes > self._config.shared_bytes_max:
             key = next((key for key, copy in self._copies.items() if not copy.users), None)
             if key is None:

@@ -79,13 +79,18 @@ class JobVariables:
         self._of_jobs.pop(job, None)
 
     async def find(self, job: str, env: Variables, secrets: Variables) -> ProcessVariables:
+        """Return the environment variables of a job's processes, with its secrets' current values.
+
+        A secret that is marked with `MASK_ONLY` is masked in the output, but is not passed on.
+        """
         given = tuple(secret for secret in secrets if not secret[0].startswith(MASK_ONLY))
         inherited, values = await self._find_values(job, given)
         masked = [value for _, value in values]
         for secret in secrets:
             if secret not in given:
                 with suppress(MissingSecret):  # A secret may be removed while its run is active.
-                    masked += dict((await self._find_values(job, (secret,)))[1]).values()
+                    _, hidden = await self._find_values(job, (secret,))
+                    masked += dict(hidden).values()
         return ProcessVariables((*env, *values), inherited, Mask(masked), tuple(masked))
 
     async def _find_values(self, job: str, secrets: Variables) -> tuple[Variables, Variables]:

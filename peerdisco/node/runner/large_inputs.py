@@ -14,7 +14,7 @@ from peerdisco.machine import Movers
 from peerdisco.messages import Input
 from peerdisco.node.runner.config import ExecutionConfig
 from peerdisco.node.runner.downloads import Downloads
-from peerdisco.node.runner.http import Note, current_version, fetch_http, open_http
+from peerdisco.node.runner.http import OnVersion, current_version, fetch_http, open_http
 from peerdisco.node.runner.spool import SpoolFile
 from peerdisco.worker.messages import Stream
 from peerdisco_dht import Blobs
@@ -60,35 +60,37 @@ async def _copy(reader: BlobReader, file: SpoolFile) -> None:
 
 async def open_document(
     url: str,
-    one: Input,
+    given: Input,
     downloads: Downloads,
     name: str,
     config: ExecutionConfig,
-    note: Note,
+    on_version: OnVersion,
     movers: Movers,
 ) -> Stream | SpoolFile:
     """Open a web document as a stream, or copy it to `name`. Raises OSError."""
-    validator = one.split.validator if one.split else ""
-    copy = partial(fetch_http, url, config=config, validator=validator, note=note, movers=movers)
+    validator = given.split.validator if given.split else ""
+    copy = partial(
+        fetch_http, url, config=config, validator=validator, on_version=on_version, movers=movers
+    )
     async with downloads.spool.creating(name) as file:
-        if not _may_stream(url, one):
+        if not _may_stream(url, given):
             await copy(file)
-        elif document := await open_http(url, file, config, validator, note, movers):
+        elif document := await open_http(url, file, config, validator, on_version, movers):
             source = partial(document.pieces, config)
             return downloads.add_file(document.size, source, copy, move=document.move)
     return file
 
 
-async def document_version(url: str, one: Input, config: ExecutionConfig) -> str:
+async def document_version(url: str, given: Input, config: ExecutionConfig) -> str:
     """Return the version that `open_document` would record now. Raises OSError."""
-    validator = one.split.validator if one.split else ""
-    return await current_version(url, config, validator, in_ranges=_may_stream(url, one))
+    validator = given.split.validator if given.split else ""
+    return await current_version(url, config, validator, in_ranges=_may_stream(url, given))
 
 
-def _may_stream(url: str, one: Input) -> bool:
+def _may_stream(url: str, given: Input) -> bool:
     """Return True if the URL may be read with several requests over time.
 
     A stream cannot fail over to a mirror, so inputs with mirrors are copied. So are URLs with a
     query string, which may hold a signature that expires, unless the input is a split.
     """
-    return len(one.urls) == 1 and ("?" not in url or one.split is not None)
+    return len(given.urls) == 1 and ("?" not in url or given.split is not None)

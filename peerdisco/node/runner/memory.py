@@ -37,15 +37,15 @@ SHORT_FACTOR = 4
 GROWTH_BYTES_PER_S = 2 << 30
 """How fast a task is assumed to fill memory. The polling interval is derived from this rate, so
 that the next check comes before memory is spent."""
-LOOK_S_MIN = 0.01
-LOOK_S_MAX = 1.0
-SPENT_LOOK_S = 0.25
+POLL_S_MIN = 0.01
+POLL_S_MAX = 1.0
+SPENT_POLL_S = 0.25
 """The polling interval while memory is spent, but ending this node's processes would not help."""
-IDLE_LOOK_S = 1.0
+IDLE_POLL_S = 1.0
 
 
 class Intake(enum.Enum):
-    """How many tasks a node asks for."""
+    """How many new tasks a node requests from coordinators, given its free memory."""
 
     FULL = "full"
     NONE = "none"
@@ -55,7 +55,7 @@ class Intake(enum.Enum):
 
 
 class MemoryWatch:
-    """Watches the memory of one node.
+    """Polls a node's free memory, and limits or evicts tasks when it runs low.
 
     Attributes:
         intake: How many tasks the node's agent may ask for.
@@ -88,30 +88,32 @@ class MemoryWatch:
         if not self._config.memory_spare or not self._levels():
             return
         while True:
-            pause_s = self._look(pool)
+            pause_s = self._check(pool)
             if not pool.has_tasks.is_set():
                 with suppress(TimeoutError):
-                    async with asyncio.timeout(IDLE_LOOK_S):
+                    async with asyncio.timeout(IDLE_POLL_S):
                         await pool.has_tasks.wait()
-                pause_s = LOOK_S_MIN
+                pause_s = POLL_S_MIN
             await asyncio.sleep(pause_s)
 
-    def _look(self, pool: WorkerPool) -> float:
+    def _check(self, pool: WorkerPool) -> float:
         """Check the free memory, act on it, and return the seconds until the next check."""
         levels = self._levels()
         # The memory that an eviction freed was too little for the evicted task. While any task from
         # that time still runs, require twice as much, or the next task would be evicted too.
-        is_crowded = any(self._beside_evicted.get(one) == one.tasks for one in pool.busy)
+        is_crowded = any(self._beside_evicted.get(worker) == worker.tasks for worker in pool.busy)
         wanted = 2 * self._evicted_bytes if is_crowded else 0
-        short = [one for one in levels if one.free_bytes < max(wanted, self._short_bytes(one))]
+        short = [
+            level for level in levels if level.free_bytes < max(wanted, self._short_bytes(level))
+        ]
         # Waiting for a run to end is useless, because the run may be waiting for its own jobs.
         self._set_intake(short, is_busy=pool.has_tasks_besides_runs)
-        spent = [one for one in levels if self._left_bytes(one) < 0]
+        spent = [level for level in levels if self._left_bytes(level) < 0]
         if spent:
-            return LOOK_S_MIN if pool.is_freeing or self._relieve(pool, spent) else SPENT_LOOK_S
+            return POLL_S_MIN if pool.is_freeing or self._free_memory(pool, spent) else SPENT_POLL_S
         left_bytes = min(map(self._left_bytes, levels), default=math.inf)
         pause_s = left_bytes / GROWTH_BYTES_PER_S / max(1, len(pool.busy), self._config.slots)
-        return min(max(pause_s, LOOK_S_MIN), LOOK_S_MAX)
+        return min(max(pause_s, POLL_S_MIN), POLL_S_MAX)
 
     def _spare_bytes(self, level: MemoryLevel) -> int:
         """Return the margin that must stay free, because tasks keep growing between two checks."""
@@ -141,26 +143,32 @@ class MemoryWatch:
             self._recovered_at = now
             logger.info("event=memory_recovered")
         elif self.intake is Intake.FULL:
-            free, total = short[0].free_bytes >> 20, short[0].total_bytes >> 20
+            free = short[0].free_bytes >> 20
+            total = short[0].total_bytes >> 20
             logger.warning("event=memory_short free_mib=%d total_mib=%d", free, total)
         self.intake = intake
         self.changed.set()
 
-    def _relieve(self, pool: WorkerPool, spent: Sequence[MemoryLevel]) -> bool:
+    def _free_memory(self, pool: WorkerPool, spent: Sequence[MemoryLevel]) -> bool:
         """End the idle processes or evict one task, if that helps. Return True if any was ended."""
         idle_bytes = sum(worker.process.memory_bytes() for worker in pool.idle)
         sizes = {worker: worker.process.memory_bytes() for worker in pool.busy}
         own_bytes = idle_bytes + sum(sizes.values())
-        level = min(spent, key=lambda one: one.total_bytes - one.free_bytes)
+        level = min(spent, key=lambda level: level.total_bytes - level.free_bytes)
         # Other programs hold at least half of the used memory, so our tasks are not the cause.
         if 2 * own_bytes <= level.total_bytes - level.free_bytes:
             return False
         if idle_bytes >= self._spare_bytes(level):
             pool.end_all_idle()
             return True
-        unasked = {worker: size for worker, size in sizes.items() if not worker.has_own_memory}
-        beyond = {one: n for one, n in unasked.items() if n > one.hold.resources.memory_bytes}
-        for candidates in (beyond, unasked):  # a task within its reservation is the last to go
+        evictable = {worker: size for worker, size in sizes.items() if not worker.has_own_memory}
+        over_reservation = {
+            worker: size
+            for worker, size in evictable.items()
+            if size > worker.allocation.resources.memory_bytes
+        }
+        # A task that stays within its reservation is the last to be evicted.
+        for candidates in (over_reservation, evictable):
             if sum(candidates.values()) >= self._spare_bytes(level):
                 largest = max(candidates, key=candidates.__getitem__)
                 self._evict(pool, largest, candidates[largest], level)
@@ -170,12 +178,13 @@ class MemoryWatch:
     def _evict(
         self, pool: WorkerPool, worker: PooledWorker, peak_bytes: int, level: MemoryLevel
     ) -> None:
-        tasks = (one for one in pool.busy if not one.hold.resources.is_run)
-        self._beside_evicted = {one: one.tasks for one in tasks if one is not worker}
-        self._evicted_bytes, hold = peak_bytes, worker.hold
+        tasks = (other for other in pool.busy if not other.allocation.resources.is_run)
+        self._beside_evicted = {other: other.tasks for other in tasks if other is not worker}
+        self._evicted_bytes = peak_bytes
+        allocation = worker.allocation
         logger.warning(
             "event=task_ended_for_memory job=%s stage=%d peak_mib=%d total_mib=%d",
-            *(hold.job, hold.stage, peak_bytes >> 20, level.total_bytes >> 20),
+            *(allocation.job, allocation.stage, peak_bytes >> 20, level.total_bytes >> 20),
         )
         reason = (
             f"{self._name} ran out of memory and ended the task, which had "
@@ -184,7 +193,7 @@ class MemoryWatch:
         pool.evict(worker, reason, peak_bytes)
 
 
-def after_eviction(
+def explain_eviction(
     error: TaskError, assignment: Assignment, peak_bytes: int, memory_bytes: int
 ) -> TaskError:
     """Return the error to report for an evicted task. `memory_bytes` is the node's memory.
@@ -193,12 +202,12 @@ def after_eviction(
     it uses up no retry, and the task's reservation at least doubles, so that the task eventually
     either fits or runs alone.
     """
-    had_bytes = assignment.resources.memory_bytes
-    was_alone = 0 < memory_bytes < had_bytes
+    reserved_bytes = assignment.resources.memory_bytes
+    was_alone = 0 < memory_bytes < reserved_bytes
     return replace(
         error,
         kind=ErrorKind.WORKER_LOST if was_alone else ErrorKind.NODE,
         out_of_memory=was_alone,
         is_transient=not was_alone,
-        reserve_bytes=2 * max(peak_bytes, 0 if was_alone else had_bytes),
+        reserve_bytes=2 * max(peak_bytes, 0 if was_alone else reserved_bytes),
     )

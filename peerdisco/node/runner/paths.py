@@ -38,7 +38,7 @@ def job_of(directory_name: str) -> str:
 
 
 def attempt_directory(root: str, job: str, attempt: int, run: int) -> str:
-    """The directory of one run of an attempt."""
+    """Return the directory of one run of an attempt."""
     return f"{job_directory(root, job)}/{attempt}.{run}"
 
 
@@ -48,12 +48,12 @@ def work_directory(job: str, attempt: int, run: int) -> str:
 
 
 def merged_directory(job: str, stage: int) -> str:
-    """The directory of the merged outputs that a stage reads."""
+    """Return the directory of the merged outputs that a stage reads."""
     return f"{job_directory(SPOOL, job)}/merged/{stage}"
 
 
 def shared_directory(job: str) -> str:
-    """The directory of the blobs that a job's tasks share on this node."""
+    """Return the directory of the blobs that a job's tasks share on this node."""
     return f"{job_directory(SPOOL, job)}/shared"
 
 
@@ -63,7 +63,7 @@ def pack_name(pack_id: str) -> str:
 
 
 def segment_url(node: str, path: str) -> str:
-    """The URL by which peers read an intermediate output."""
+    """Return the URL by which peers read an intermediate output."""
     return f"{SEGMENT}{node}/{path}"
 
 

@@ -16,10 +16,10 @@ from peerdisco.spec.resources import Variables
 
 
 @dataclass(frozen=True, slots=True)
-class Hold:
+class Allocation:
     """The resources and variables of a task's process.
 
-    A persistent process accepts only tasks whose hold equals its own.
+    A persistent process accepts only tasks whose allocation equals its own.
     """
 
     job: str
@@ -30,8 +30,8 @@ class Hold:
     memory_limit: int = 0
     inherited: Variables = ()
 
-    def is_like(self, other: Hold) -> bool:
-        """Return True if both holds have the same resources, GPUs and memory limit.
+    def is_like(self, other: Allocation) -> bool:
+        """Return True if both allocations have the same resources, GPUs and memory limit.
 
         A process can serve both only then, because its variables and memory limit cannot change.
         """
@@ -44,41 +44,43 @@ class Hold:
         return bool(self.devices or self.resources.memory_bytes)
 
     def share_of(self, device: int) -> int:
-        """How many thousandths of a GPU the process holds."""
+        """Return how many thousandths of the GPU `device` the process holds."""
         return min(self.resources.gpus, GPU) if device in self.devices else 0
 
 
-def in_the_way(
-    new: Hold, running: Sequence[Hold], idle: Sequence[Hold], memory_bytes: int
+def choose_processes_to_end(
+    new: Allocation, running: Sequence[Allocation], idle: Sequence[Allocation], memory_bytes: int
 ) -> list[int]:
     """Return the indexes of the `idle` processes that must end to make room for `new`.
 
     Processes earlier in the list are ended first. `memory_bytes` is the node's memory, or 0 if it
     is unknown.
     """
-    left = dict(enumerate(idle))
-    for place, one in enumerate(idle):
-        is_other = (one.devices, one.resources) != (new.devices, new.resources)
-        if (one.job, one.stage) == (new.job, new.stage) and is_other:
-            del left[place]  # or the stage would have more processes than tasks
+    surviving = dict(enumerate(idle))
+    for index, process in enumerate(idle):
+        has_other_resources = (process.devices, process.resources) != (new.devices, new.resources)
+        if (process.job, process.stage) == (new.job, new.stage) and has_other_resources:
+            del surviving[index]  # or the stage would have more processes than tasks
             break
     for device in new.devices:
-        shares = {place: one.share_of(device) for place, one in left.items()}
-        _make_way(left, shares, GPU - sum(one.share_of(device) for one in (new, *running)))
+        shares = {index: process.share_of(device) for index, process in surviving.items()}
+        _make_room(
+            surviving, shares, GPU - sum(process.share_of(device) for process in (new, *running))
+        )
     # A task that needs all memory ends every idle process.
     if 0 < memory_bytes <= new.resources.memory_bytes:
-        left.clear()
+        surviving.clear()
     elif memory_bytes:
-        sizes = {place: one.resources.memory_bytes for place, one in left.items()}
-        taken = sum(one.resources.memory_bytes for one in (new, *running))
-        _make_way(left, sizes, memory_bytes - taken)
-    return [place for place in range(len(idle)) if place not in left]
+        sizes = {index: process.resources.memory_bytes for index, process in surviving.items()}
+        taken = sum(process.resources.memory_bytes for process in (new, *running))
+        _make_room(surviving, sizes, memory_bytes - taken)
+    return [index for index in range(len(idle)) if index not in surviving]
 
 
-def _make_way(left: dict[int, Hold], amounts: dict[int, int], free: int) -> None:
-    """Remove processes from `left` until the amounts of the remaining ones fit into `free`."""
+def _make_room(surviving: dict[int, Allocation], amounts: dict[int, int], free: int) -> None:
+    """Remove processes from `surviving` until the amounts of the remaining ones fit into `free`."""
     excess = sum(amounts.values()) - free
-    for place, amount in amounts.items():
+    for index, amount in amounts.items():
         if amount and excess > 0:
-            del left[place]
+            del surviving[index]
             excess -= amount

@@ -21,7 +21,7 @@ from dataclasses import dataclass, replace
 
 from peerdisco.machine import PrintSink, Process, Processes
 from peerdisco.node.runner.config import ExecutionConfig
-from peerdisco.node.runner.persistent import Hold, in_the_way
+from peerdisco.node.runner.persistent import Allocation, choose_processes_to_end
 from peerdisco.spec.call_limits import CallRequest
 from peerdisco.spec.resources import Variables
 from peerdisco.spec.run_logs import STOP_GRACE_S
@@ -76,39 +76,42 @@ class NoSlot(Exception):
 
 @dataclass(slots=True, eq=False)
 class PooledWorker:
-    """A worker process for the job with this `pack`.
+    """A worker process in the pool. It runs only the tasks of the job whose pack ID is `pack`.
 
     Attributes:
-        hold: The resources and variables of its latest task.
-        lasts: Whether the process is persistent.
+        allocation: The resources and variables of its latest task.
         spans_stages: Whether it may run tasks of other stages although it is persistent.
     """
 
     process: Process
     pack: str
-    hold: Hold
-    lasts: bool = False
+    allocation: Allocation
+    is_persistent: bool = False
     tasks: int = 0
     idle_since: float = 0.0
     has_own_memory: bool = False
     eviction: WorkerLost | None = None
     attempt: int = 0
     spans_stages: bool = False
-    closer: PrintSink | None = None
+    closing_output: PrintSink | None = None
     """Receives what the process prints while it closes its objects. None while the process is busy,
     or if it has nothing to close."""
     kill_at: float | None = None
     """The deadline for killing a process that received SIGTERM to let its run's program clean
     up."""
 
-    def serves(self, hold: Hold) -> bool:
-        """Return True if the process is persistent and can run a task with this hold."""
-        own = replace(self.hold, stage=hold.stage) if self.spans_stages else self.hold
-        return self.lasts and own == hold
+    def serves(self, allocation: Allocation) -> bool:
+        """Return True if the process is persistent and can run a task with this allocation."""
+        own = (
+            replace(self.allocation, stage=allocation.stage)
+            if self.spans_stages
+            else self.allocation
+        )
+        return self.is_persistent and own == allocation
 
 
 class WorkerPool:
-    """The task processes of this node.
+    """Starts, reuses and ends the worker processes that run this node's tasks.
 
     Attributes:
         environments: The process starter of each job that has its own environment.
@@ -129,8 +132,8 @@ class WorkerPool:
         """How many tasks each job has had here, by its pack."""
         self._paths: dict[str, dict[int, str]] = {}
         """The pack's path, by pack and stage, for stages that have used up a process here."""
-        self._holds: list[Hold] = []
-        """The holds of the tasks that have a process or are starting one."""
+        self._allocations: list[Allocation] = []
+        """The allocations of the tasks that have a process or are starting one."""
         self._memory_bytes = memory_bytes
         """The memory that tasks can reserve on this node, or 0 if it is unknown."""
         self.environments: dict[str, Processes] = {}
@@ -152,7 +155,7 @@ class WorkerPool:
                     await self._processes.prepare()
                 await self._reap()
                 self._end_idle()
-                await self._start_ahead()
+                await self._start_spares()
                 self._changed.clear()
                 with suppress(TimeoutError):
                     async with asyncio.timeout(self._config.worker_idle_s):
@@ -194,16 +197,16 @@ class WorkerPool:
 
         try:
             task = request.assignment
-            hold = Hold(
-                task.job,
-                task.stage,
-                task.resources,
-                devices,
-                request.variables,
-                task.memory_bytes,
-                inherited,
+            allocation = Allocation(
+                job=task.job,
+                stage=task.stage,
+                resources=task.resources,
+                devices=devices,
+                variables=request.variables,
+                memory_limit=task.memory_bytes,
+                inherited=inherited,
             )
-            return await self._execute(request, hold, output, respond_and_lend)
+            return await self._execute(request, allocation, output, respond_and_lend)
         finally:
             if has_slot:
                 self._slots.release()
@@ -231,7 +234,7 @@ class WorkerPool:
 
     @property
     def has_tasks_besides_runs(self) -> bool:
-        return any(not hold.resources.is_run for hold in self._holds)
+        return any(not allocation.resources.is_run for allocation in self._allocations)
 
     @property
     def is_freeing(self) -> bool:
@@ -244,18 +247,20 @@ class WorkerPool:
         """Kill a busy process to free its memory. Its task fails with `reason`."""
         worker.eviction = WorkerLost(reason, peak_bytes=peak_bytes)
         worker.process.kill()
-        self._evicted, self._evicted_at = [worker], asyncio.get_running_loop().time()
+        self._evicted = [worker]
+        self._evicted_at = asyncio.get_running_loop().time()
 
     def end_all_idle(self) -> None:
         """End all idle processes to free their memory."""
-        self._evicted, self._evicted_at = list(self._idle), asyncio.get_running_loop().time()
+        self._evicted = list(self._idle)
+        self._evicted_at = asyncio.get_running_loop().time()
         for worker in self._evicted:
             self._discard(worker)
 
     async def stacks(self, job: str, attempt: int) -> bytes:
         """Return a stack dump of an attempt's process, or no bytes if the attempt has none."""
         for worker in self._busy:
-            if (worker.hold.job, worker.attempt) == (job, attempt):
+            if (worker.allocation.job, worker.attempt) == (job, attempt):
                 dump = await worker.process.stacks()
                 # During the wait, the process may have moved on to another attempt.
                 return dump if worker in self._busy and worker.attempt == attempt else b""
@@ -265,18 +270,22 @@ class WorkerPool:
         return any(worker.pack == pack for worker in self._idle)
 
     def has_persistent(self, job: str) -> bool:
-        return any(worker.hold.job == job for worker in self._idle_persistent())
+        return any(worker.allocation.job == job for worker in self._list_idle_persistent())
 
     def end_stages(self, job: str, stages: Collection[int]) -> None:
         """End the idle persistent processes of complete stages. Idempotent."""
-        for worker in self._idle_persistent():
-            if worker.hold.job == job and worker.hold.stage in stages and not worker.spans_stages:
+        for worker in self._list_idle_persistent():
+            if (
+                worker.allocation.job == job
+                and worker.allocation.stage in stages
+                and not worker.spans_stages
+            ):
                 self._discard(worker)
 
     async def wait_for_run(self, job: str) -> None:
         """If an ended job is a run, wait until its program has cleaned up or has been killed."""
         for worker in [*self._busy, *self._ended]:
-            if worker.hold.job == job and worker.hold.resources.is_run:
+            if worker.allocation.job == job and worker.allocation.resources.is_run:
                 with suppress(TimeoutError):
                     async with asyncio.timeout(RUN_STOP_S):
                         await worker.process.wait()
@@ -289,49 +298,54 @@ class WorkerPool:
         self._paths.pop(pack, None)
         for worker in [worker for worker in self._idle if worker.pack == pack]:
             self._discard(worker)
-        if any(worker.pack == pack and worker.closer for worker in self._ended):
+        if any(worker.pack == pack and worker.closing_output for worker in self._ended):
             self._forgotten[pack] = processes
         else:
             processes.forget(pack)
 
     async def _execute(
-        self, request: RunTask, hold: Hold, output: PrintSink, respond: Respond
+        self, request: RunTask, allocation: Allocation, output: PrintSink, respond: Respond
     ) -> Completed:
+        """Run a task in an idle or a new process. Retry if the process ends before it starts."""
         pack = request.assignment.pack
         for failed in range(STARTS_MAX):
             worker = None
             # Retry only in a new process. A new process reports that it has started the task, so a
             # crash in the task is not mistaken for another failure to start.
             if not failed:
-                worker = self._take_idle(pack, hold) or await self._soon_idle(pack, hold)
+                worker = self._take_idle(pack, allocation) or await self._wait_for_idle(
+                    pack, allocation
+                )
             if worker is not None:
                 self._busy.append(worker)
-            self._holds.append(hold)
+            self._allocations.append(allocation)
             self.has_tasks.set()
             try:
-                if worker is None or not worker.lasts:
-                    await self._make_way(hold)
+                if worker is None or not worker.is_persistent:
+                    await self._make_room(allocation)
                 if worker is None:
-                    worker = await self._start(pack, request.pack_path, hold)
+                    worker = await self._start(pack, request.pack_path, allocation)
                     self._busy.append(worker)
-                worker.tasks, worker.hold = worker.tasks + 1, hold
-                worker.attempt, worker.closer = request.assignment.attempt, None
+                worker.tasks = worker.tasks + 1
+                worker.allocation = allocation
+                worker.attempt = request.assignment.attempt
+                worker.closing_output = None
                 worker.has_own_memory = request.assignment.has_own_memory
                 self._note_task(worker)
                 completed = await self._exchange_frames(worker, request, output, respond)
             except BaseException as error:
                 if worker is not None:
-                    self._discard(worker, has_grace=hold.resources.is_run)
+                    self._discard(worker, has_grace=allocation.resources.is_run)
                     if isinstance(error, WorkerLost):  # the next attempt must not overlap this one
                         await self._wait_out_grace(worker)
                 raise
             finally:
-                self._holds.remove(hold)
-                if not self._holds:
+                self._allocations.remove(allocation)
+                if not self._allocations:
                     self.has_tasks.clear()
             if worker not in self._busy:
                 raise WorkerLost("the node is shutting down")
-            worker.closer = output if completed and completed.must_close else None
+            worker.closing_output = output if completed and completed.must_close else None
             self._release(worker, request, completed)
             if completed is not None:
                 return completed
@@ -342,41 +356,46 @@ class WorkerPool:
 
     def _release(self, worker: PooledWorker, request: RunTask, completed: Completed | None) -> None:
         """Keep a process for further tasks, or end it."""
-        worker.lasts = worker.lasts or (completed is not None and completed.lasts)
+        worker.is_persistent = worker.is_persistent or (completed is not None and completed.lasts)
         worker.spans_stages = completed is not None and completed.spans_stages
         is_over = worker.pack not in self._tasks
-        has_more = not is_over if worker.lasts else worker.tasks < self._config.worker_tasks_max
-        if completed is not None and completed.again and has_more and worker.eviction is None:
+        is_below_limit = worker.tasks < self._config.worker_tasks_max
+        may_run_more = not is_over if worker.is_persistent else is_below_limit
+        if completed is not None and completed.again and may_run_more and worker.eviction is None:
             self._busy.remove(worker)
             worker.idle_since = asyncio.get_running_loop().time()
             self._idle.append(worker)
             self._freed.set()
-            idle = self._idle_persistent()
+            idle = self._list_idle_persistent()
             if len(idle) > self._config.lasting_idle_max * self._slots_max:
                 self._discard(idle[0])
         else:
-            if not (is_over or worker.lasts or request.assignment.batch):
-                self._paths.setdefault(worker.pack, {})[worker.hold.stage] = request.pack_path
+            if not (is_over or worker.is_persistent or request.assignment.batch):
+                self._paths.setdefault(worker.pack, {})[worker.allocation.stage] = request.pack_path
             self._discard(worker)
-        if worker.lasts:  # earlier tasks of the stage may not have built anything
-            self._paths.get(worker.pack, {}).pop(worker.hold.stage, None)
+        if worker.is_persistent:  # earlier tasks of the stage may not have built anything
+            self._paths.get(worker.pack, {}).pop(worker.allocation.stage, None)
 
-    def _idle_persistent(self) -> list[PooledWorker]:
+    def _list_idle_persistent(self) -> list[PooledWorker]:
         """Return the idle persistent processes, the longest idle first."""
-        return [worker for worker in self._idle if worker.lasts]
+        return [worker for worker in self._idle if worker.is_persistent]
 
-    def _take_idle(self, pack: str, hold: Hold) -> PooledWorker | None:
+    def _take_idle(self, pack: str, allocation: Allocation) -> PooledWorker | None:
         """Take the most recently used idle process that fits, preferring a persistent one."""
         own = [worker for worker in reversed(self._idle) if worker.pack == pack]
-        fitting = [worker for worker in own if worker.serves(hold)] or [
-            worker for worker in own if not worker.lasts and worker.hold.is_like(hold)
-        ]
+        fitting = [worker for worker in own if worker.serves(allocation)]
+        if not fitting:
+            fitting = [
+                worker
+                for worker in own
+                if not worker.is_persistent and worker.allocation.is_like(allocation)
+            ]
         if not fitting:
             return None
         self._idle.remove(fitting[0])
         return fitting[0]
 
-    async def _soon_idle(self, pack: str, hold: Hold) -> PooledWorker | None:
+    async def _wait_for_idle(self, pack: str, allocation: Allocation) -> PooledWorker | None:
         """Wait briefly for a process to become idle, so a job's first short tasks share one."""
         worker = None
         with suppress(TimeoutError):
@@ -384,17 +403,19 @@ class WorkerPool:
                 while worker is None and 0 < self._tasks[pack] <= self._config.slots:
                     self._freed.clear()
                     await self._freed.wait()
-                    worker = self._take_idle(pack, hold)
+                    worker = self._take_idle(pack, allocation)
         return worker
 
-    async def _make_way(self, hold: Hold) -> None:
+    async def _make_room(self, allocation: Allocation) -> None:
         """End the idle persistent processes whose resources the newest task needs."""
-        idle = self._idle_persistent()
-        holds = [worker.hold for worker in idle]
-        for place in in_the_way(hold, self._holds[:-1], holds, self._memory_bytes):
-            self._discard(idle[place])
-        if hold.is_exclusive:  # memory and GPUs are free only when a process is gone
-            for worker in [one for one in self._ended if one.hold.is_exclusive]:
+        idle = self._list_idle_persistent()
+        allocations = [worker.allocation for worker in idle]
+        for index in choose_processes_to_end(
+            allocation, self._allocations[:-1], allocations, self._memory_bytes
+        ):
+            self._discard(idle[index])
+        if allocation.is_exclusive:  # memory and GPUs are free only when a process is gone
+            for worker in [ended for ended in self._ended if ended.allocation.is_exclusive]:
                 await self._wait_for_end(worker)
 
     def _note_task(self, worker: PooledWorker) -> None:
@@ -404,9 +425,11 @@ class WorkerPool:
 
     def _lacks_spare(self, busy: PooledWorker) -> bool:
         """Return True if a spare process should be started for the stage that `busy` is running."""
-        own = (worker for worker in self._idle if worker.pack == busy.pack and not worker.lasts)
-        spare = sum(worker.hold.is_like(busy.hold) for worker in own)
-        has_used_up = busy.hold.stage in self._paths.get(busy.pack, ())
+        own = (
+            worker for worker in self._idle if worker.pack == busy.pack and not worker.is_persistent
+        )
+        spare = sum(worker.allocation.is_like(busy.allocation) for worker in own)
+        has_used_up = busy.allocation.stage in self._paths.get(busy.pack, ())
         return has_used_up and spare < self._config.workers_warm
 
     async def _exchange_frames(
@@ -416,7 +439,8 @@ class WorkerPool:
 
         Returns None if the process exited before it started the task. Raises WorkerLost.
         """
-        process, timeout_s = worker.process, request.assignment.timeout_s
+        process = worker.process
+        timeout_s = request.assignment.timeout_s
         try:
             async with asyncio.timeout(timeout_s or None) as limit:
                 try:
@@ -433,7 +457,7 @@ class WorkerPool:
                     if isinstance(response, CallRequest) and request.assignment.batch and timeout_s:
                         limit.reschedule(asyncio.get_running_loop().time() + timeout_s + BLOCKED_S)
                     if isinstance(response, InputsWanted | ExtentWanted | CallRequest):
-                        to_send = await _untimed(respond(response), limit)
+                        to_send = await _await_without_timeout(respond(response), limit)
                     else:
                         to_send = await respond(response)
                     with suppress(ConnectionError):  # if the process has ended, `receive` says so
@@ -444,9 +468,9 @@ class WorkerPool:
             raise WorkerLost(f"the worker process sent an invalid response: {error}") from error
         except TimeoutError:
             raise WorkerLost(f"the task exceeded its time limit of {timeout_s:g} s") from None
-        raise worker.eviction or await self._loss(process)
+        raise worker.eviction or await self._explain_exit(process)
 
-    async def _loss(self, process: Process) -> WorkerLost:
+    async def _explain_exit(self, process: Process) -> WorkerLost:
         """Wait for a process that stopped in mid-task, and return an error that explains why."""
         try:
             async with asyncio.timeout(self._config.end_timeout_s):
@@ -460,51 +484,62 @@ class WorkerPool:
             return WorkerLost(f"the worker process exited with status {status}")
         return WorkerLost(f"the worker process was killed by {_signal_name(-status)}")
 
-    async def _start(self, pack: str, path: str, hold: Hold) -> PooledWorker:
-        if hold.job in self.environments:
-            self._starters[pack] = self.environments[hold.job]
+    async def _start(self, pack: str, path: str, allocation: Allocation) -> PooledWorker:
+        if allocation.job in self.environments:
+            self._starters[pack] = self.environments[allocation.job]
         processes = self._starters.get(pack, self._processes)
         try:
             async with asyncio.timeout(self._config.start_timeout_s):
-                process = await processes.start_worker(pack, path, hold.variables, hold.inherited)
-                return PooledWorker(process, pack, hold)
+                process = await processes.start_worker(
+                    pack, path, allocation.variables, allocation.inherited
+                )
+                return PooledWorker(process, pack, allocation)
         except TimeoutError:
             raise OSError(
                 f"a worker process did not start within {self._config.start_timeout_s:.0f} s"
             ) from None
 
-    async def _start_ahead(self) -> None:
+    async def _start_spares(self) -> None:
         """Start a process for each job that is likely to have another task soon."""
         for pack, busy in {worker.pack: worker for worker in self._busy}.items():
             if self._lacks_spare(busy):
                 try:
-                    worker = await self._start(pack, self._paths[pack][busy.hold.stage], busy.hold)
+                    worker = await self._start(
+                        pack, self._paths[pack][busy.allocation.stage], busy.allocation
+                    )
                 except OSError:
                     return  # the next attempt that needs a process reports the error
                 worker.idle_since = asyncio.get_running_loop().time()
                 self._idle.append(worker)
 
     def _end_idle(self) -> None:
-        now, config = asyncio.get_running_loop().time(), self._config
+        now = asyncio.get_running_loop().time()
+        config = self._config
         for worker in list(self._idle):
-            idle_s = config.lasting_idle_s if worker.lasts else config.worker_idle_s
+            idle_s = config.lasting_idle_s if worker.is_persistent else config.worker_idle_s
             if now - worker.idle_since >= idle_s:
                 self._discard(worker)
 
     def _discard(self, worker: PooledWorker, *, has_grace: bool = False) -> None:
+        """Take a process out of service, and leave it for `supervise` to reap.
+
+        With `has_grace`, the process receives SIGTERM and time to clean up. A process that has
+        objects to close is killed only after closing them.
+        """
         for workers in (self._idle, self._busy):
             if worker in workers:
                 workers.remove(worker)
         if has_grace:
             worker.kill_at = asyncio.get_running_loop().time() + RUN_STOP_S
             worker.process.terminate()
-        elif worker.closer is None:
+        elif worker.closing_output is None:
             worker.process.kill()
         self._ended.append(worker)
         self._changed.set()
 
     async def _reap(self) -> None:
-        await each([one for one in self._ended if one.closer], self._close)
+        """Wait for all discarded processes to exit."""
+        await each([ended for ended in self._ended if ended.closing_output], self._close)
         while self._ended:
             worker = self._ended[0]
             await self._wait_for_end(worker)
@@ -515,13 +550,13 @@ class WorkerPool:
 
     async def _close(self, worker: PooledWorker) -> None:
         """Let a process close its objects, and end it."""
-        if (output := worker.closer) is None:
+        if (output := worker.closing_output) is None:
             return
         with suppress(TimeoutError, ConnectionError):
             async with asyncio.timeout(CLOSE_S):
                 await worker.process.send(b"", output)
                 await worker.process.wait()
-        worker.closer = None
+        worker.closing_output = None
         worker.process.kill()
 
     async def _wait_out_grace(self, worker: PooledWorker) -> None:
@@ -540,9 +575,12 @@ class WorkerPool:
                 await worker.process.wait()
 
 
-async def _untimed(waiting: Awaitable[bytes | None], limit: asyncio.Timeout) -> bytes | None:
+async def _await_without_timeout(
+    waiting: Awaitable[bytes | None], limit: asyncio.Timeout
+) -> bytes | None:
     """Await `waiting` with the task's timeout paused, because the task is not at fault for it."""
-    loop, end = asyncio.get_running_loop(), limit.when()
+    loop = asyncio.get_running_loop()
+    end = limit.when()
     began = loop.time()
     limit.reschedule(None)
     to_send = await waiting

@@ -42,21 +42,25 @@ class Publisher:
         `inline` maps the paths of results that were never written to a file to their bytes. Raises
         PublishFailed.
         """
-        job, outputs = assignment.job, outcome.outputs
-        if (side := outcome.side_results) is not None:
+        job = assignment.job
+        outputs = outcome.outputs
+        side = outcome.side_results
+        if side is not None:
             try:
                 stored = await self._store(job, Output(0, side.url, side.size, 0), inline)
             except Exception as error:  # any error of the storage
                 raise PublishFailed(f"cannot store the side results: {error}") from error
             outcome = replace(outcome, side_results=replace(side, url=stored.url))
         if not assignment.final:
-            kept = (replace(output, url=segment_url(self._me, output.url)) for output in outputs)
-            return replace(outcome, outputs=tuple(kept))
+            segments = (
+                replace(output, url=segment_url(self._me, output.url)) for output in outputs
+            )
+            return replace(outcome, outputs=tuple(segments))
         fits = sum(output.size for output in outputs) < assignment.logged_bytes_max
         try:
             if fits and len(outputs) <= LOGGED_OUTPUTS_MAX:
-                return await self._logged(outcome, inline)
-            results = [await self._store(job, one, inline) for one in outputs]
+                return await self._attach_results(outcome, inline)
+            results = [await self._store(job, output, inline) for output in outputs]
             return replace(outcome, outputs=tuple(results))
         except Exception as error:  # any error of the storage
             raise PublishFailed(f"cannot store the result: {error}") from error
@@ -68,9 +72,10 @@ class Publisher:
             info = await self._blobs.adopt(output.url, output.size, owner=job)
         return replace(output, url=blob_url(info.id))
 
-    async def _logged(self, outcome: Finished, inline: Mapping[str, bytes]) -> Finished:
+    async def _attach_results(self, outcome: Finished, inline: Mapping[str, bytes]) -> Finished:
         """Attach the bytes of the results to the outcome, for the coordinator to store."""
-        outputs, contents = [], []
+        outputs = []
+        contents = []
         for output in outcome.outputs:
             data = inline.get(output.url) or await self._disk.read(output.url, 0, output.size)
             if len(data) != output.size:

@@ -31,12 +31,12 @@ from peerdisco.messages import (
 from peerdisco.node.runner.config import ExecutionConfig
 from peerdisco.node.runner.large_inputs import document_version
 from peerdisco.node.runner.restoring import OutputRestorer
-from peerdisco.node.runner.staging import STAGED, nearest_first, prefix_of
+from peerdisco.node.runner.staging import STAGED, prefix_of, sort_nearest_first
 from peerdisco.node.runner.stamps import (
     FIXED,
     NO_VERSION,
     UNKNOWN,
-    Notes,
+    Dependencies,
     Stamp,
     can_change,
     facts_of,
@@ -73,13 +73,13 @@ class RunnableAttempt:
 
     Attributes:
         target: The directory of the attempt's outputs.
-        run: Runs an assignment, or only a check, in a worker, and notes its dependencies.
+        run: Runs an assignment, or only a check, in a worker, and records its dependencies.
         side_result: Reads the side result that the task's functions would `get` now.
     """
 
     assignment: Assignment
     target: str
-    run: Callable[[Assignment, Notes, Check | None], Awaitable[Outcome]]
+    run: Callable[[Assignment, Dependencies, Check | None], Awaitable[Outcome]]
     side_result: Callable[[Assignment, str], Awaitable[bytes | None]]
 
 
@@ -87,8 +87,8 @@ class _Miss(Exception):
     """Outputs cannot be restored or cached. The message gives the reason for the warning."""
 
 
-class Reuser:
-    """Restores, stamps and caches the outputs of this node's attempts."""
+class OutputReuser:
+    """Restores a task's stored outputs, or else runs the task and caches its outputs."""
 
     def __init__(
         self,
@@ -110,36 +110,39 @@ class Reuser:
 
     async def run(self, attempt: RunnableAttempt) -> Outcome:
         """Restore an attempt's outputs, or else run its task. Raises OSError if the disk fails."""
-        assignment, notes = attempt.assignment, Notes()
+        assignment = attempt.assignment
+        dependencies = Dependencies()
         if not _may_reuse(assignment):
-            return await attempt.run(assignment, notes, None)
-        installed = await self._installed(assignment)
+            return await attempt.run(assignment, dependencies, None)
+        installed = await self._find_installed(assignment)
         warnings: list[str] = []
-        if (stored := assignment.stored) is not None:
+        if assignment.stored is not None:
             try:
-                return await self._restore(attempt, stored, installed)
+                return await self._restore(attempt, assignment.stored, installed)
             except Exception as error:  # any error of a source
                 logger.debug("event=stored_output_missed job=%s error=%r", assignment.job, error)
-                warnings.append(NOT_REUSED + (str(error) if isinstance(error, _Miss) else LOST))
+                reason = str(error) if isinstance(error, _Miss) else LOST
+                warnings.append(NOT_REUSED + reason)
                 # The failed restore may have left a hard link to another job's output. Remove it,
                 # or the task would overwrite that output too.
                 await self._machine.disk.remove_tree(attempt.target)
-        outcome = await attempt.run(assignment, notes, None)
+        outcome = await attempt.run(assignment, dependencies, None)
         if not isinstance(outcome, Finished):
             return outcome
-        if stamp := notes.stamp(assignment, self._name, outcome.warnings).encoded():
+        if stamp := dependencies.make_stamp(assignment, self._name, outcome.warnings).encode():
             outcome = replace(outcome, stamp=stamp)
         try:
             await self._cache(attempt, outcome, installed)
         except Exception as error:  # any error of the storage
-            warnings.append(NOT_CACHED + _reason(error))
+            warnings.append(NOT_CACHED + _describe_failure(error))
         return replace(outcome, warnings=(*outcome.warnings, *warnings)) if warnings else outcome
 
     async def _restore(
         self, attempt: RunnableAttempt, stored: StoredTask, installed: Installed
     ) -> Finished:
         """Check that the stored outputs are still valid, and restore them. Raises on any miss."""
-        assignment, outcome = attempt.assignment, stored.outcome
+        assignment = attempt.assignment
+        outcome = stored.outcome
         stamp = Stamp.decoded(outcome.stamp)
         if assignment.missing or assignment.final == bool(outcome.digest):
             raise _Miss("results and temporary outputs are not written alike")
@@ -151,7 +154,7 @@ class Reuser:
         outcome = await self._restorer.restore(assignment, stored, attempt.target)
         if stamp.output.startswith(IN_FOLDER):
             check = Check(await self._restorer.read(outcome.outputs[0].url))
-            moved = await attempt.run(_reading(assignment, ()), Notes(), check)
+            moved = await attempt.run(_make_check_assignment(assignment, ()), Dependencies(), check)
             if not isinstance(moved, Finished):
                 raise _Miss("their parts are no longer in the output folder")
             outcome = replace(outcome, outputs=moved.outputs)
@@ -160,18 +163,16 @@ class Reuser:
             cpu_s=0.0,
             log=(),
             warnings=outcome.warnings or stamp.warnings,
-            stamp=replace(stamp, installed=()).encoded(),
+            stamp=replace(stamp, installed=()).encode(),
             made_by=outcome.made_by or "an earlier job",
         )
 
     def _compare_facts(self, assignment: Assignment, stamp: Stamp, installed: Installed) -> None:
         """Raise _Miss if the stamp is outdated by a fact that can be checked without I/O."""
-        if reason := stamp.never_holds:
+        if reason := stamp.reuse_obstacle:
             raise _Miss(reason)
-        if assignment.partitioned_into and stamp.partitioned_into not in (
-            0,
-            assignment.partitioned_into,
-        ):
+        has_same_partitions = stamp.partitioned_into in (0, assignment.partitioned_into)
+        if assignment.partitioned_into and not has_same_partitions:
             raise _Miss("their partitions differ from those of the resumed tasks")
         known = facts_of(assignment, self._name) if stamp.asked else {}
         for name, answer in stamp.asked:
@@ -196,71 +197,88 @@ class Reuser:
 
     async def _compare_versions(self, attempt: RunnableAttempt, stamp: Stamp) -> None:
         """Raise _Miss unless the task would read the same versions, and write the same output."""
-        assignment, notes = attempt.assignment, Notes()
+        assignment = attempt.assignment
+        dependencies = Dependencies()
         for_worker: list[Input] = []
 
-        async def look_up(one: Input) -> None:
-            for url in nearest_first(one.urls):
-                if (prefix := prefix_of(url)) not in STAGED:
-                    for_worker.append(one)
+        async def look_up(given: Input) -> None:
+            for url in sort_nearest_first(given.urls):
+                prefix = prefix_of(url)
+                if prefix not in STAGED:
+                    for_worker.append(given)
                     return
                 with suppress(OSError):  # the task would try the next mirror, too
                     version = url if prefix in FIXED else ""
                     if prefix in WEB:
                         async with asyncio.timeout(self._config.restore_timeout_s):
-                            version = await document_version(url, one, self._config)
-                    notes.versions.note(url, version)
+                            version = await document_version(url, given, self._config)
+                    dependencies.versions.note(url, version)
                     return
 
         await each(list(filter(can_change, assignment.inputs)), look_up, self._config.fetches_max)
         if for_worker or assignment.writes_output:
             unstaged = [
-                replace(one, urls=tuple(url for url in one.urls if prefix_of(url) not in STAGED))
-                for one in for_worker
+                replace(
+                    given, urls=tuple(url for url in given.urls if prefix_of(url) not in STAGED)
+                )
+                for given in for_worker
             ]
-            checked = await attempt.run(_reading(assignment, unstaged), notes, Check())
+            checked = await attempt.run(
+                _make_check_assignment(assignment, unstaged), dependencies, Check()
+            )
             if not isinstance(checked, Finished):
                 raise _Miss("no worker could check whether these still count")
-        if (found := hash_of_versions(assignment.inputs, notes.versions)) != stamp.inputs:
+        found = hash_of_versions(assignment.inputs, dependencies.versions)
+        if found != stamp.inputs:
             raise _Miss(NO_VERSION if found == UNKNOWN else "an input has changed")
-        if notes.observed.output != stamp.output:
+        if dependencies.observed.output != stamp.output:
             raise _Miss("the place, format or columns of the job's output have changed")
 
     async def _cache(
         self, attempt: RunnableAttempt, outcome: Finished, installed: Installed
     ) -> None:
+        """Add a finished task's outputs to its stage's cache, if it has one. Raises _Miss."""
         assignment = attempt.assignment
-        if (place := assignment.cache) is None or assignment.missing:
+        place = assignment.cache
+        if place is None or assignment.missing:
             return
         stamp = Stamp.decoded(outcome.stamp)
-        if reason := stamp.never_holds:
+        if reason := stamp.reuse_obstacle:
             raise _Miss(reason)
         if stamp.output.startswith(IN_FOLDER):
             raise _Miss("they are files of an output folder; those of an output tag are cached")
         if not installed:
             raise _Miss(NO_LIBRARIES)
-        now = await self._installed(assignment)
+        now = await self._find_installed(assignment)
         # After an upgrade, a worker may have either version of a library loaded. The entry could
         # then record versions that did not produce its outputs.
         if not installed == now == self._first_installed.get(assignment.job):
             raise _Miss("a library was installed on a node while the job ran")
-        has_kept = outcome.outputs and not assignment.final
-        blob = await self._restorer.store(outcome, attempt.target, place.tag) if has_kept else ""
+        blob = ""
+        if outcome.outputs and not assignment.final:  # final results are blobs already
+            blob = await self._restorer.store(outcome, attempt.target, place.tag)
         entry = replace(
             outcome,
             log=(),
-            stamp=replace(stamp, installed=installed).encoded(),
+            stamp=replace(stamp, installed=installed).encode(),
             made_by=assignment.job,
         )
-        stored = StoredTask(place.key, entry, self._machine.wall_time(), blob, self._restorer.me)
+        stored = StoredTask(
+            key=place.key,
+            outcome=entry,
+            at=self._machine.wall_time(),
+            blob=blob,
+            node=self._restorer.me,
+        )
         await self._add_entries(place.tag, [stored])
 
-    async def _installed(self, assignment: Assignment) -> Installed:
+    async def _find_installed(self, assignment: Assignment) -> Installed:
         """Return the versions that a task depends on, or () if uncached or unknown."""
         if (place := assignment.cache) is not None:
             with suppress(OSError):
                 versions = {"python": "", **await self._versions(assignment.job, place.libraries)}
-                versions |= {BUILD: self._machine.build} if self._machine.build else {}
+                if self._machine.build:
+                    versions[BUILD] = self._machine.build
                 installed = tuple(sorted(versions.items()))
                 if assignment.job not in self._first_installed:
                     self._first_installed.put(assignment.job, installed)
@@ -278,11 +296,12 @@ def _may_reuse(assignment: Assignment) -> bool:
     return supports(assignment.wire, Feature.REUSE) and assignment.batch is None and not is_commit
 
 
-def _reading(assignment: Assignment, inputs: Sequence[Input]) -> Assignment:
+def _make_check_assignment(assignment: Assignment, inputs: Sequence[Input]) -> Assignment:
+    """Return a copy of an assignment with which a worker only checks `inputs` and the output."""
     return replace(assignment, inputs=tuple(inputs), bundled=None, stored=None, indexed=False)
 
 
-def _reason(error: Exception) -> str:
+def _describe_failure(error: Exception) -> str:
     """Describe why caching failed, in the same words for all tasks.
 
     The message of a storage error names a blob, so each task would add a different warning.

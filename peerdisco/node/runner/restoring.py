@@ -1,6 +1,6 @@
 """Copies stored outputs back for an attempt, and stores new outputs in the cache.
 
-Intermediate ("kept") outputs are restored as segments on this node. They come either from the
+Intermediate outputs are restored as segments on this node. They come either from the
 segments of a failed job, or from a blob that contains their index followed by their data. Final
 results are already blobs, and are pinned for the new job.
 
@@ -70,7 +70,7 @@ class OutputRestorer:
     async def restore(self, assignment: Assignment, stored: StoredTask, target: str) -> Finished:
         """Restore a task, writing intermediate outputs to `target`, and return its outcome."""
         outcome = stored.outcome
-        urls = [one.url for one in outcome.outputs] if assignment.final else []
+        urls = [output.url for output in outcome.outputs] if assignment.final else []
         if outcome.side_results is not None:
             urls.append(outcome.side_results.url)
         if blobs := list(map(blob_id, urls)):
@@ -79,58 +79,65 @@ class OutputRestorer:
             await each(blobs, self._verify, self._config.fetches_max)  # pinning does not verify
         if assignment.final or not outcome.outputs:
             return outcome
-        index = await self._restore_kept(stored, target)
+        index = await self._restore_intermediate(stored, target)
         outputs = outputs_of(index, segment_url(self.me, target), assignment.outputs_listed_max)
         return replace(outcome, outputs=outputs)
 
     async def store(self, outcome: Finished, target: str, owner: str) -> str:
-        """Store the kept outputs in the directory `target` as one blob, and return its URL."""
+        """Store the intermediate outputs in `target` as one blob, and return its URL."""
         if self._is_bulk(outcome):
-            joined, sizes = f"{target}/{JOINED}", (_index_bytes(outcome), _data_bytes(outcome))
-            ranges = [(f"{target}/{INDEX}", 0, sizes[0]), (f"{target}/{DATA}", 0, sizes[1])]
+            joined = f"{target}/{JOINED}"
+            index_bytes = _index_bytes(outcome)
+            data_bytes = _data_bytes(outcome)
+            ranges = [(f"{target}/{INDEX}", 0, index_bytes), (f"{target}/{DATA}", 0, data_bytes)]
             try:
                 if await self._move(self.me, ranges, joined):
-                    return blob_url((await self._blobs.adopt(joined, sum(sizes), owner=owner)).id)
+                    info = await self._blobs.adopt(joined, index_bytes + data_bytes, owner=owner)
+                    return blob_url(info.id)
             finally:
                 await self._disk.remove(joined)
-        async with aclosing(self._files(target, outcome)) as pieces:
-            return blob_url((await self._blobs.put(pieces, owner=owner)).id)
+        async with aclosing(self._read_local_files(target, outcome)) as pieces:
+            info = await self._blobs.put(pieces, owner=owner)
+            return blob_url(info.id)
 
     async def read(self, url: str) -> bytes:
         """Read a small blob into memory."""
-        async with aclosing(self._in_time(self._blob(blob_id(url)))) as pieces:
+        async with aclosing(self._with_timeouts(self._read_blob(blob_id(url)))) as pieces:
             return b"".join([piece async for piece in pieces])
 
     async def _verify(self, blob: str) -> None:
+        """Read a whole blob, so that a damaged blob raises an error now."""
         async with self._open(blob) as reader:
             verified = sum([size async for size in reader.move(0, reader.size, None)])
-            async for _ in self._in_time(reader.pieces(verified, None)):
+            async for _ in self._with_timeouts(reader.pieces(verified, None)):
                 pass
 
-    async def _restore_kept(self, stored: StoredTask, target: str) -> bytes:
-        """Write the data and the index of kept outputs, and return the index."""
+    async def _restore_intermediate(self, stored: StoredTask, target: str) -> bytes:
+        """Write the data and the index of intermediate outputs, and return the index."""
         data = f"{target}/{DATA}"
         if stored.blob:
-            index = await self._from_blob(blob_id(stored.blob), stored.outcome, data)
+            index = await self._restore_from_blob(blob_id(stored.blob), stored.outcome, data)
         else:
-            index = await self._from_segments(stored.outcome, data)
-        await self._write(f"{target}/{INDEX}", _once(index))
+            index = await self._restore_from_segments(stored.outcome, data)
+        await self._write(f"{target}/{INDEX}", _yield_once(index))
         return index
 
-    async def _from_blob(self, blob: str, outcome: Finished, data: str) -> bytes:
+    async def _restore_from_blob(self, blob: str, outcome: Finished, data: str) -> bytes:
         async with self._open(blob) as reader:
             if (file := reader.file) is None:
                 return await self._copy(reader.pieces(0, None), outcome, data)
-            pieces = self._in_time(reader.pieces(0, _index_bytes(outcome)))
+            pieces = self._with_timeouts(reader.pieces(0, _index_bytes(outcome)))
             index = b"".join([piece async for piece in pieces])
         if await self._move_outputs(file.node, file.path, len(index), index, outcome, data):
             return index
-        return await self._copy(self._blob(blob), outcome, data)
+        return await self._copy(self._read_blob(blob), outcome, data)
 
-    async def _from_segments(self, outcome: Finished, target: str) -> bytes:
+    async def _restore_from_segments(self, outcome: Finished, target: str) -> bytes:
+        """Link or copy the outputs that a failed job left on some node, and return their index."""
         node, path = split_segment_url(outcome.outputs[0].url)
         directory = path.rpartition("/")[0]
-        source, now = f"{directory}/{DATA}", asyncio.get_running_loop().time
+        source = f"{directory}/{DATA}"
+        now = asyncio.get_running_loop().time
         data: str | None = target
         # The node timed out recently. Fail at once, or every task would wait for the same timeout.
         if now() < self._silent_at.get(node, -math.inf) + SILENT_S:
@@ -139,11 +146,9 @@ class OutputRestorer:
             with suppress(OSError):  # not all file systems have links
                 await self._disk.link(source, target)
                 data = None
-        pieces = (
-            self._files(directory, outcome)
-            if node == self.me
-            else self._segments(node, directory, outcome)
-        )
+            pieces = self._read_local_files(directory, outcome)
+        else:
+            pieces = self._read_remote_segments(node, directory, outcome)
         try:
             async with aclosing(pieces):
                 async with asyncio.timeout(self._config.restore_timeout_s):
@@ -157,6 +162,7 @@ class OutputRestorer:
             raise
 
     def _is_bulk(self, outcome: Finished) -> bool:
+        """Return True if the outputs are large enough to be copied by a mover."""
         return _data_bytes(outcome) >= self._movers.bytes_min
 
     async def _move_outputs(
@@ -168,10 +174,10 @@ class OutputRestorer:
         """
         if not self._is_bulk(outcome):
             return False
-        _require(digest_of(index) == outcome.digest)
-        entries = [entry_at(index, at) for at in range(count_of(index))]
-        ranges = [(path, start + one.offset, one.size) for one in entries]
-        return await self._move(node, ranges, data, [one.checksum for one in entries])
+        _require_intact(digest_of(index) == outcome.digest)
+        entries = [entry_at(index, position) for position in range(count_of(index))]
+        ranges = [(path, start + entry.offset, entry.size) for entry in entries]
+        return await self._move(node, ranges, data, [entry.checksum for entry in entries])
 
     async def _move(
         self, node: str, ranges: Sequence[FileRange], path: str | None, hashes: Sequence[bytes] = ()
@@ -195,16 +201,16 @@ class OutputRestorer:
 
         `source` must yield the index before the data, unless `index` is passed.
         """
-        check = _Check(outcome)
-        _require(not check.add(index))
-        async with aclosing(self._in_time(source)) as pieces:
-            checked = (check.add(piece) async for piece in pieces)
+        verifier = _Verifier(outcome)
+        _require_intact(not verifier.add(index))
+        async with aclosing(self._with_timeouts(source)) as pieces:
+            checked = (verifier.add(piece) async for piece in pieces)
             if data is None:
                 async for _ in checked:
                     pass
             else:
                 await self._write(data, checked)
-        return check.finish()
+        return verifier.finish()
 
     @asynccontextmanager
     async def _open(self, blob: str) -> AsyncIterator[BlobReader]:
@@ -223,7 +229,7 @@ class OutputRestorer:
         finally:
             await writer.close()
 
-    async def _in_time(self, source: Pieces) -> Pieces:
+    async def _with_timeouts(self, source: Pieces) -> Pieces:
         """Yield the pieces of `source`, with a separate timeout for each piece."""
         async with aclosing(source):
             while True:
@@ -233,29 +239,31 @@ class OutputRestorer:
                     return
                 yield piece
 
-    async def _blob(self, blob: str) -> Pieces:
+    async def _read_blob(self, blob: str) -> Pieces:
         async with self._blobs.get(blob) as pieces:
             async for piece in pieces:
                 yield piece
 
-    async def _files(self, directory: str, outcome: Finished) -> Pieces:
+    async def _read_local_files(self, directory: str, outcome: Finished) -> Pieces:
         yield await self._disk.read(f"{directory}/{INDEX}")
         size = _data_bytes(outcome)
         async with aclosing(read_file(self._disk, f"{directory}/{DATA}", 0, size)) as pieces:
             async for piece in pieces:
                 yield piece
 
-    async def _segments(self, node: str, directory: str, outcome: Finished) -> Pieces:
+    async def _read_remote_segments(self, node: str, directory: str, outcome: Finished) -> Pieces:
         index = await self._shuffle.index(node, Member(0, 0, directory, outcome.digest))
         yield index
-        paths = tuple((f"{directory}/{at}", outcome.digest) for at in range(count_of(index)))
+        paths = tuple(
+            (f"{directory}/{position}", outcome.digest) for position in range(count_of(index))
+        )
         size = _data_bytes(outcome)
         async with aclosing(self._shuffle.read(node, OutputSelection(paths), 0, size)) as pieces:
             async for piece in pieces:
                 yield piece
 
 
-class _Check:
+class _Verifier:
     """Verifies an index against its digest, and then the data against the index, piece by piece.
 
     Its methods raise SegmentMissing.
@@ -272,43 +280,45 @@ class _Check:
     def add(self, piece: bytes) -> bytes:
         """Check the next piece, and return the part of it that is data."""
         if missing := self._index_bytes - len(self._index):
-            self._index, piece = self._index + piece[:missing], piece[missing:]
+            self._index += piece[:missing]
+            piece = piece[missing:]
             if len(self._index) < self._index_bytes:
                 return b""
-            _require(digest_of(self._index) == self._digest)
-            self._waiting = [(one[2], one[4]) for one in ENTRY.iter_unpack(self._index)][::-1]
-        at = 0
+            _require_intact(digest_of(self._index) == self._digest)
+            entries = ENTRY.iter_unpack(self._index)
+            self._waiting = [(size, checksum) for _, _, size, _, checksum, _ in entries][::-1]
+        offset = 0
         while self._waiting:
             size, checksum = self._waiting.pop()
-            part = piece[at : at + size]
+            part = piece[offset : offset + size]
             self._checksum.add(part)
-            at += len(part)
+            offset += len(part)
             if len(part) < size:
                 self._waiting.append((size - len(part), checksum))
                 break
-            _require(self._checksum.value == checksum)
+            _require_intact(self._checksum.value == checksum)
             self._checksum = Checksum()
-        _require(at == len(piece))
+        _require_intact(offset == len(piece))
         return piece
 
     def finish(self) -> bytes:
         """Check that all data has arrived, and return the index."""
-        _require(len(self._index) == self._index_bytes and not self._waiting)
+        _require_intact(len(self._index) == self._index_bytes and not self._waiting)
         return self._index
 
 
 def _index_bytes(outcome: Finished) -> int:
-    return ENTRY.size * sum(one.count or 1 for one in outcome.outputs)
+    return ENTRY.size * sum(output.count or 1 for output in outcome.outputs)
 
 
 def _data_bytes(outcome: Finished) -> int:
-    return sum(one.size for one in outcome.outputs)
+    return sum(output.size for output in outcome.outputs)
 
 
-def _require(is_intact: bool) -> None:
+def _require_intact(is_intact: bool) -> None:
     if not is_intact:
         raise SegmentMissing(DAMAGED)
 
 
-async def _once(data: bytes) -> AsyncIterator[bytes]:
+async def _yield_once(data: bytes) -> AsyncIterator[bytes]:
     yield data

@@ -2,7 +2,7 @@
 
 An attempt first tries to restore stored outputs (`restore_or_run.py`). If it cannot, the runner
 stages its inputs (`staging.py`), runs the task in a worker process (`pool.py`) and publishes the
-outputs (`publishing.py`).
+outputs (`publishing.py`). `failures.py` decides what a failure means for the job.
 
 `Runner.run` reports failures as outcomes. Cancelling it kills the worker. An attempt's files are
 removed in the background by `Runner.serve`, so that cancellation does not wait for the disk.
@@ -17,7 +17,6 @@ from collections.abc import (
     AsyncIterator,
     Awaitable,
     Callable,
-    Iterable,
     Mapping,
     Sequence,
 )
@@ -49,9 +48,10 @@ from peerdisco.node.peers import Peers
 from peerdisco.node.runner.config import ExecutionConfig
 from peerdisco.node.runner.discarding import Discarder
 from peerdisco.node.runner.downloads import Downloads, SourceFailed
+from peerdisco.node.runner.failures import FailureReporter
 from peerdisco.node.runner.job_blobs import JobBlobs
 from peerdisco.node.runner.job_variables import JobVariables
-from peerdisco.node.runner.memory import MemoryWatch, after_eviction
+from peerdisco.node.runner.memory import MemoryWatch, explain_eviction
 from peerdisco.node.runner.paths import (
     SEGMENTS,
     SPOOL,
@@ -64,14 +64,14 @@ from peerdisco.node.runner.paths import (
 )
 from peerdisco.node.runner.pool import NoSlot, WorkerLost, WorkerPool
 from peerdisco.node.runner.publishing import Publisher, PublishFailed
-from peerdisco.node.runner.restore_or_run import AddEntries, Reuser, RunnableAttempt
+from peerdisco.node.runner.restore_or_run import AddEntries, OutputReuser, RunnableAttempt
 from peerdisco.node.runner.restoring import OutputRestorer
 from peerdisco.node.runner.running import PrintBuffer, Running
 from peerdisco.node.runner.shuffle.server import FindBundle
 from peerdisco.node.runner.spool import Spool, SpoolFull
-from peerdisco.node.runner.stacks import WITHOUT_STACK, shown_stacks
+from peerdisco.node.runner.stacks import WITHOUT_STACK, format_stacks
 from peerdisco.node.runner.staging import GONE, Stager, Staging, Unreadable, why_unreadable
-from peerdisco.node.runner.stamps import SIDE_RESULTS_MAX, Notes, hash_of
+from peerdisco.node.runner.stamps import SIDE_RESULTS_MAX, Dependencies, hash_of
 from peerdisco.node.runner.totals import ByteTotals
 from peerdisco.spec.call_limits import CallRequest, CallResponse
 from peerdisco.spec.contributions import MARK
@@ -148,7 +148,7 @@ class JobServices:
     client_of_run: Callable[[], str] = str
 
 
-def _as_stored(local: LocalInput) -> LocalInput:
+def _mark_as_stored(local: LocalInput) -> LocalInput:
     """Mark another job's intermediate output to be read like a stored result, through a reader."""
     is_segment = local.kind is InputKind.RECORDS
     return msgspec.structs.replace(local, kind=InputKind.LINES) if is_segment else local
@@ -191,38 +191,43 @@ class Runner:
         client: str = "",
     ) -> None:
         self._name = name
+        self._failures = FailureReporter(name)
         self._machine = machine
         self._disk = disk = machine.disk
         self._blobs = blobs
         self._services = services
         self._config = config
         self._slots = config.slots
-        self._offered = Capacity(0, memory_bytes, len(gpus), labels)
+        self._offered = Capacity(slots=0, memory_bytes=memory_bytes, gpus=len(gpus), labels=labels)
         self._gpus = gpus
         self._client = client
         self._pool = WorkerPool(machine.processes, config, memory_bytes)
         self.memory = MemoryWatch(name, machine.memory_levels, config)
         self._stager = Stager(me, disk, rpc, blobs, services.find_bundle, config)
-        self.shuffle, self.outputs = self._stager.shuffle, self._stager.server
+        self.shuffle = self._stager.shuffle
+        self.outputs = self._stager.server
         self._job_blobs = JobBlobs(disk, blobs, config)
         self._publisher = Publisher(me, disk, blobs)
         self._discarder = Discarder(disk, machine.processes, blobs, config)
         restorer = OutputRestorer(me, disk, blobs, self.shuffle, config)
-        self._reuser = Reuser(name, machine, restorer, self._versions, services.add_entries, config)
+        self._output_reuser = OutputReuser(
+            name, machine, restorer, self._find_versions, services.add_entries, config
+        )
         self._prepared: dict[str, Prepared] = {}
         self._running: dict[int, Running] = {}
         self._packs: dict[tuple[str, str], _Pack] = {}
-        self._left: dict[str, None] = {}
+        self._jobs_with_files: dict[str, None] = {}
         """Jobs that may have files on this node."""
         self._kept: dict[str, dict[int, dict[str, int]]] = {}
         """Maps each job and stage to its output directories, and each directory to its attempt
         number."""
         self._garbage: list[str] = []
-        self._garbage_came = asyncio.Event()
+        self._has_garbage = asyncio.Event()
         self._removing = asyncio.Lock()
         self._ready = asyncio.Event()
         self._runs = 0
-        self.installation, self.installer = machine.installation, machine.installer
+        self.installation = machine.installation
+        self.installer = machine.installer
         self.ended = (0, 0, 0)
         self.totals = ByteTotals()
         self._busy_s = 0.0
@@ -266,18 +271,20 @@ class Runner:
         """
         environments = self._machine.environments
         async with environments.prepare(environment, self._blobs.get, on_progress) as ready:
-            self._pool.environments[job], self._prepared[job] = ready.processes, ready
+            self._pool.environments[job] = ready.processes
+            self._prepared[job] = ready
             try:
                 yield ready
             finally:
                 self._pool.environments.pop(job, None)
                 self._prepared.pop(job, None)
 
-    async def _versions(self, job: str, libraries: Sequence[Library]) -> Mapping[str, str]:
+    async def _find_versions(self, job: str, libraries: Sequence[Library]) -> Mapping[str, str]:
+        """Return the versions of Python and of the libraries that a job's workers use here."""
         if (ready := self._prepared.get(job)) is not None:
             return {**ready.versions, "python": ready.python}
         found = await self.installation.find(libraries)
-        modules = {one.module: found.get(one.module, "(missing)") for one in libraries}
+        modules = {library.module: found.get(library.module, "(missing)") for library in libraries}
         return {**modules, **await self.installation.versions(libraries)}
 
     async def run(self, assignment: Assignment, devices: tuple[int, ...] = ()) -> Outcome:
@@ -286,8 +293,10 @@ class Runner:
         Cancelling the call kills the attempt. The caller must have reserved the attempt's
         resources. `devices` lists its GPUs as indexes into this node's GPUs.
         """
-        number, self._runs = self._runs, self._runs + 1
-        job, attempt = assignment.job, assignment.attempt
+        number = self._runs
+        self._runs += 1
+        job = assignment.job
+        attempt = assignment.attempt
         directory = attempt_directory(SPOOL, job, attempt, number)
         spool = Spool(self._disk, directory, self._config.spool_bytes_max)
         target = attempt_directory(SEGMENTS, job, attempt, number)
@@ -298,9 +307,8 @@ class Runner:
         try:
             async with background() as spawn, running.held:
                 downloads = Downloads(spool, spawn, self._config)
-                outcome = running.timed(
-                    await self._restore_or_run(running, downloads, target, work)
-                )
+                outcome = await self._restore_or_run(running, downloads, target, work)
+                outcome = running.attach_timing(outcome)
             if isinstance(outcome, Finished):
                 self.totals.add(assignment, outcome)
                 # Final results have been copied to blobs or into the outcome, so their files can
@@ -312,7 +320,7 @@ class Runner:
                     stages.setdefault(assignment.stage, {})[target] = attempt
             elif isinstance(outcome, Failed) and says_no_space(outcome.error.message):
                 garbage += self.outputs.unmerge(job)  # merged files are only copies
-            self._count(outcome)
+            self._count_outcome(outcome)
             warnings = self.memory.warnings(running.started_at)
             if warnings and isinstance(outcome, Finished):
                 return msgspec.structs.replace(outcome, warnings=outcome.warnings + warnings)
@@ -325,7 +333,7 @@ class Runner:
             self._busy_s += self._slot_seconds(self._running.pop(number))
             self._discard([*garbage, spool.directory] if spool.is_used else garbage)
 
-    def _count(self, outcome: Outcome) -> None:
+    def _count_outcome(self, outcome: Outcome) -> None:
         succeeded, transient, permanent = self.ended
         if isinstance(outcome, Finished):
             self.ended = (succeeded + 1, transient, permanent)
@@ -339,7 +347,9 @@ class Runner:
 
     def taken(self) -> Reserved:
         """Return the resources that running attempts have reserved, excluding lent slots."""
-        tasks = ((one.assignment.resources, one.devices) for one in self._running.values())
+        tasks = (
+            (running.assignment.resources, running.devices) for running in self._running.values()
+        )
         busy = sum(map(self._busy_slots, self._running.values()))
         return taken_by(tasks, self.capacity)._replace(slots=busy)
 
@@ -347,26 +357,31 @@ class Runner:
         """Return the seconds that slots have been busy since the start, summed over all slots."""
         return self._busy_s + sum(map(self._slot_seconds, self._running.values()))
 
-    def _slot_seconds(self, one: Running) -> float:
-        since = max(one.started_at, one.counted_at)
-        return self._busy_slots(one) * (asyncio.get_running_loop().time() - since)
+    def _slot_seconds(self, running: Running) -> float:
+        since = max(running.started_at, running.counted_at)
+        return self._busy_slots(running) * (asyncio.get_running_loop().time() - since)
 
-    def _busy_slots(self, one: Running) -> int:
-        return reserved(one.assignment.resources, self.capacity).slots if one.uses_slots else 0
+    def _busy_slots(self, running: Running) -> int:
+        return (
+            reserved(running.assignment.resources, self.capacity).slots if running.uses_slots else 0
+        )
 
     def printed(self, job: str) -> dict[int, tuple[str, ...]]:
         """Return the lines that a job's attempts printed since the last call, by attempt number."""
-        running = [one for one in self._running.values() if one.assignment.job == job]
-        lines = {one.assignment.attempt: one.printed.take() for one in running}
+        lines = {
+            running.assignment.attempt: running.printed.take()
+            for running in self._running.values()
+            if running.assignment.job == job
+        }
         return {attempt: new for attempt, new in lines.items() if new}
 
     async def stack(self, job: str, attempt: int) -> str:
         """Return an attempt's current stack traces, or a sentence that explains why it has none."""
-        if text := shown_stacks(await self._pool.stacks(job, attempt)):
+        if text := format_stacks(await self._pool.stacks(job, attempt)):
             return text
-        for one in self._running.values():
-            if (one.assignment.job, one.assignment.attempt) == (job, attempt):
-                return WITHOUT_STACK[one.stopwatch.phase]
+        for running in self._running.values():
+            if (running.assignment.job, running.assignment.attempt) == (job, attempt):
+                return WITHOUT_STACK[running.stopwatch.phase]
         return "The attempt waits for a slot on its node, or has just ended."
 
     def read_segment(self, url: str, offset: int) -> AsyncGenerator[bytes, None]:
@@ -383,8 +398,8 @@ class Runner:
     async def jobs(self) -> list[str]:
         """Return the jobs that may have files on this node, including jobs that have ended."""
         found = [job_of(name) for name in await self._disk.list(SEGMENTS)]
-        self._left.update(dict.fromkeys(found))
-        return list(self._left)
+        self._jobs_with_files.update(dict.fromkeys(found))
+        return list(self._jobs_with_files)
 
     def keeps_outputs(self, job: str) -> bool:
         """Return True if this node holds outputs of the job that have not been released."""
@@ -399,7 +414,7 @@ class Runner:
 
     async def read_shared(self, job: str, url: str) -> bytes:
         """Read a blob that many tasks of a job need. Raises blob storage errors and OSError."""
-        async with self._job_blobs.held(job, [url]) as paths:
+        async with self._job_blobs.hold(job, [url]) as paths:
             return await self._disk.read(paths[url])
 
     def release(self, job: str, stage: int, last: int) -> None:
@@ -431,19 +446,19 @@ class Runner:
             del self._packs[pack]
             self._pool.forget(pack[1])
         has_bundles = self.outputs.forget(job)
-        if self._ready.is_set() and job not in self._left and not has_bundles:
+        if self._ready.is_set() and job not in self._jobs_with_files and not has_bundles:
             return
         # An attempt that starts during the removal adds the job again. Dropping the entry
         # afterwards would lose track of that attempt's files.
-        self._left.pop(job, None)
+        self._jobs_with_files.pop(job, None)
         try:
             roots = (SPOOL,) if keeps_segments else (SEGMENTS, SPOOL)
             await self._remove(*(job_directory(root, job) for root in roots))
         except BaseException:
-            self._left[job] = None
+            self._jobs_with_files[job] = None
             raise
         if keeps_segments:
-            self._left[job] = None
+            self._jobs_with_files[job] = None
 
     async def discard(self, spec: JobSpec, pack: bytes, jobs: Sequence[str]) -> None:
         """Run a worker that removes what `jobs` left in the output folder of the job `spec`."""
@@ -457,42 +472,51 @@ class Runner:
     async def _restore_or_run(
         self, running: Running, downloads: Downloads, target: str, work: str
     ) -> Outcome:
-        async def run(assignment: Assignment, notes: Notes, check: Check | None) -> Outcome:
-            doing = (
-                running if check is None else replace(running, assignment=assignment, check=check)
+        """Wait until the node is ready, find the job's secrets, and restore or run the attempt.
+
+        `target` is the directory for the outputs, and `work` is the task's working directory.
+        """
+
+        async def run(
+            assignment: Assignment, dependencies: Dependencies, check: Check | None
+        ) -> Outcome:
+            state = running
+            if check is not None:
+                state = replace(running, assignment=assignment, check=check)
+            outcome = await self._attempt(
+                state, Staging(downloads, dependencies=dependencies), target, work
             )
-            outcome = await self._attempt(doing, Staging(downloads, notes=notes), target, work)
             return running.variables.mask.apply_to_fields(outcome, *MASKED_FIELDS)
 
         try:
             async with asyncio.timeout(self._config.start_timeout_s):
                 await self._ready.wait()
         except TimeoutError:
-            return self._failed(ErrorKind.NODE, "the node is not ready to run tasks")
+            return self._failures.fail(ErrorKind.NODE, "the node is not ready to run tasks")
         task = running.assignment
         try:
             running.variables = await self._services.variables.of_running_job(
                 task.job, task.env, task.secrets
             )
         except MissingSecret as error:
-            return self._failed(ErrorKind.USER, str(error))
+            return self._failures.fail(ErrorKind.USER, str(error))
         except StorageError as error:
-            return self._failed(ErrorKind.NODE, f"cannot read the job's secrets: {error}")
+            return self._failures.fail(ErrorKind.NODE, f"cannot read the job's secrets: {error}")
         running.printed.mask = running.variables.mask
         attempt = RunnableAttempt(task, target, run, self._services.side_result)
         try:
-            return await self._reuser.run(attempt)
+            return await self._output_reuser.run(attempt)
         except OSError as error:
-            return self._failed(ErrorKind.NODE, f"the node could not run the task: {error}")
+            return self._failures.fail(ErrorKind.NODE, f"the node could not run the task: {error}")
 
     async def _attempt(self, running: Running, staging: Staging, target: str, work: str) -> Outcome:
         """Fetch the job pack and the inputs, run the task, and publish its outputs."""
         assignment = running.assignment
         try:
-            pack = await self._pack(assignment)
+            pack = await self._fetch_pack(assignment)
         except Exception as error:  # any error of the storage
             kind = ErrorKind.INPUT if isinstance(error, GONE) else ErrorKind.NODE
-            return self._failed(kind, f"cannot read the job pack: {why_unreadable(error)}")
+            return self._failures.fail(kind, f"cannot read the job pack: {why_unreadable(error)}")
         try:
             if assignment.ranges:
                 running.ranges = await self._stager.blob(
@@ -503,33 +527,35 @@ class Runner:
                 # The worker verifies large values itself, so the node need not hash them too. The
                 # worker does not verify results that are reused from an earlier map.
                 hashed = () if block.taken else frozenset(block.values)
-                held = self._job_blobs.held(assignment.job, block.urls, hashed)
+                held = self._job_blobs.hold(assignment.job, block.urls, hashed)
                 running.blob_paths = await running.held.enter_async_context(held)
         except Exception as error:  # any error of the storage
             kind = ErrorKind.INPUT if isinstance(error, GONE) else ErrorKind.NODE
             what = "the job's items" if assignment.batch else "the ranges of the job's keys"
-            return self._failed(kind, f"cannot read {what}: {error}")
+            return self._failures.fail(kind, f"cannot read {what}: {error}")
         try:
             inputs = await self._stage(assignment, assignment.inputs, staging)
             if unreadable := await self._stager.bundles(assignment, staging):
-                return self._unreadable(assignment, unreadable)
-            outcome = await self._work(running, pack, inputs, staging, target, work)
+                return self._failures.report_unreadable(assignment, unreadable)
+            outcome = await self._run_in_worker(running, pack, inputs, staging, target, work)
             if isinstance(outcome, Finished):
                 outcome = await self._publisher.publish(assignment, outcome, running.inline)
-            elif url := await self._job_blobs.damaged(assignment.job, running.blob_paths):
-                outcome = self._failed(ErrorKind.NODE, f"this node's copy of {url} was damaged")
-            return self._with_log(running, outcome)
+            elif url := await self._job_blobs.find_damaged(assignment.job, running.blob_paths):
+                outcome = self._failures.fail(
+                    ErrorKind.NODE, f"this node's copy of {url} was damaged"
+                )
+            return self._attach_log(running, outcome)
         except PublishFailed as error:
-            return self._with_log(running, self._failed(ErrorKind.NODE, str(error)))
+            return self._attach_log(running, self._failures.fail(ErrorKind.NODE, str(error)))
         except _InputsUnavailable as unavailable:
             lost: Outcome = unavailable.args[0]
             return lost
         except SpoolFull as full:
-            return self._failed(ErrorKind.NODE, full.strerror or str(full))
+            return self._failures.fail(ErrorKind.NODE, full.strerror or str(full))
         except (OSError, NoSlot) as error:
-            return self._failed(ErrorKind.NODE, f"the node could not run the task: {error}")
+            return self._failures.fail(ErrorKind.NODE, f"the node could not run the task: {error}")
 
-    async def _work(
+    async def _run_in_worker(
         self,
         running: Running,
         pack: str,
@@ -540,15 +566,15 @@ class Runner:
     ) -> Outcome:
         """Run the task in a worker process, once its inputs are staged."""
         assignment = running.assignment
-        memory = self._config.memory_bytes_max
-        # The node has more slots than it was configured with, so each task gets less memory.
-        if self._slots > self._config.slots:
-            memory = min(memory, self._config.memory_bytes_shared // self._slots)
-        if assignment.memory_bytes:
-            memory = min(memory, assignment.memory_bytes // RECORDS_SHARE)
-        request = RunTask(assignment, pack, tuple(inputs), target, memory, work, self._name)
-        request = msgspec.structs.replace(
-            request,
+        gpus = [self._gpus[index] for index in running.devices]
+        request = RunTask(
+            assignment=assignment,
+            pack_path=pack,
+            inputs=tuple(inputs),
+            output_directory=target,
+            memory_bytes_max=self._compute_memory_budget(assignment),
+            work_directory=work,
+            node=self._name,
             client=self._client_for(assignment),
             ranges_path=running.ranges,
             blob_paths=running.blob_paths,
@@ -558,8 +584,7 @@ class Runner:
             installer=self.installer,
             inline_bytes_max=LOGGED_BYTES_MAX if assignment.final else 0,
             masked=running.variables.masked,
-            variables=running.variables.own
-            + task_variables(assignment.resources, [self._gpus[n] for n in running.devices]),
+            variables=running.variables.own + task_variables(assignment.resources, gpus),
         )
         running.stopwatch.enter(Phase.LOADING)
         try:
@@ -572,35 +597,47 @@ class Runner:
             )
         except WorkerLost as lost:
             error = TaskError(
-                ErrorKind.WORKER_LOST,
-                str(lost),
-                running.printed.tail()[-TRACEBACK_CHARACTERS_MAX:],
-                inputs[0].url if len(inputs) == 1 else "",
+                kind=ErrorKind.WORKER_LOST,
+                message=str(lost),
+                traceback=running.printed.tail()[-TRACEBACK_CHARACTERS_MAX:],
+                input=inputs[0].url if len(inputs) == 1 else "",
                 node=self._name,
                 out_of_memory=lost.out_of_memory,
             )
             if lost.peak_bytes:
-                has_bytes = self._offered.memory_bytes
-                error = after_eviction(error, assignment, lost.peak_bytes, has_bytes)
+                node_bytes = self._offered.memory_bytes
+                error = explain_eviction(error, assignment, lost.peak_bytes, node_bytes)
             return Failed(error)
-        running.measured(completed.outcome.timing)
+        running.record_timing(completed.outcome.timing)
         running.stopwatch.enter(Phase.FETCHING if running.check else Phase.STORING)
         if isinstance(completed.outcome, Failed):
             # If the worker found a damaged stream, report the inputs that caused it, so that they
             # can be recomputed.
             if (blame := staging.blames.get(completed.damaged)) is not None:
                 if unreadable := await blame(None):
-                    return self._unreadable(running.assignment, unreadable)
-                return self._failed(ErrorKind.NODE, completed.outcome.error.message)
-            return self._explain(running.assignment, completed.outcome.error)
+                    return self._failures.report_unreadable(running.assignment, unreadable)
+                return self._failures.fail(ErrorKind.NODE, completed.outcome.error.message)
+            return self._failures.explain(running.assignment, completed.outcome.error)
         if not assignment.final:
             for path in completed.opaque:  # unsynced, a power cut could truncate it unnoticed
                 await self._disk.sync(path)
-        staging.notes.add(completed.observed)
-        running.inline, running.has_files = completed.inline, completed.has_files
+        staging.dependencies.add(completed.observed)
+        running.inline = completed.inline
+        running.has_files = completed.has_files
         return completed.outcome
 
+    def _compute_memory_budget(self, assignment: Assignment) -> int:
+        """Return how many bytes of records a task may hold in memory before it spills to disk."""
+        memory = self._config.memory_bytes_max
+        # The node has more slots than it was configured with, so each task gets less memory.
+        if self._slots > self._config.slots:
+            memory = min(memory, self._config.memory_bytes_shared // self._slots)
+        if assignment.memory_bytes:
+            memory = min(memory, assignment.memory_bytes // RECORDS_SHARE)
+        return memory
+
     def _client_for(self, assignment: Assignment) -> str:
+        """Return the client string with which code in the task can reach this cluster."""
         if assignment.resources.is_run and not self._client:
             return self._services.client_of_run()
         return self._client
@@ -619,24 +656,30 @@ class Runner:
             if response.is_draining and not running.is_waiting:
                 # A task that lends its slot keeps its process. Without a limit, such processes
                 # would pile up while the calls are slow.
-                lenders = sum(one.is_waiting for one in self._running.values())
+                lenders = sum(other.is_waiting for other in self._running.values())
                 if lenders < DRAINING_PER_SLOT * self._slots:
                     self._lend(running, (running.assignment.job,))
             return encode(await self._services.calls(running.assignment, response))
         if isinstance(response, InputsWanted):
             return encode(await self._fetch_more(running, staging))
         if isinstance(response, ExtentWanted):
-            return encode(await self._extent(running, staging, response))
+            return encode(await self._wait_for_extent(running, staging, response))
+        return encode(await self._read_side_result(running, staging, response.key))
+
+    async def _read_side_result(
+        self, running: Running, staging: Staging, key: str
+    ) -> SideResultFound:
+        """Read a side result for a worker, and record that the task's outputs depend on it."""
         try:
-            records = await self._services.side_result(running.assignment, response.key)
+            records = await self._services.side_result(running.assignment, key)
             found = SideResultFound(records)
         except Exception as error:  # any error of coordination or storage
-            found = SideResultFound(None, f"cannot read the side result {response.key!r}: {error}")
-        is_in_key = response.key.startswith(MARK)  # the task's key covers it, so no stamp does
-        if not is_in_key and len(staging.notes.side_results.by_url) <= SIDE_RESULTS_MAX:
+            found = SideResultFound(None, f"cannot read the side result {key!r}: {error}")
+        is_in_key = key.startswith(MARK)  # the task's key covers it, so no stamp does
+        if not is_in_key and len(staging.dependencies.side_results.by_url) <= SIDE_RESULTS_MAX:
             version = "" if found.error else hash_of(found.records)
-            staging.notes.side_results.note(response.key, version)
-        return encode(found)
+            staging.dependencies.side_results.note(key, version)
+        return found
 
     def set_throttled(self, assignment: Assignment, *, is_throttled: bool) -> None:
         """Record whether an attempt has given up its slots while it waits for its call limits."""
@@ -651,11 +694,14 @@ class Runner:
         running.counted_at = asyncio.get_running_loop().time()
 
     def _lend(self, running: Running, jobs: tuple[str, ...]) -> None:
+        """Let other jobs use an attempt's slots while it waits for `jobs`; none ends the loan."""
         self._count_busy_time(running)
         running.is_waiting = bool(jobs)
         self._services.lend(running.assignment, jobs)
 
-    async def _extent(self, running: Running, staging: Staging, wanted: ExtentWanted) -> Extent:
+    async def _wait_for_extent(
+        self, running: Running, staging: Staging, wanted: ExtentWanted
+    ) -> Extent:
         """Wait for bytes of a stream, and return their location on disk.
 
         Raises _InputsUnavailable and OSError.
@@ -664,7 +710,9 @@ class Runner:
             return await staging.downloads.extent(wanted)
         except SourceFailed as failed:
             unreadable = await staging.blames[wanted.stream](failed.error)
-            raise _InputsUnavailable(self._unreadable(running.assignment, unreadable)) from None
+            raise _InputsUnavailable(
+                self._failures.report_unreadable(running.assignment, unreadable)
+            ) from None
 
     async def _fetch_more(self, running: Running, staging: Staging) -> InputsArrived:
         """Wait for more of the attempt's inputs, and stage them. Raises _InputsUnavailable."""
@@ -672,7 +720,8 @@ class Runner:
         more = await self._services.more_inputs(before)
         if more.must_yield:
             raise _InputsUnavailable(YIELDED)
-        known, labels = before.inputs, tuple(one.label for one in more.inputs)
+        known = before.inputs
+        labels = tuple(given.label for given in more.inputs)
         running.assignment = msgspec.structs.replace(
             before, inputs=(*known, *more.inputs), missing=more.missing
         )
@@ -684,60 +733,22 @@ class Runner:
     ) -> list[LocalInput]:
         """Bring inputs of an attempt to this node. Raises _InputsUnavailable and SpoolFull."""
         staged = await self._stager.inputs(inputs, staging, first)
-        here = [one for one in staged if isinstance(one, LocalInput)]
-        if len(here) < len(staged):
-            missing = (one for one in staged if isinstance(one, Unreadable))
-            raise _InputsUnavailable(self._unreadable(assignment, missing))
-        return list(map(_as_stored, here)) if assignment.reads_job_inputs else here
+        local_inputs = [item for item in staged if isinstance(item, LocalInput)]
+        if len(local_inputs) < len(staged):
+            missing = (item for item in staged if isinstance(item, Unreadable))
+            raise _InputsUnavailable(self._failures.report_unreadable(assignment, missing))
+        return (
+            list(map(_mark_as_stored, local_inputs))
+            if assignment.reads_job_inputs
+            else local_inputs
+        )
 
-    def _with_log(self, running: Running, outcome: Outcome) -> Outcome:
+    def _attach_log(self, running: Running, outcome: Outcome) -> Outcome:
         if isinstance(outcome, InputsLost):
             return outcome
         return msgspec.structs.replace(outcome, log=running.printed.take(last=True))
 
-    def _explain(self, assignment: Assignment, error: TaskError) -> Outcome:
-        """Convert a task's error to an outcome that names the node and the input at fault.
-
-        Returns InputsLost instead if recomputing the input may cure the error.
-        """
-        given = [one for one in assignment.inputs if one.producer < 0 and one.urls]
-        if not error.input and len(given) == len(assignment.inputs) == 1:
-            error = msgspec.structs.replace(error, input=given[0].urls[0])
-        bad = [one for one in assignment.inputs if error.input in one.urls]
-        if error.kind is ErrorKind.INPUT:
-            # An output with a digest has passed its checksum, so recomputing it would not help. An
-            # output without a digest may have been damaged after it was written.
-            unchecked = (one for one in bad if one.producer >= 0 and not one.digest)
-            producers = tuple(sorted({one.producer for one in unchecked}))
-            if producers:
-                return InputsLost(producers)
-        origin = bad[0].described if bad else ""
-        if bad and bad[0].split and error.origin:  # the worker has named the rows
-            origin += f", {error.origin}"
-        return Failed(msgspec.structs.replace(error, node=self._name, origin=origin))
-
-    def _unreadable(self, assignment: Assignment, unreadable: Iterable[Unreadable]) -> Outcome:
-        """Return the outcome of an attempt whose inputs cannot be read.
-
-        Outputs of other tasks are reported as lost, because they can be recomputed. A job input
-        that does not exist is the user's error. A job input that is only unreachable counts as a
-        failure of the node, which is retried for longer.
-        """
-        every = list(unreadable)
-        missing = [one for one in every if not one.bundle]
-        for one in missing:
-            if one.input.producer < 0:
-                url = one.input.urls[0] if one.input.urls else ""
-                kind = ErrorKind.INPUT if one.is_gone else ErrorKind.NODE
-                error = TaskError(kind, str(one), input=url, is_transient=not one.is_gone)
-                return self._explain(assignment, error)
-        producers = sorted({one.input.producer for one in missing})
-        gone = {one.input.producer for one in missing if one.is_gone}
-        unreached = tuple(one for one in producers if one not in gone)
-        bundles = tuple(one.bundle for one in every if one.bundle)
-        return InputsLost(tuple(producers), unreached, bundles)
-
-    async def _pack(self, assignment: Assignment) -> str:
+    async def _fetch_pack(self, assignment: Assignment) -> str:
         """Return the local path of the job pack, fetching the pack if necessary."""
         pack = self._packs.setdefault((assignment.job, assignment.pack), _Pack())
         async with pack.lock:
@@ -754,7 +765,7 @@ class Runner:
             return pack.path
 
     def _begin(self, number: int, assignment: Assignment) -> Running:
-        self._left[assignment.job] = None
+        self._jobs_with_files[assignment.job] = None
         config = self._config
         printed = PrintBuffer(
             config.log_lines_max, config.log_lines_told, config.log_line_characters_told
@@ -764,14 +775,11 @@ class Runner:
         self._running[number] = running
         return running
 
-    def _failed(self, kind: ErrorKind, message: str) -> Failed:
-        return Failed(TaskError(kind, message, node=self._name))
-
     def _discard(self, directories: list[str]) -> None:
         """Queue directories for removal in the background."""
         if directories:
             self._garbage += directories
-            self._garbage_came.set()
+            self._has_garbage.set()
 
     async def _remove(self, *directories: str) -> None:
         """Remove one tree at a time, since concurrent removals in the same tree may fail."""
@@ -780,8 +788,8 @@ class Runner:
 
     async def _collect_garbage(self) -> None:
         while True:
-            await self._garbage_came.wait()
-            self._garbage_came.clear()
+            await self._has_garbage.wait()
+            self._has_garbage.clear()
             while self._garbage:
                 directory = self._garbage.pop()
                 try:

@@ -29,7 +29,7 @@ LINE_CHARACTERS = 40
 
 
 class PrintBuffer:
-    """Collects the output of a task.
+    """Collects the lines that a task prints, and masks the secrets in them.
 
     Arguments:
         lines_max: How many of the last lines are kept.
@@ -51,7 +51,7 @@ class PrintBuffer:
         *lines, rest = (self._rest + data).split(b"\n")
         self._rest = rest[: self._bytes_max]
         self._new += len(lines)
-        self._last.extend(map(self._text, lines[-(self._last.maxlen or 0) :]))
+        self._last.extend(map(self._decode_line, lines[-(self._last.maxlen or 0) :]))
 
     def take(self, *, last: bool = False) -> tuple[str, ...]:
         """Return the lines printed since the last call. `last` includes an unfinished line.
@@ -60,29 +60,29 @@ class PrintBuffer:
         """
         if last and self._rest:
             self.write(b"\n")
-        new, self._new = self._new, 0
+        new = self._new
+        self._new = 0
         if not new:
             return ()
         latest = list(islice(reversed(self._last), new))
         totals = accumulate(max(1, len(line) // LINE_CHARACTERS) for line in latest)
-        lines = latest[: max(1, sum(total <= self._taken_max for total in totals))][::-1]
+        fitting = sum(total <= self._taken_max for total in totals)
+        lines = latest[: max(1, fitting)][::-1]
         left_out = new - len(lines)
-        return (
-            (f"({left_out} more lines of output omitted here)", *lines)
-            if left_out
-            else tuple(lines)
-        )
+        if left_out:
+            lines.insert(0, f"({left_out} more lines of output omitted here)")
+        return tuple(lines)
 
     def tail(self) -> str:
         """Return the last printed lines, including those that `take` has returned."""
-        unfinished = [self._text(self._rest)] if self._rest else []
+        unfinished = [self._decode_line(self._rest)] if self._rest else []
         return "\n".join([*self._last, *unfinished])
 
     @property
     def _bytes_max(self) -> int:
         return 4 * self._characters_max
 
-    def _text(self, line: bytes) -> str:
+    def _decode_line(self, line: bytes) -> str:
         line = self.mask.apply(line[: self._bytes_max])
         text = line.decode(errors="backslashreplace").removesuffix("\r")
         return text if len(text) <= self._characters_max else f"{text[: self._characters_max]}..."
@@ -139,13 +139,14 @@ class Running:
         self.records_in = progress.records_in
         self.records_out = progress.records_out
         self.counters = progress.counters
-        self.measured(progress.timing)
+        self.record_timing(progress.timing)
 
-    def measured(self, in_worker: Timing | None) -> None:
+    def record_timing(self, in_worker: Timing | None) -> None:
+        """Combine the timing that the worker has reported with the node's own phases."""
         if in_worker is not None:
             self.timing = with_node(in_worker, self.stopwatch.timing())
 
-    def timed(self, outcome: Outcome) -> Outcome:
+    def attach_timing(self, outcome: Outcome) -> Outcome:
         """Return the outcome with this attempt's timing, replacing that of a restored task."""
         if isinstance(outcome, InputsLost):
             return outcome

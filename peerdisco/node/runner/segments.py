@@ -60,14 +60,15 @@ METHOD = "segments/read"
 CHECK_METHOD = "segments/check"
 PLACE_METHOD = "segments/place"
 """Returns the `FileRange` of a segment, for a mover. Releases before 0.5.0 lack it."""
-CHECKING, INTACT = b".", b"+"
+CHECKING = b"."
+INTACT = b"+"
 
 SIZE_BYTES = 8
 MISSING = (1 << 64) - 1
 
 
 class SegmentRead(Message, frozen=True, array_like=True):
-    """Requests a segment.
+    """A request to read or verify one segment, which is an intermediate output of a task.
 
     Attributes:
         offset: The first byte to send, to resume after a broken connection.
@@ -84,7 +85,7 @@ class SegmentMissing(OSError):
 
 
 class LocalSegments:
-    """This node's segments, and their indexes."""
+    """Reads, verifies and serves the intermediate outputs on this node."""
 
     def __init__(self, disk: Disk) -> None:
         self._disk = disk
@@ -141,10 +142,10 @@ class LocalSegments:
                 self._pages[digest] = Pages(index)
             return IndexPart(0, index).between(first, last)
         wanted = pages.covering(first, last)
-        place = wanted.start * PAGE_BYTES, len(wanted) * PAGE_BYTES
-        if (
-            part := pages.checked(wanted, await self._read(f"{directory}/{INDEX}", *place))
-        ) is None:
+        start = wanted.start * PAGE_BYTES
+        data = await self._read(f"{directory}/{INDEX}", start, len(wanted) * PAGE_BYTES)
+        part = pages.checked(wanted, data)
+        if part is None:
             raise SegmentMissing("its index is damaged")
         return part.between(first, last)
 
@@ -160,7 +161,8 @@ class LocalSegments:
             if not 0 <= int(name) < count_of(index):
                 raise SegmentMissing("it is not in its index")
             return f"{directory}/{DATA}", entry_at(index, int(name))
-        if (checked := self._checked.use(path)) is not None and checked[1].checksum:
+        checked = self._checked.use(path)
+        if checked is not None and checked[1].checksum:
             return f"{directory}/{DATA}", checked[1]
         return path, IndexEntry(0, 0, await self._size(path), 0, b"")
 
@@ -187,20 +189,21 @@ class LocalSegments:
 
     async def _serve_read(self, _peer: str, body: bytes) -> AsyncIterator[bytes]:
         try:
-            request = _request(body)
+            request = _decode_request(body)
             file, entry = await self._locate(request.path, request.digest)
         except SegmentMissing:
             yield MISSING.to_bytes(SIZE_BYTES, "big")
             return
         yield entry.size.to_bytes(SIZE_BYTES, "big")
-        start, end = entry.offset + request.offset, entry.offset + entry.size
+        start = entry.offset + request.offset
+        end = entry.offset + entry.size
         async with aclosing(read_file(self._disk, file, start, end)) as pieces:
             async for piece in pieces:
                 yield piece
 
     async def _serve_place(self, _peer: str, body: bytes) -> bytes:
         with suppress(SegmentMissing):
-            request = _request(body)
+            request = _decode_request(body)
             file, entry = await self._locate(request.path, request.digest)
             if entry.checksum:  # movers serve only the files of outputs with an index
                 return encode((file, entry.offset, entry.size))
@@ -210,7 +213,7 @@ class LocalSegments:
         yield CHECKING
         path = ""
         with suppress(SegmentMissing):
-            request = _request(body)
+            request = _decode_request(body)
             path = request.path
             file, entry = await self._locate(path, request.digest)
             found = await self._size(file), entry
@@ -224,7 +227,7 @@ class LocalSegments:
         self._checked.pop(path, None)
 
 
-def _request(body: bytes) -> SegmentRead:
+def _decode_request(body: bytes) -> SegmentRead:
     with suppress(BadMessage):
         request = decode(body, SegmentRead)
         if is_segment_path(request.path) and request.offset >= 0:
@@ -245,7 +248,7 @@ async def place_of(rpc: Peers, node: str, path: str) -> FileRange | None:
 
 
 class SegmentFetcher:
-    """Reads single segments of any node."""
+    """Reads or verifies one intermediate output at a time, on any node."""
 
     def __init__(self, rpc: Peers, config: ExecutionConfig) -> None:
         self._rpc = rpc
@@ -260,7 +263,8 @@ class SegmentFetcher:
             async with aclosing(self.stream(node, request)) as pieces:
                 await anext(pieces)
             return
-        last, timeout = b"", self._config.fetch_timeout_s
+        last = b""
+        timeout = self._config.fetch_timeout_s
         async with self._rpc.fetch(
             node, CHECK_METHOD, encode(request), timeout=timeout
         ) as response:
@@ -292,13 +296,16 @@ class SegmentFetcher:
 
         Raises OSError, also when the response breaks off.
         """
-        head, position, timeout = b"", request.offset, self._config.fetch_timeout_s
+        head = b""
+        position = request.offset
+        timeout = self._config.fetch_timeout_s
         async with self._rpc.fetch(node, METHOD, encode(request), timeout=timeout) as pieces:
             async for piece in pieces:
                 data = piece
                 if len(head) < SIZE_BYTES:
                     missing = SIZE_BYTES - len(head)
-                    head, data = head + piece[:missing], piece[missing:]
+                    head += piece[:missing]
+                    data = piece[missing:]
                     if int.from_bytes(head, "big") == MISSING:
                         raise SegmentMissing(GONE)
                     if len(head) < SIZE_BYTES:

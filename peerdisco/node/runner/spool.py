@@ -72,7 +72,7 @@ class Spool:
 
 
 class SpoolFile:
-    """A file being written.
+    """An open spool file. Its writes count towards the spool's size limit.
 
     Attributes:
         path: Relative to the data directory.

@@ -34,51 +34,56 @@ _PROGRAM_END = "End of the program's stacks\n"
 _Frames = tuple[tuple[str, str, str], ...]
 
 
-def shown_stacks(dump: bytes) -> str:
+def format_stacks(dump: bytes) -> str:
     """Format each thread's stack like a traceback, starting with the task's own thread.
 
     The stacks of calls with limits follow. Calls with identical stacks are shown once, with a
     count.
     """
-    text = _ESCAPE.sub(lambda one: chr(int(one[1] or one[2], 16)), dump.decode(errors="replace"))
+    text = _ESCAPE.sub(
+        lambda match: chr(int(match[1] or match[2], 16)), dump.decode(errors="replace")
+    )
     parts = _THREAD.split(text.partition(_PROGRAM_END)[0])  # a run shows only its program
     by_id = dict(zip(parts[1::2], parts[2::2], strict=True))  # both signals may have had an effect
-    awaiting, calls = _CALLS.split(parts[0]), Counter[_Frames]()
+    awaiting = _CALLS.split(parts[0])
+    calls = Counter[_Frames]()
     for count, part in zip(awaiting[1::2], awaiting[2::2], strict=True):
-        calls[_of_the_call(_FRAME.findall(part)[::-1])] += int(count)
+        calls[_select_call_frames(_FRAME.findall(part)[::-1])] += int(count)
     shown: list[str] = []
     for part in reversed(by_id.values()):  # the oldest thread comes last
         frames = _FRAME.findall(part)[::-1]
         if any(file.endswith(_LOOP_FILE) for file, _, _ in frames):
-            calls[_of_the_call(frames)] += 1
+            calls[_select_call_frames(frames)] += 1
         elif frames and frames[0][2] != "_await_stack_requests":
-            shown += _lines("\nAnother thread" if shown else "Stack", _of_the_job(frames))
+            shown += _format_stack(
+                "\nAnother thread" if shown else "Stack", _select_job_frames(frames)
+            )
     for stack, count in calls.most_common():
-        shown += _lines(f"\n{plural(count, 'call')}", stack) if stack else ()
+        shown += _format_stack(f"\n{plural(count, 'call')}", stack) if stack else ()
     return "\n".join(shown).lstrip()
 
 
-def _lines(title: str, frames: Iterable[tuple[str, str, str]]) -> list[str]:
-    lines = ('  File "{}", line {}, in {}'.format(*one) for one in frames)
+def _format_stack(title: str, frames: Iterable[tuple[str, str, str]]) -> list[str]:
+    lines = ('  File "{}", line {}, in {}'.format(*frame) for frame in frames)
     return [f"{title} (most recent call last):", *lines]
 
 
-def _of_the_call(frames: list[tuple[str, str, str]]) -> _Frames:
+def _select_call_frames(frames: list[tuple[str, str, str]]) -> _Frames:
     """Return the frames of the user's function, or () if this stack is not inside it."""
-    ours = [place for place, (file, _, _) in enumerate(frames) if file.endswith(_CALL_FILE)]
+    ours = [index for index, (file, _, _) in enumerate(frames) if file.endswith(_CALL_FILE)]
     inner = tuple(frames[ours[-1] + 1 :]) if ours else ()
     return () if inner and inner[0][0].endswith(_LOOP_FILE) else inner
 
 
-def _of_the_job(frames: list[tuple[str, str, str]]) -> list[tuple[str, str, str]]:
+def _select_job_frames(frames: list[tuple[str, str, str]]) -> list[tuple[str, str, str]]:
     """Drop the frames of Python's import system, and peerdisco's frames above the user's code."""
-    frames = [one for one in frames if not one[0].startswith("<frozen importlib")]
-    if starts := [place for place, (file, _, _) in enumerate(frames) if file.endswith(_RUN_FILE)]:
+    frames = [frame for frame in frames if not frame[0].startswith("<frozen importlib")]
+    if starts := [index for index, (file, _, _) in enumerate(frames) if file.endswith(_RUN_FILE)]:
         return frames[starts[-1] + 1 :] or frames
-    for place, (file, _, _) in enumerate(frames):
+    for index, (file, _, _) in enumerate(frames):
         if file.endswith(_TASK_FILE):
             # The functions of a dataset are called through DuckDB.
             ours = re.compile(re.escape(file.removesuffix(_TASK_FILE)) + "|.*-packages/duckdb/")
-            inner = (n for n in range(place, len(frames)) if not ours.match(frames[n][0]))
+            inner = (n for n in range(index, len(frames)) if not ours.match(frames[n][0]))
             return frames[next(inner, -OWN_FRAMES_MAX) :]
     return frames

@@ -41,7 +41,7 @@ from peerdisco.node.runner.shuffle.client import BundleUnknown, OutputsMissing, 
 from peerdisco.node.runner.shuffle.messages import OutputSelection
 from peerdisco.node.runner.shuffle.server import FindBundle, ShuffleServer
 from peerdisco.node.runner.spool import Spool, SpoolFile, SpoolFull
-from peerdisco.node.runner.stamps import FIXED, Notes, can_change
+from peerdisco.node.runner.stamps import FIXED, Dependencies, can_change
 from peerdisco.spec.bundle_messages import Bundle
 from peerdisco.spec.output_index import outputs_in
 from peerdisco.worker.messages import InputKind, LocalInput, Stream
@@ -89,13 +89,13 @@ class Staging:
     Attributes:
         streams: The streams that have not been announced to the worker yet.
         blames: By stream number, the function that finds the inputs that made the stream fail.
-        notes: What the attempt has read, for its stamp.
+        dependencies: What the attempt has read, for its stamp.
     """
 
     downloads: Downloads
     streams: list[Stream] = field(default_factory=list)
     blames: dict[int, Blame] = field(default_factory=dict)
-    notes: Notes = field(default_factory=Notes)
+    dependencies: Dependencies = field(default_factory=Dependencies)
 
     @property
     def spool(self) -> Spool:
@@ -106,12 +106,14 @@ class Staging:
         self.blames[stream.number] = blame
 
     def take_streams(self) -> tuple[Stream, ...]:
-        streams, self.streams = tuple(self.streams), []
+        """Return the streams that the worker does not know yet, and forget them."""
+        streams = tuple(self.streams)
+        self.streams = []
         return streams
 
 
 class Stager:
-    """Brings inputs and job packs to this node.
+    """Makes the inputs and the job pack of an attempt available on this node.
 
     Attributes:
         server: Serves the outputs on this node.
@@ -167,14 +169,14 @@ class Stager:
         staged: dict[int, LocalInput | Unreadable] = {}
         by_node: dict[str, list[int]] = {}
         batches: list[tuple[str, list[int]]] = []
-        here: list[int] = []
+        local_numbers: list[int] = []
         # Indexed outputs are grouped by node, so that one stream carries all outputs of a node. Raw
         # text and local files need no download, so they are staged without concurrency.
-        for number, one in enumerate(given):
-            if one.digest:
-                by_node.setdefault(split_segment_url(one.urls[0])[0], []).append(number)
-            elif all(prefix_of(url) in (RAW, FILE) for url in one.urls):
-                here.append(number)
+        for number, item in enumerate(given):
+            if item.digest:
+                by_node.setdefault(split_segment_url(item.urls[0])[0], []).append(number)
+            elif all(prefix_of(url) in (RAW, FILE) for url in item.urls):
+                local_numbers.append(number)
             else:
                 batches.append(("", [number]))
         staging.downloads.expect(len(by_node) + len(batches))
@@ -186,20 +188,21 @@ class Stager:
                 found = await self._stage_outputs(node, inputs, staging)
             else:
                 found = [await self._stage(given[n], staging, f"in-{first + n}") for n in numbers]
-            for number, one, local in zip(numbers, inputs, found, strict=True):
+            for number, item, local in zip(numbers, inputs, found, strict=True):
                 staged[number] = local
-                if (one.origin or one.name or one.split) and isinstance(local, LocalInput):
+                if (item.origin or item.name or item.split) and isinstance(local, LocalInput):
                     staged[number] = replace(
-                        local, origin=one.origin, name=one.name, split=one.split
+                        local, origin=item.origin, name=item.name, split=item.split
                     )
 
-        await stage(("", here))
+        await stage(("", local_numbers))
         await each([*by_node.items(), *batches], stage, self._config.fetches_max)
         return [staged[number] for number in range(len(given))]
 
     async def bundles(self, assignment: Assignment, staging: Staging) -> list[Unreadable]:
         """Open a stream for each of an attempt's bundles, and return the unreadable inputs."""
-        if (bundled := assignment.bundled) is None:
+        bundled = assignment.bundled
+        if bundled is None:
             return []
         bundles = decode(bundled.bundles, tuple[Bundle, ...])
         staging.downloads.expect(len(bundles))
@@ -207,7 +210,7 @@ class Stager:
 
         async def stage(bundle: Bundle) -> None:
             selection = OutputSelection(
-                (), assignment.job, assignment.stage, bundle.id, bundled.labels
+                job=assignment.job, stage=assignment.stage, bundle=bundle.id, labels=bundled.labels
             )
             blame = partial(self._blame_bundle, bundle, selection)
             try:
@@ -219,15 +222,16 @@ class Stager:
             staging.add(replace(stream, table=table, home=home), blame)
 
         # Start each task at a different node, or all tasks would queue at the same nodes.
-        turn = assignment.task % max(1, len(bundles))
-        await each([*bundles[turn:], *bundles[:turn]], stage, self._config.fetches_max)
+        first = assignment.task % max(1, len(bundles))
+        await each([*bundles[first:], *bundles[:first]], stage, self._config.fetches_max)
         return unreadable
 
     async def _blame_bundle(
         self, bundle: Bundle, selection: OutputSelection, error: Exception | None
     ) -> list[Unreadable]:
         cause = await self.shuffle.diagnose(bundle.node, selection, error)
-        urls, reasons = (segment_url(bundle.node, ""),), (str(cause),)
+        urls = (segment_url(bundle.node, ""),)
+        reasons = (str(cause),)
         if isinstance(cause, OutputsMissing):
             return [Unreadable(Input(urls, producer=task), reasons) for task in cause.lost]
         if isinstance(cause, LookupError):
@@ -239,19 +243,22 @@ class Stager:
         self, node: str, inputs: Sequence[Input], staging: Staging
     ) -> Sequence[LocalInput | Unreadable]:
         """Open one node's indexed outputs as a stream. If any is unreadable, none is opened."""
-        outputs = tuple((split_segment_url(one.urls[0])[1], one.digest) for one in inputs)
+        outputs = tuple((split_segment_url(given.urls[0])[1], given.digest) for given in inputs)
         blame = partial(self._blame_outputs, node, OutputSelection(outputs), inputs)
         try:
             table, stream = await self.shuffle.open(
                 node, OutputSelection(outputs), staging.downloads
             )
         except OSError as error:
-            found = {one.input: one for one in await blame(error)}
-            return [found.get(one) or LocalInput(one.urls[0], InputKind.RECORDS) for one in inputs]
+            found = {failure.input: failure for failure in await blame(error)}
+            return [
+                found.get(given) or LocalInput(given.urls[0], InputKind.RECORDS) for given in inputs
+            ]
         staging.add(stream, blame)
-        staged, offset = [], 0
-        for one, (*_, size, checksum) in zip(inputs, outputs_in(table), strict=True):
-            url = one.urls[0]
+        staged = []
+        offset = 0
+        for given, (*_, size, checksum) in zip(inputs, outputs_in(table), strict=True):
+            url = given.urls[0]
             local = LocalInput(url, InputKind.RECORDS, url, size=size, checksum=checksum)
             staged.append(replace(local, stream=stream.number, offset=offset))
             offset += size
@@ -270,56 +277,59 @@ class Stager:
             return [Unreadable(inputs[number], reasons) for number in cause.lost]
         if isinstance(cause, LookupError):
             return []
-        return [Unreadable(one, reasons, is_gone=False) for one in inputs]
+        return [Unreadable(given, reasons, is_gone=False) for given in inputs]
 
-    async def _stage(self, one: Input, staging: Staging, name: str) -> LocalInput | Unreadable:
+    async def _stage(self, given: Input, staging: Staging, name: str) -> LocalInput | Unreadable:
         """Try the replicas of an input in turn, and return the first that can be opened."""
-        reasons, is_gone = [], True
-        for url in nearest_first(one.urls, self._me):
+        reasons = []
+        is_gone = True
+        for url in sort_nearest_first(given.urls, self._me):
             try:
-                local = await self._open(url, one, staging, name)
+                local = await self._open(url, given, staging, name)
             except SpoolFull:
                 raise
             except Exception as error:  # any error of a source; the next replica may work
-                why = why_unreadable(error)
-                reasons.append(f"{_scheme(url)}: {why}" if why else type(error).__name__)
+                reason = why_unreadable(error)
+                reasons.append(f"{_scheme(url)}: {reason}" if reason else type(error).__name__)
                 # The input is gone only if every replica is. An unreachable replica may come back.
                 is_gone = is_gone and isinstance(error, GONE)
             else:
-                if url.startswith(FIXED) and can_change(one):  # a mirror of this URL can change
-                    staging.notes.versions.note(url, url)
+                if url.startswith(FIXED) and can_change(given):  # a mirror of this URL can change
+                    staging.dependencies.versions.note(url, url)
                 return local
-        return Unreadable(one, tuple(reasons) or ("it has no replica",), is_gone)
+        return Unreadable(given, tuple(reasons) or ("it has no replica",), is_gone)
 
-    async def _open(self, url: str, one: Input, staging: Staging, name: str) -> LocalInput:
-        prefix, spool = prefix_of(url), staging.spool
+    async def _open(self, url: str, given: Input, staging: Staging, name: str) -> LocalInput:
+        """Open one replica of an input. `name` names the spool file, if a copy is needed."""
+        prefix = prefix_of(url)
+        spool = staging.spool
         if prefix == RAW:
             return LocalInput(url, InputKind.TEXT, text=raw_text(url))
         if prefix == FILE:
-            others = [other for other in one.urls if prefix_of(other) == FILE and other != url]
+            others = [other for other in given.urls if prefix_of(other) == FILE and other != url]
             replicas = tuple(map(_file_path, others))
             return LocalInput(
-                url, InputKind.LINES, _file_path(url), size=one.size, replicas=replicas
+                url, InputKind.LINES, _file_path(url), size=given.size, replicas=replicas
             )
         if prefix == BLOB:
             if (path := await self._blobs.local_path(blob_id(url))) is not None:
-                return LocalInput(url, InputKind.LINES, path, size=one.size)
+                return LocalInput(url, InputKind.LINES, path, size=given.size)
             opened = await open_blob(self._blobs, blob_id(url), staging.downloads, name)
-            return _remote(url, one, opened, staging)
+            return _describe_remote_input(url, given, opened, staging)
         if prefix == SEGMENT:
-            path = await self._segment(url, spool, name)
-            return LocalInput(url, InputKind.RECORDS, path, size=one.size)
+            path = await self._fetch_segment(url, spool, name)
+            return LocalInput(url, InputKind.RECORDS, path, size=given.size)
         if prefix in WEB:
-            note = partial(staging.notes.versions.note, url)
+            on_version = partial(staging.dependencies.versions.note, url)
             opened = await open_document(
-                url, one, staging.downloads, name, self._config, note, self.shuffle.movers
+                url, given, staging.downloads, name, self._config, on_version, self.shuffle.movers
             )
-            return _remote(url, one, opened, staging)
+            return _describe_remote_input(url, given, opened, staging)
         if "://" in url:
-            return LocalInput(url, InputKind.LINES, size=one.size)
+            return LocalInput(url, InputKind.LINES, size=given.size)
         raise ValueError("unsupported URL scheme for an input")
 
-    async def _segment(self, url: str, spool: Spool, name: str) -> str:
+    async def _fetch_segment(self, url: str, spool: Spool, name: str) -> str:
         node, path = split_segment_url(url)
         if node != self._me:
             return await self._segments.fetch(node, path, spool, name)
@@ -334,22 +344,24 @@ def why_unreadable(error: Exception) -> str:
     return f"no node has {error}" if isinstance(error, NoSuchBlob) else str(error)
 
 
-def nearest_first(urls: tuple[str, ...], me: str = "") -> list[str]:
+def sort_nearest_first(urls: tuple[str, ...], me: str = "") -> list[str]:
     """Sort URLs so that local segments come first, and URLs that only workers can open last."""
     ours = segment_url(me, "")
     return sorted(urls, key=lambda url: (not url.startswith(ours), prefix_of(url) not in STAGED))
 
 
-def _remote(url: str, one: Input, opened: Stream | SpoolFile, staging: Staging) -> LocalInput:
+def _describe_remote_input(
+    url: str, given: Input, opened: Stream | SpoolFile, staging: Staging
+) -> LocalInput:
     """Describe an input of the job that was opened as a stream or copied to the spool."""
     if not isinstance(opened, Stream):
         # A blob gets the same size as on a node that has a replica.
-        size = one.size if prefix_of(url) == BLOB else opened.size
+        size = given.size if prefix_of(url) == BLOB else opened.size
         return LocalInput(url, InputKind.LINES, opened.path, size=size)
 
     async def blame(error: Exception | None) -> list[Unreadable]:
         reasons = (f"{_scheme(url)}: {error}",)
-        return [Unreadable(one, reasons, isinstance(error, GONE))] if error else []
+        return [Unreadable(given, reasons, isinstance(error, GONE))] if error else []
 
     staging.add(opened, blame)
     path = f"{url} {opened.number}"  # a task may have a URL twice

@@ -31,7 +31,7 @@ MANY_SIDE_RESULTS = f"they get more than {SIDE_RESULTS_MAX} side results"
 
 
 class Stamp(Message, frozen=True, array_like=True):
-    """The contents of `Finished.stamp`.
+    """What a finished task's outputs depend on. It is stored, encoded, in `Finished.stamp`.
 
     Attributes:
         inputs: A hash of the versions of the inputs that can change; UNKNOWN if one has none.
@@ -59,12 +59,12 @@ class Stamp(Message, frozen=True, array_like=True):
         """Decode a stamp. Raises BadMessage."""
         return decode(data, cls) if data else cls()
 
-    def encoded(self) -> bytes:
+    def encode(self) -> bytes:
         """Encode the stamp. An empty stamp, which most tasks have, takes no bytes."""
         return b"" if self == Stamp() else encode(self)
 
     @property
-    def never_holds(self) -> str:
+    def reuse_obstacle(self) -> str:
         """The reason why no other job can reuse these outputs, or an empty string if one can."""
         if self.inputs == UNKNOWN:
             return NO_VERSION
@@ -76,7 +76,7 @@ class Stamp(Message, frozen=True, array_like=True):
 
 
 @dataclass(slots=True)
-class Notes:
+class Dependencies:
     """The dependencies of an attempt that the node and the worker have observed so far."""
 
     versions: InputVersions = field(default_factory=InputVersions)
@@ -88,35 +88,38 @@ class Notes:
         for url, version in observed.versions.items():
             self.versions.note(url, version)
 
-    def stamp(self, assignment: Assignment, node: str, warnings: tuple[str, ...]) -> Stamp:
-        """The stamp of an attempt that has finished."""
+    def make_stamp(self, assignment: Assignment, node: str, warnings: tuple[str, ...]) -> Stamp:
+        """Return the stamp that records these dependencies, once the attempt has finished."""
         known = facts_of(assignment, node) if self.observed.asked else {}
         return Stamp(
-            hash_of_versions(assignment.inputs, self.versions),
-            tuple((name, known[name]) for name in self.observed.asked),
-            assignment.task if self.observed.ran_program else None,
-            tuple(self.side_results.by_url.items()),
-            self.observed.output,
+            inputs=hash_of_versions(assignment.inputs, self.versions),
+            asked=tuple((name, known[name]) for name in self.observed.asked),
+            task_number=assignment.task if self.observed.ran_program else None,
+            side_results=tuple(self.side_results.by_url.items()),
+            output=self.observed.output,
             partitioned_into=self.observed.partitioned_into,
             warnings=warnings[:WARNINGS_MAX],
         )
 
 
 def facts_of(assignment: Assignment, node: str) -> dict[str, str]:
-    """The attributes of `Task` that a task's key does not cover; see `Observed.asked`."""
+    """Return the values of the `Task` attributes that a task's cache key does not cover.
+
+    Outputs depend on such a value only if the task has read it; see `Observed.asked`.
+    """
     return {
         "jobname": assignment.job,
         "host": node,
         "stage": assignment.stage_name,
         "taskid": str(assignment.task),
         "attempt": str(assignment.attempt),
-        "inputs": hash_of([one.origin for one in assignment.inputs]),
+        "inputs": hash_of([given.origin for given in assignment.inputs]),
     }
 
 
-def can_change(one: Input) -> bool:
+def can_change(given: Input) -> bool:
     """Whether an input's content can change while its task's key stays the same."""
-    return not one.digest and not all(url.startswith(FIXED) for url in one.urls)
+    return not given.digest and not all(url.startswith(FIXED) for url in given.urls)
 
 
 def hash_of_versions(inputs: Sequence[Input], versions: InputVersions) -> str:
@@ -126,7 +129,8 @@ def hash_of_versions(inputs: Sequence[Input], versions: InputVersions) -> str:
     """
     read = versions.by_url
     found = [
-        [(url, read[url]) for url in one.urls if url in read] for one in filter(can_change, inputs)
+        [(url, read[url]) for url in given.urls if url in read]
+        for given in filter(can_change, inputs)
     ]
     if not all(mirrors and all(version for _, version in mirrors) for mirrors in found):
         return UNKNOWN

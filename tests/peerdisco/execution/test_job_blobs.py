@@ -51,7 +51,7 @@ class Node:
             yield reader
 
     def held(self, *contents, job="job"):
-        return self.copies.held(job, [*map(url_of, contents)])
+        return self.copies.hold(job, [*map(url_of, contents)])
 
     async def read(self, *contents, job="job"):
         async with self.held(*contents, job=job) as paths:
@@ -110,9 +110,9 @@ async def test_a_failed_fetch_leaves_nothing_and_is_repeated(node):
 async def test_a_missing_blob_is_an_error_until_the_node_has_a_replica(node):
     url = url_of(b"late")
     with pytest.raises(LookupError):
-        await node.copies.held("job", [url]).__aenter__()
+        await node.copies.hold("job", [url]).__aenter__()
     await node.blobs.put_bytes(b"late")
-    async with node.copies.held("job", [url]) as paths:
+    async with node.copies.hold("job", [url]) as paths:
         assert {url: await node.blobs.local_path(blob_id(url))} == paths
 
 

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from peerdisco import per_process
 from peerdisco.messages import GPU, Failed, Resources
 from peerdisco.node.runner.config import ExecutionConfig
-from peerdisco.node.runner.persistent import Hold
+from peerdisco.node.runner.persistent import Allocation
 from peerdisco.node.runner.pool import WorkerPool
 from tests.peerdisco.execution.conftest import (
     alive,
@@ -120,5 +120,5 @@ async def test_a_node_keeps_a_limited_number_of_idle_ones(machine, run):
 
 
 def test_stages_that_reserve_the_same_share_no_process_if_their_memory_limits_differ():
-    limited = Hold("job", 0, Resources(), (), memory_limit=1 << 30)
-    assert not limited.is_like(Hold("job", 1, Resources(), ()))
+    limited = Allocation("job", 0, Resources(), (), memory_limit=1 << 30)
+    assert not limited.is_like(Allocation("job", 1, Resources(), ()))

@@ -64,7 +64,7 @@ class ShuffleClient:
         self._me = me
         self._rpc = rpc
         self.movers = rpc.movers
-        self._own = own
+        self._local_server = own
         self._config = config
 
     async def open(
@@ -75,15 +75,16 @@ class ShuffleClient:
         Raises OSError. Pass the error to `diagnose` to find its cause.
         """
         if node == self._me:
-            selected = await self._own.select(selection)
-            head = _checked(selected.head())
+            selected = await self._local_server.select(selection)
+            head = _require_available(selected.head())
             return head.table, downloads.local(selected.extents)
 
         async def begin() -> tuple[bytes, Stream]:
-            size, bulk_bytes = downloads.window_bytes, self.movers.bytes_min
+            size = downloads.window_bytes
+            bulk_bytes = self.movers.bytes_min
             request = ReadRequest(selection, 0, size, is_first=True, bulk_bytes=bulk_bytes)
             pieces = self._exchange(node, READ_METHOD, request, downloads.turns)
-            head = await _head(pieces)
+            head = await _read_head(pieces)
             if not head.extents:
                 return head.table, await downloads.add(head.size, read, begun=pieces)
             async for _ in pieces:  # read to the end, so that the connection can be reused
@@ -105,7 +106,7 @@ class ShuffleClient:
         """Yield a range of a selection's stream, unchecked. Raises OSError."""
         request = ReadRequest(selection, offset, size)
         async with aclosing(self._exchange(node, READ_METHOD, request, turns)) as pieces:
-            await _head(pieces)
+            await _read_head(pieces)
             async for piece in pieces:
                 yield piece
 
@@ -117,6 +118,7 @@ class ShuffleClient:
         OutputsMissing means that tasks must run again. LookupError means that the outputs are
         intact, and only the copy that was read was damaged.
         """
+        # These errors name their cause already, or the node could not answer another request.
         if isinstance(
             error, TimeoutError | ConnectionRefusedError | BundleUnknown | OutputsMissing
         ):
@@ -124,7 +126,7 @@ class ShuffleClient:
         request = ReadRequest(selection, verifies=True, was_damaged=error is None)
         try:
             async with aclosing(self._exchange(node, READ_METHOD, request)) as pieces:
-                await _head(pieces)
+                await _read_head(pieces)
         except OSError as found:
             return found
         return error or LookupError("a copy of intact outputs was damaged")
@@ -140,7 +142,8 @@ class ShuffleClient:
         Raises OutputsMissing if the index is missing or damaged, and OSError for other failures.
         """
         timeout = self._config.fetch_timeout_s
-        if not (index := await self._rpc.call(node, INDEX_METHOD, encode(member), timeout=timeout)):
+        index = await self._rpc.call(node, INDEX_METHOD, encode(member), timeout=timeout)
+        if not index:
             raise OutputsMissing([member.task])
         return index
 
@@ -153,7 +156,8 @@ class ShuffleClient:
         size: int,
         file: FileWriter,
     ) -> AsyncGenerator[int, None]:
-        if not (ranges := ranges_in(extents, offset, offset + size)):
+        ranges = ranges_in(extents, offset, offset + size)
+        if not ranges:
             return
         async with turns, aclosing(self.movers.copy(node, ranges, file)) as sizes:
             async for moved in sizes:
@@ -173,7 +177,7 @@ class ShuffleClient:
             turns or asyncio.Semaphore(),
             self._rpc.fetch(node, method, encode(request), timeout=timeout) as pieces,
         ):
-            message, rest = await _unframed(pieces)
+            message, rest = await _read_frame(pieces)
             yield message
             yield rest
             async for piece in pieces:
@@ -182,18 +186,18 @@ class ShuffleClient:
 
 def decode_summed(data: bytes) -> Summed:
     """Decode the result of `ShuffleClient.sum`. Raises ConnectionError."""
-    return _decoded(data, Summed)
+    return _decode_response(data, Summed)
 
 
-async def _head(pieces: AsyncGenerator[bytes, None]) -> Head:
+async def _read_head(pieces: AsyncGenerator[bytes, None]) -> Head:
     try:
-        return _checked(_decoded(await anext(pieces), Head))
+        return _require_available(_decode_response(await anext(pieces), Head))
     except OSError:
         await pieces.aclose()
         raise
 
 
-def _checked(head: Head) -> Head:
+def _require_available(head: Head) -> Head:
     if head.lost:
         raise OutputsMissing(head.lost)
     if head.is_unknown:
@@ -201,19 +205,20 @@ def _checked(head: Head) -> Head:
     return head
 
 
-def _decoded(data: bytes, kind: type[T]) -> T:
+def _decode_response(data: bytes, kind: type[T]) -> T:
     try:
         return decode(data, kind)
     except BadMessage as error:
         raise ConnectionError(str(error)) from None
 
 
-async def _unframed(pieces: AsyncIterator[bytes]) -> tuple[bytes, bytes]:
+async def _read_frame(pieces: AsyncIterator[bytes]) -> tuple[bytes, bytes]:
     """Read the message at the start of a response. Return it and any bytes read beyond it."""
-    held, start = bytearray(), len(DONE) + LENGTH_BYTES
+    buffer = bytearray()
+    start = len(DONE) + LENGTH_BYTES
     async for piece in pieces:
-        held += piece if held else piece.lstrip(WORKING)
-        end = start + int.from_bytes(held[len(DONE) : start], "big")
-        if len(held) >= end:
-            return bytes(held[start:end]), bytes(held[end:])
+        buffer += piece if buffer else piece.lstrip(WORKING)
+        end = start + int.from_bytes(buffer[len(DONE) : start], "big")
+        if len(buffer) >= end:
+            return bytes(buffer[start:end]), bytes(buffer[end:])
     raise ConnectionResetError("the response is incomplete")

@@ -66,7 +66,8 @@ async def merge_outputs(
     space = await disk.space()
     if space.free_bytes - size < space.total_bytes // 10:
         return None
-    places, file = None, await disk.create(path)
+    places = None
+    file = await disk.create(path)
     try:
         if size + sum(map(len, indexes)) >= movers.bytes_min:
             places = await movers.merge(members, starts, file)

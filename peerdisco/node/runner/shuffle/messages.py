@@ -15,7 +15,8 @@ READ_METHOD = "shuffle/read"
 SUM_METHOD = "shuffle/sum"
 INDEX_METHOD = "shuffle/index"
 
-WORKING, DONE = b".", b"+"
+WORKING = b"."
+DONE = b"+"
 LENGTH_BYTES = 4
 
 

@@ -124,7 +124,7 @@ class ShuffleServer:
         self._disk = disk
         self._segments = segments
         self._movers = rpc.movers
-        self._working_s = config.fetch_timeout_s / 4
+        self._keepalive_s = config.fetch_timeout_s / 4
         self._bundles: BoundedDict[tuple[str, str], _Bundle] = BoundedDict(BUNDLES_MAX)
         self._merging = asyncio.Lock()
         self._merges = 0
@@ -149,8 +149,8 @@ class ShuffleServer:
         """
         keys = [
             key
-            for key, one in self._bundles.items()
-            if key[0] == job and stage in (None, one.stage)
+            for key, bundle in self._bundles.items()
+            if key[0] == job and stage in (None, bundle.stage)
         ]
         for key in keys:
             if (preparing := self._bundles.pop(key).preparing) is not None:
@@ -159,11 +159,14 @@ class ShuffleServer:
 
     def unmerge(self, job: str) -> list[str]:
         """Stop serving a job's merged files, and return their directories for removal."""
-        bundles = [one for key, one in self._bundles.items() if key[0] == job and one.groups]
+        bundles = [
+            bundle for key, bundle in self._bundles.items() if key[0] == job and bundle.groups
+        ]
         for bundle in bundles:
             bundle.unmerge()
         return [
-            merged_directory(job, stage) for stage in dict.fromkeys(one.stage for one in bundles)
+            merged_directory(job, stage)
+            for stage in dict.fromkeys(bundle.stage for bundle in bundles)
         ]
 
     async def select(self, selection: OutputSelection) -> Selected:
@@ -174,26 +177,29 @@ class ShuffleServer:
         return selected
 
     async def _serve_read(self, _peer: str, body: bytes) -> AsyncGenerator[bytes, None]:
-        request, selected = decode(body, ReadRequest), Selected()
-        async with aclosing(self._paced(self._select(request, selected))) as signs:
-            async for sign in signs:
-                yield sign
+        request = decode(body, ReadRequest)
+        selected = Selected()
+        async with aclosing(self._send_keepalives(self._select(request, selected))) as keepalives:
+            async for keepalive in keepalives:
+                yield keepalive
         head = selected.head(with_table=request.is_first)
         # Send only the location of a large stream. The reader's mover fetches the bytes.
         if request.bulk_bytes and head.size >= max(request.bulk_bytes, self._movers.bytes_min):
-            yield _framed(replace(head, extents=tuple(selected.extents)))
+            yield _frame(replace(head, extents=tuple(selected.extents)))
             return
-        pieces = [_framed(head)]
-        held, stop = 0, min(head.size, request.offset + request.size)
+        pieces = [_frame(head)]
+        buffered_bytes = 0
+        stop = min(head.size, request.offset + request.size)
         try:
             for path, start, size in ranges_in(selected.extents, request.offset, stop):
                 async with aclosing(read_file(self._disk, path, start, start + size)) as parts:
                     async for part in parts:
                         pieces.append(part)
-                        held += len(part)
-                        if held >= PIECE_BYTES // 4:
+                        buffered_bytes += len(part)
+                        if buffered_bytes >= PIECE_BYTES // 4:
                             yield b"".join(pieces)
-                            pieces, held = [], 0
+                            pieces = []
+                            buffered_bytes = 0
         except OSError:
             self._unmerge(request.selection)
             raise
@@ -205,7 +211,7 @@ class ShuffleServer:
 
         async def add_all() -> AsyncGenerator[None, None]:
             for member in decode(body, SumRequest).members:
-                index = await self._index(member, lost)
+                index = await self._read_index(member, lost)
                 for key, _, size, records, _, _ in ENTRY.iter_unpack(index):
                     if (total := totals.get(key)) is None:
                         totals[key] = [size, records]
@@ -215,22 +221,24 @@ class ShuffleServer:
                 await asyncio.sleep(0)
                 yield
 
-        async with aclosing(self._paced(add_all())) as signs:
-            async for sign in signs:
-                yield sign
+        async with aclosing(self._send_keepalives(add_all())) as keepalives:
+            async for keepalive in keepalives:
+                yield keepalive
         sums = Sums.of({label_of(key): total for key, total in totals.items()})
-        yield _framed(Summed(lost=tuple(lost)) if lost else Summed(sums))
+        yield _frame(Summed(lost=tuple(lost)) if lost else Summed(sums))
 
     async def _serve_index(self, _peer: str, body: bytes) -> bytes:
-        return await self._index(decode(body, Member), [])
+        return await self._read_index(decode(body, Member), [])
 
-    async def _paced(self, steps: AsyncGenerator[None, None]) -> AsyncGenerator[bytes, None]:
+    async def _send_keepalives(
+        self, steps: AsyncGenerator[None, None]
+    ) -> AsyncGenerator[bytes, None]:
         """Run all steps, and yield `WORKING` at intervals so that the reader does not time out."""
         loop = asyncio.get_running_loop()
         since = loop.time()
         async with aclosing(steps):
             async for _ in steps:
-                if loop.time() - since >= self._working_s:
+                if loop.time() - since >= self._keepalive_s:
                     yield WORKING
                     since = loop.time()
 
@@ -240,7 +248,7 @@ class ShuffleServer:
         for number, (path, digest) in enumerate(selection.outputs):
             directory, _, name = path.rpartition("/")
             member = Member(number, number, directory, digest)
-            index = await self._index(member, selected.lost)
+            index = await self._read_index(member, selected.lost)
             if name.isdecimal() and int(name) < count_of(index):
                 part = IndexPart.of(index, range(int(name), int(name) + 1))
                 async for _ in self._add(member, part, request, selected):
@@ -250,9 +258,9 @@ class ShuffleServer:
             yield
         if not selection.bundle:
             return
-        bundle = self._bundle(selection)
+        bundle = self._find_or_prepare_bundle(selection)
         while not bundle.prepared.is_set():
-            await set_within(bundle.prepared, self._working_s)
+            await set_within(bundle.prepared, self._keepalive_s)
             yield
         selected.is_unknown = bundle.groups is None
         for members, merged in bundle.groups or ():
@@ -261,7 +269,7 @@ class ShuffleServer:
             if merged and labels and await self._add_merged(bundle, merged, labels[0], selected):
                 continue
             for member in members:
-                part = await self._part(member, selection.labels, selected.lost)
+                part = await self._read_index_part(member, selection.labels, selected.lost)
                 async for _ in self._add(member, part, request, selected):
                     yield
                 yield
@@ -273,7 +281,8 @@ class ShuffleServer:
     async def _add(
         self, member: Member, part: IndexPart, request: ReadRequest, selected: Selected
     ) -> AsyncGenerator[None, None]:
-        if not (count := count_of(part.entries)):
+        count = count_of(part.entries)
+        if not count:
             return
         try:
             for position in range(part.start, part.start + count) if request.verifies else ():
@@ -305,19 +314,19 @@ class ShuffleServer:
             selected.add(*found)
         return found is not None
 
-    async def _part(
+    async def _read_index_part(
         self, member: Member, labels: tuple[int, int] | None, lost: list[int]
     ) -> IndexPart:
         """Read a task's index entries for some labels, or add it to `lost`. Raises OSError."""
         if labels is None:
-            return IndexPart(0, await self._index(member, lost))
+            return IndexPart(0, await self._read_index(member, lost))
         try:
             return await self._segments.part(member.directory, member.digest, *labels)
         except SegmentMissing:
             lost.append(member.task)
             return IndexPart(0, b"")
 
-    async def _index(self, member: Member, lost: list[int]) -> bytes:
+    async def _read_index(self, member: Member, lost: list[int]) -> bytes:
         """Read a task's index, or add the task to `lost` and return b"". Raises OSError."""
         with suppress(SegmentMissing):
             if is_segment_path(f"{member.directory}/0"):
@@ -329,7 +338,7 @@ class ShuffleServer:
         if (bundle := self._bundles.get((selection.job, selection.bundle))) is not None:
             bundle.unmerge()
 
-    def _bundle(self, selection: OutputSelection) -> _Bundle:
+    def _find_or_prepare_bundle(self, selection: OutputSelection) -> _Bundle:
         key = selection.job, selection.bundle
         bundle = self._bundles.use(key)
         # A failed lookup is not cached, because the coordinator may only have been unreachable.
@@ -343,6 +352,7 @@ class ShuffleServer:
         return bundle
 
     async def _prepare(self, selection: OutputSelection, bundle: _Bundle) -> None:
+        """Ask the coordinator which outputs a bundle contains, and merge them if they are many."""
         contents = await self._find_bundle(selection.job, selection.stage, selection.bundle)
         if contents is None:
             return
@@ -355,7 +365,8 @@ class ShuffleServer:
                     )
             except OSError as error:  # readers find out what is lost
                 logger.info("event=merge_failed job=%s error=%s", selection.job, error)
-        bundle.starts, bundle.groups = contents.starts, groups
+        bundle.starts = contents.starts
+        bundle.groups = groups
 
     async def _merge(
         self, directory: str, contents: BundleContents
@@ -363,12 +374,14 @@ class ShuffleServer:
         groups: list[tuple[Sequence[Member], MergedFile | None]] = []
         members: list[Member] = []
         indexes: list[bytes] = []
-        held = 0
+        index_bytes = 0
         for number, member in enumerate(contents.members, 1):
             members.append(member)
             indexes.append(await self._segments.index(member.directory, member.digest))
-            held += len(indexes[-1])
-            is_full = held >= merging.INDEXES_BYTES_MAX or len(members) == merging.MEMBERS_MAX
+            index_bytes += len(indexes[-1])
+            is_full = (
+                index_bytes >= merging.INDEXES_BYTES_MAX or len(members) == merging.MEMBERS_MAX
+            )
             if is_full or number == len(contents.members):
                 self._merges += 1
                 path = f"{directory}/{self._merges}"
@@ -376,21 +389,25 @@ class ShuffleServer:
                     self._disk, self._movers, path, members, indexes, contents.starts
                 )
                 groups.append((members, merged))
-                members, indexes, held = [], [], 0
+                members = []
+                indexes = []
+                index_bytes = 0
         return groups
 
 
-def _framed(message: Head | Summed) -> bytes:
+def _frame(message: Head | Summed) -> bytes:
     data = encode(message)
     return DONE + len(data).to_bytes(LENGTH_BYTES, "big") + data
 
 
 def ranges_in(extents: Sequence[Extent], start: int, stop: int) -> list[FileRange]:
     """Return the file ranges that hold bytes `start` to `stop` of the concatenated extents."""
-    found, at = [], 0
+    ranges = []
+    position = 0
     for extent in extents:
-        first, last = max(start - at, 0), min(stop - at, extent.size)
+        first = max(start - position, 0)
+        last = min(stop - position, extent.size)
         if first < last:
-            found.append((extent.path, extent.offset + first, last - first))
-        at += extent.size
-    return found
+            ranges.append((extent.path, extent.offset + first, last - first))
+        position += extent.size
+    return ranges
