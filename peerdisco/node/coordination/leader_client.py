@@ -86,14 +86,15 @@ class LeaderClient:
             JobRefused: The coordinator refused the request.
             JobUnreachable: No response arrived in time. The call may have taken effect.
         """
-        body, timeout_s = encode(request), timeout_s or self._config.ask_timeout_s
-        return await self._rounds(
+        body = encode(request)
+        timeout_s = timeout_s or self._config.ask_timeout_s
+        return await self._call_until_deadline(
             request.job,
             method,
             lambda: body,
             route or Route(),
-            timeout_s,
-            call_timeout_s or timeout_s / 2,
+            timeout_s=timeout_s,
+            call_timeout_s=call_timeout_s or timeout_s / 2,
         )
 
     async def heartbeat(
@@ -104,15 +105,22 @@ class LeaderClient:
         The coordinator ignores a heartbeat whose number it has seen, and a retry's list of running
         attempts must be current.
         """
-        timeouts = self._config.ask_timeout_s, 2 * self._config.commit_timeout_s
-        return await self._rounds(job, HEARTBEAT, lambda: encode(request()), route, *timeouts)
+        return await self._call_until_deadline(
+            job,
+            HEARTBEAT,
+            lambda: encode(request()),
+            route,
+            timeout_s=self._config.ask_timeout_s,
+            call_timeout_s=2 * self._config.commit_timeout_s,
+        )
 
-    async def _rounds(
+    async def _call_until_deadline(
         self,
         job: str,
         method: Method[J, A],
         request: Callable[[], bytes],
         route: Route,
+        *,
         timeout_s: float,
         call_timeout_s: float,
     ) -> A:
@@ -122,7 +130,7 @@ class LeaderClient:
         while True:
             if not route.voters:
                 await self._look_up(job, route)
-            body = await self._round(method.name, request, route, call_timeout_s)
+            body = await self._try_voters(method.name, request, route, call_timeout_s)
             if body is not None:
                 return unpack_body(body, method)
             await self._look_up(job, route)
@@ -131,46 +139,50 @@ class LeaderClient:
             await asyncio.sleep(backoff.next())
 
     def is_lost(self, voters: Sequence[str]) -> bool:
-        return 2 * len(self._lost(voters)) > len(voters)
+        """Return True if most of these voters were removed, or have been down for too long."""
+        return 2 * len(self._find_lost_voters(voters)) > len(voters)
 
-    def _lost(self, voters: Sequence[str]) -> list[str]:
-        members, limit_s = self._ports.members, self._config.voters_lost_s
+    def _find_lost_voters(self, voters: Sequence[str]) -> list[str]:
+        members = self._ports.members
+        limit_s = self._config.voters_lost_s
         alive = members.alive()
-        away = [node for node in voters if node not in alive]
-        if not away:
+        absent = [node for node in voters if node not in alive]
+        if not absent:
             return []
         # A node that has just started cannot know for how long others have been away.
         knows_absences = asyncio.get_running_loop().time() - self._started_at >= limit_s
-        awaited, removed = members.recent(limit_s) if knows_absences else away, members.removed()
-        return [node for node in away if node in removed or node not in awaited]
+        recently_seen = members.recent(limit_s) if knows_absences else absent
+        removed = members.removed()
+        return [node for node in absent if node in removed or node not in recently_seen]
 
     def unreachable(self, job: str, route: Route) -> JobUnreachable:
         """Build the error that explains why no coordinator responds, as far as this node knows."""
         if self.is_lost(route.voters):
-            return JobLost(self._loss(job, route.voters))
+            return JobLost(self._describe_loss(job, route.voters))
         if route.reason:
             return JobUnreachable(f"job {job!r}: {route.reason}")
         alive = self._ports.members.alive()
-        away = sum(node not in alive for node in route.voters)
+        absent = sum(node not in alive for node in route.voters)
         if not route.voters:
             return JobUnreachable(
                 f"cannot look up job {job!r}: too few nodes with its record are reachable; "
                 "retry when more are back"
             )
         reason = f"the coordinator of job {job!r} is not responding"
-        if 2 * away >= len(route.voters) > 0:
+        if 2 * absent >= len(route.voters) > 0:
             reason += (
-                f": {away} of the {len(route.voters)} nodes in its Raft group are down, and the "
+                f": {absent} of the {len(route.voters)} nodes in its Raft group are down, and the "
                 "job is paused until a majority is back; it can be killed or purged when they "
                 f"have been down for {self._config.voters_lost_s:.0f} s"
             )
         return JobUnreachable(reason)
 
-    def _loss(self, job: str, voters: Sequence[str]) -> str:
-        members, lost = self._ports.members, self._lost(voters)
+    def _describe_loss(self, job: str, voters: Sequence[str]) -> str:
+        members = self._ports.members
+        lost = self._find_lost_voters(voters)
         remedies = "It continues if they are started again"
-        if left := [node for node in voters if node in members.alive()]:
-            keep = members.name_of(left[0])
+        if survivors := [node for node in voters if node in members.alive()]:
+            keep = members.name_of(survivors[0])
             remedies += f", or after `peerdisco raft recover {PREFIX}{job} --keep {keep}`"
         return (
             f"job {job!r} is lost: {len(lost)} of the {len(voters)} nodes that hold its log were "
@@ -179,7 +191,7 @@ class LeaderClient:
             f"Otherwise remove it with `peerdisco job purge {job}`"
         )
 
-    async def _round(
+    async def _try_voters(
         self, method: str, request: Callable[[], bytes], route: Route, timeout_s: float
     ) -> bytes | None:
         """Try each possible leader, and return the first successful response's body, or None."""
@@ -194,13 +206,15 @@ class LeaderClient:
             if response.leader == target:
                 route.reason = response.reason
             if response.code is ResponseCode.OK:
-                route.leader, route.voters = target, response.voters or route.voters
+                route.leader = target
+                route.voters = response.voters or route.voters
                 return response.body
             if response.code is ResponseCode.REFUSED:
                 raise JobRefused(response.reason)
             if response.leader and response.leader != target and hops < HOPS_MAX:
                 hops += 1
-                route.leader, route.voters = response.leader, response.voters
+                route.leader = response.leader
+                route.voters = response.voters
                 targets = [response.leader, *(node for node in targets if node != response.leader)]
         route.leader = ""
         return None

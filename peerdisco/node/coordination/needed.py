@@ -39,7 +39,7 @@ DELETED_WITH_JOB = (OOB_TAG, JOB_TAG, INPUT_TAG)
 
 
 @dataclass(frozen=True, slots=True)
-class _Reads:
+class _Dependencies:
     """A job's dependencies: the names of other jobs, and the blobs that it does not hold itself."""
 
     jobs: frozenset[str] = frozenset()
@@ -56,11 +56,12 @@ class Needed:
     def __init__(self, ports: Ports, jobs: Jobs) -> None:
         self._ports = ports
         self._jobs = jobs
-        self._reads: dict[str, _Reads] = {}
+        self._dependencies: dict[str, _Dependencies] = {}
 
     async def by_tags(self, names: Sequence[str]) -> dict[str, str]:
         """Return the given jobs that a tag links to. This reads all user tags."""
-        wanted, tags = frozenset(names), self._ports.tags
+        wanted = frozenset(names)
+        tags = self._ports.tags
         needed: dict[str, str] = {}
 
         async def read(tag: str) -> None:
@@ -84,39 +85,49 @@ class Needed:
 
         Readers that are themselves among `names` do not count, unless they turn out to be needed.
         """
-        live, whole = await self._jobs.listing.live_names()
-        if not whole:
+        live, is_complete = await self._jobs.listing.live_names()
+        if not is_complete:
             raise JobUnreachable("cannot list all active jobs, since not all nodes respond")
-        every = dict.fromkeys(live)
-        await each([name for name in every if name not in self._reads], self._read)
+        live_jobs = dict.fromkeys(live)
+        await each(
+            [name for name in live_jobs if name not in self._dependencies], self._load_dependencies
+        )
         needed: dict[str, str] = {}
-        going = frozenset(names)
-        readers = [name for name in every if name not in going and name in self._reads]
+        to_purge = frozenset(names)
+        readers = [
+            name for name in live_jobs if name not in to_purge and name in self._dependencies
+        ]
         while readers:
-            more = await self._read_by(readers, [name for name in names if name not in needed])
-            needed |= {name: f"job {reader} needs it" for name, reader in more.items()}
+            reader_of = await self._find_readers(
+                readers, [name for name in names if name not in needed]
+            )
+            needed |= {name: f"job {reader} needs it" for name, reader in reader_of.items()}
             # A job that is spared stays, so the jobs that it reads must be spared too.
-            readers = [name for name in more if name in every and name in self._reads]
+            readers = [
+                name for name in reader_of if name in live_jobs and name in self._dependencies
+            ]
         return needed
 
-    async def _read_by(self, readers: Sequence[str], names: Sequence[str]) -> Mapping[str, str]:
+    async def _find_readers(
+        self, readers: Sequence[str], names: Sequence[str]
+    ) -> Mapping[str, str]:
         """Map each of the named jobs that a reader needs to one such reader."""
         found: dict[str, str] = {}
         wanted = frozenset(names)
         for reader in readers:
-            found |= dict.fromkeys(sorted(self._reads[reader].jobs & wanted), reader)
-        of_blobs = [reader for reader in readers if self._reads[reader].blobs]
+            found |= dict.fromkeys(sorted(self._dependencies[reader].jobs & wanted), reader)
+        blob_readers = [reader for reader in readers if self._dependencies[reader].blobs]
 
         async def compare(name: str) -> None:
             blobs = frozenset(await blobs_of(self._ports, name))
-            for reader in of_blobs:
-                if not blobs.isdisjoint(self._reads[reader].blobs):
+            for reader in blob_readers:
+                if not blobs.isdisjoint(self._dependencies[reader].blobs):
                     found.setdefault(name, reader)
 
-        await each(names if of_blobs else (), compare)
+        await each(names if blob_readers else (), compare)
         return found
 
-    async def _read(self, name: str) -> None:
+    async def _load_dependencies(self, name: str) -> None:
         try:
             pack = await self._jobs.pack(name)
             if not pack:
@@ -132,8 +143,10 @@ class Needed:
             jobs += [job for url in urls for job in _jobs_in(url)]
             blobs += [blob_id(url) for url in urls if url.startswith(BLOB)]
         uploaded = await self._ports.tags.contents(INPUT_TAG + name) if blobs else None
-        held = uploaded[1] if uploaded else ()
-        self._reads[name] = _Reads(frozenset(jobs), frozenset(blobs).difference(held))
+        own_blobs = uploaded[1] if uploaded else ()
+        self._dependencies[name] = _Dependencies(
+            frozenset(jobs), frozenset(blobs).difference(own_blobs)
+        )
 
 
 def _jobs_in(url: str) -> Iterator[str]:

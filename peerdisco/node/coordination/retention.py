@@ -14,8 +14,6 @@ import logging
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 
-from msgspec.structs import replace
-
 from peerdisco.node.coordination.catalog.archive import named_at
 from peerdisco.node.coordination.errors import JobUnreachable
 from peerdisco.node.coordination.jobs import Jobs
@@ -154,10 +152,12 @@ class Retention:
         return linked | await needed.by_jobs([name for name in names if name not in linked])
 
     async def run(self) -> None:
-        loop, pause_s = asyncio.get_running_loop(), 0.0
+        loop = asyncio.get_running_loop()
+        pause_s = 0.0
         while True:
             await asyncio.sleep(max(self._config.sweep_interval_s, pause_s))
-            began, has_work = loop.time(), False
+            began = loop.time()
+            has_work = False
             try:
                 is_first = self._is_first()
                 is_off = is_first and (await self.state()).limits == OFF
@@ -169,16 +169,20 @@ class Retention:
             except STORAGE_ERRORS as error:
                 logger.info("event=retention_unknown error=%s", error)
             # Only back off when idle. Otherwise, each pause would leave more for the next sweep.
-            pause_s = min((1 if has_work else PAUSE_SHARE) * (loop.time() - began), PAUSE_S_MAX)
+            factor = 1 if has_work else PAUSE_SHARE
+            pause_s = min(factor * (loop.time() - began), PAUSE_S_MAX)
 
     async def sweep(self) -> bool:
         """Purge the expired jobs and record the outcome. Return False if the sweep was idle."""
-        state, loop = await self.state(), asyncio.get_running_loop()
+        state = await self.state()
+        loop = asyncio.get_running_loop()
         if state.limits == OFF:
             return False
-        now, began = self._ports.wall_time(), loop.time()
-        doubted_until = _doubted_until(state, now, self._config.sweep_interval_s)
-        tally, problem = _Tally(), ""
+        now = self._ports.wall_time()
+        began = loop.time()
+        doubted_until = _find_pause_end(state, now, self._config.sweep_interval_s)
+        tally = _Tally()
+        problem = ""
         try:
             _check_gap(now, doubted_until)
             await self._purge_expired(state.limits, now, tally)
@@ -187,39 +191,46 @@ class Retention:
             logger.warning("event=retention_postponed reason=%s", problem)
         # Advance by the monotonic clock, so that the next sweep notices if the wall clock jumped
         # during this one.
-        at = now + loop.time() - began
-        new = RetentionState(state.limits, at, at, tally.purged, tally.spared, problem)
-        new = replace(new, doubted_until=doubted_until)
+        ended_at = now + loop.time() - began
+        new = RetentionState(
+            limits=state.limits,
+            seen_at=ended_at,
+            swept_at=ended_at,
+            purged=tally.purged,
+            spared=tally.spared,
+            problem=problem,
+            doubted_until=doubted_until,
+        )
         # Do not overwrite a policy that was set during the sweep.
         await self._change(lambda current: new if current == state else current)
         return bool(tally.purged or problem)
 
     async def _purge_expired(self, limits: Limits, now: float, tally: _Tally) -> None:
         self._check_clocks()
-        due = expired(await self._ended(), limits, now, self._config.grace_s)
+        due = expired(await self._list_ended_jobs(), limits, now, self._config.grace_s)
         needed = Needed(self._ports, self._jobs)
         linked = await needed.by_tags(list(due))
         names = [name for name in due if name not in linked]
         tally.spared = len(linked)
         # Newest first: a job that reads another is purged before the one that it reads is checked.
         for start in range(0, len(names), BATCH_MAX):
-            some = names[start : start + BATCH_MAX]
+            batch = names[start : start + BATCH_MAX]
             if (await self.state()).limits != limits:
                 return
             self._check_clocks()
-            spared = await needed.by_jobs(some)
+            spared = await needed.by_jobs(batch)
             tally.spared += len(spared)
-            going = [name for name in some if name not in spared]
-            await self._jobs.purge_all(going)
-            tally.purged += len(going)
-            for name in going:
+            unneeded = [name for name in batch if name not in spared]
+            await self._jobs.purge_all(unneeded)
+            tally.purged += len(unneeded)
+            for name in unneeded:
                 logger.info("event=job_purged job=%s reason=%s", name, due[name])
 
     def _check_clocks(self) -> None:
         if notices := self._wrong_clocks():
             raise _Postponed(" ".join(notices))
 
-    async def _ended(self) -> list[ListedJob]:
+    async def _list_ended_jobs(self) -> list[ListedJob]:
         jobs: list[ListedJob] = []
         after = ""
         while True:
@@ -232,7 +243,8 @@ class Retention:
             if not page.has_all_names:  # a busy cluster is always submitting some job
                 raise _Postponed("cannot list all jobs; see `peerdisco status`")
             jobs += page.jobs
-            if not (after := page.next):
+            after = page.next
+            if not after:
                 return jobs
 
     async def _read(self) -> tuple[int, RetentionState]:
@@ -280,7 +292,8 @@ def _check_gap(now: float, doubted_until: float) -> None:
         )
 
 
-def _doubted_until(state: RetentionState, now: float, interval_s: float) -> float:
+def _find_pause_end(state: RetentionState, now: float, interval_s: float) -> float:
+    """Return the wall time until which purging pauses because the clock may have jumped."""
     gap_s = now - state.seen_at - interval_s
     if gap_s > GAP_S:
         return now + min(gap_s / DOUBT_SHARE, DOUBT_S_MAX)

@@ -47,7 +47,8 @@ class StrayUploads:
             self._checked_at = loop.time()
         if loop.time() < self._checked_at + self._interval_s:
             return
-        earlier, self._suspects = self._suspects, {}
+        earlier = self._suspects
+        self._suspects = {}
 
         async def check(tag: str) -> None:
             with suppress(LookupError, PermissionError, Conflict):

@@ -54,24 +54,30 @@ class VoterlessJobs:
         self._ports.members.subscribe(lambda _change: changed.set())
         while True:
             changed.clear()
-            await each([*self._found()], self._active.refresh)
+            await each([*self._find_voterless()], self._active.refresh)
             with suppress(TimeoutError):
                 async with asyncio.timeout(self._config.sweep_interval_s):
                     await changed.wait()
 
     def groups(self) -> list[str]:
         """Return the names of the voterless jobs' Raft groups."""
-        return sorted(PREFIX + job for job in self._found())
+        return sorted(PREFIX + job for job in self._find_voterless())
 
     def summaries(self) -> JobSummaries:
         """Return listing rows for the voterless jobs, built from their records."""
         jobs = (
-            ListedJob(job, record.owner, JobPhase.ACTIVE, record.submitted, is_voterless=True)
-            for job, record in self._found().items()
+            ListedJob(
+                name=job,
+                owner=record.owner,
+                status=JobPhase.ACTIVE,
+                submitted=record.submitted,
+                is_voterless=True,
+            )
+            for job, record in self._find_voterless().items()
         )
         return JobSummaries(tuple(jobs), whole=self._active.is_complete)
 
-    def _found(self) -> dict[str, JobRecord]:
+    def _find_voterless(self) -> dict[str, JobRecord]:
         active = self._active.found
         alive = dict.fromkeys(self._ports.members.alive() if active else ())
         return {
@@ -88,7 +94,7 @@ class VoterlessJobs:
         try:
             await self._archive.read(job)  # the job may have ended just before its voters were lost
         except LookupError:
-            await self._archive.write(ArchivedJob(self._killed(job, record), None, ""))
+            await self._archive.write(ArchivedJob(self._make_killed_status(job, record), None, ""))
         await InputPins(job, self._ports, is_new=False).release()
         if not await self._job_records.finish(job, RecordState.DONE):
             await self._archive.delete(job)  # the job was purged meanwhile
@@ -100,16 +106,16 @@ class VoterlessJobs:
 
         await each(self._ports.members.alive(), notify)
 
-    def _killed(self, job: str, record: JobRecord) -> JobStatus:
+    def _make_killed_status(self, job: str, record: JobRecord) -> JobStatus:
         now = self._ports.wall_time()
         return JobStatus(
-            job,
-            record.owner,
-            JobPhase.KILLED,
+            name=job,
+            owner=record.owner,
+            status=JobPhase.KILLED,
             version=1,
             voters=record.voters,
             submitted=record.submitted,
             ended=now,
-            events=(Event(now, "", KILLED, 1),),
+            events=(Event(at=now, node="", message=KILLED, number=1),),
             events_total=1,
         )

@@ -63,13 +63,13 @@ def choose_voters(
     soon as a majority is reachable. Falling back to a single voter would be worse: one failure
     would lose the job, and no other node could start the job while that voter is unreachable.
     """
-    mine = [me] if me in alive or me in known else []
+    own = [me] if me in alive or me in known else []
     others = [node for node in alive if node != me]
-    away = [node for node in known if node != me and node not in others]
-    size = _attainable(size, len(mine) + len(others) + len(away))
-    living = spread_voters((), [*mine, *rng.sample(others, len(others))], zones, size)
-    away = rng.sample(away, len(away))
-    voters = [*living, *spread_voters((), away, zones, size - len(living))]
+    absent = [node for node in known if node != me and node not in others]
+    size = _limit_size(size, len(own) + len(others) + len(absent))
+    living = spread_voters((), [*own, *rng.sample(others, len(others))], zones, size)
+    absent = rng.sample(absent, len(absent))
+    voters = [*living, *spread_voters((), absent, zones, size - len(living))]
     return tuple(sorted(voters, key=lambda node: node != me))
 
 
@@ -90,25 +90,25 @@ def plan_voters(
     If one zone has a majority of the voters, some of them are replaced too, once other zones have
     enough nodes. Otherwise, the loss of that zone would stop the job.
     """
-    target = _attainable(size, len(alive))
-    taken = Counter(zones.get(node, node) for node in voters)
-    is_lopsided = 2 * max(taken.values()) > len(voters) > 1 and len({*zones.values()}) > 2
+    target = _limit_size(size, len(alive))
+    voters_by_zone = Counter(zones.get(node, node) for node in voters)
+    is_lopsided = 2 * max(voters_by_zone.values()) > len(voters) > 1 and len({*zones.values()}) > 2
     if not missing and len(voters) >= target and not is_lopsided:
         return None
     kept = sorted((node for node in voters if node not in missing), key=lambda node: node != me)
     candidates = [node for node in alive if node not in voters]
     rng.shuffle(candidates)
-    least = size if missing and 1 < size <= len(alive) < len(voters) else len(voters)
-    filled = spread_voters(kept, candidates, zones, max(target, least))
-    if {*filled} == {*voters} or len(filled) < least or me not in filled:
+    size_min = size if missing and 1 < size <= len(alive) < len(voters) else len(voters)
+    planned = spread_voters(kept, candidates, zones, max(target, size_min))
+    if {*planned} == {*voters} or len(planned) < size_min or me not in planned:
         return None
     # An even number of voters needs a larger majority, but tolerates no more failures.
-    if len(filled) % 2 == 0:
+    if len(planned) % 2 == 0:
         return None
-    return (me, *(node for node in filled if node != me))
+    return (me, *(node for node in planned if node != me))
 
 
-def _attainable(size: int, nodes: int) -> int:
+def _limit_size(size: int, nodes: int) -> int:
     """Return `size` if there are enough nodes, or else the largest odd number that fits."""
     return size if nodes >= size else max(1, nodes - 1 + nodes % 2)
 
@@ -136,9 +136,9 @@ class VoterUpkeep:
         self._wire = wire
         self._job_records = JobRecords(ports.registers, config.wire)
         self._missing_since: dict[str, float] = {}
-        self._unfit: dict[str, None] = {}
+        self._unusable_nodes: dict[str, None] = {}
         """Live nodes that cannot be voters, such as those whose copy of the log is damaged."""
-        self._settled = is_new
+        self._is_record_current = is_new
         """True if the job record is known to list exactly the group's voters."""
 
     async def run(self) -> None:
@@ -149,25 +149,27 @@ class VoterUpkeep:
             if not may_call and self._seems_complete():
                 continue
             members = self._ports.members
-            able = supporting_nodes(members.alive(), members.wires(), self._wire)
-            alive = members.without_ephemeral(node for node in able if node not in self._unfit)
+            compatible = supporting_nodes(members.alive(), members.wires(), self._wire)
+            alive = members.without_ephemeral(
+                node for node in compatible if node not in self._unusable_nodes
+            )
             voters = plan_voters(
                 self._ports.me,
                 self._group.voters,
-                self._missing(alive, asyncio.get_running_loop().time()),
+                self._find_missing(alive, asyncio.get_running_loop().time()),
                 alive,
                 members.zones(),
-                self._size(),
+                self._get_target_size(),
                 self._ports.rng,
             )
-            if voters is None and may_call and not self._settled:
+            if voters is None and may_call and not self._is_record_current:
                 voters = self._group.voters if await self._is_record_outdated() else None
             if voters is not None:
-                self._settled = await self._change(voters)
+                self._is_record_current = await self._change(voters)
             if may_call:
-                await self._complete(alive)
+                await self._invite_absent_voters(alive)
 
-    def _size(self) -> int:
+    def _get_target_size(self) -> int:
         return self._config.voters or self._ports.members.group_size()
 
     def _seems_complete(self) -> bool:
@@ -176,22 +178,23 @@ class VoterUpkeep:
         This shortcut matters because a node may lead hundreds of groups, and a full check examines
         the wire versions of all nodes.
         """
-        voters, alive = self._group.voters, self._ports.members.alive()
-        is_full = len(voters) >= self._size() and all(node in alive for node in voters)
-        return is_full and not self._missing_since and not self._unfit
+        voters = self._group.voters
+        alive = self._ports.members.alive()
+        is_full = len(voters) >= self._get_target_size() and all(node in alive for node in voters)
+        return is_full and not self._missing_since and not self._unusable_nodes
 
-    async def _complete(self, alive: Sequence[str]) -> None:
+    async def _invite_absent_voters(self, alive: Sequence[str]) -> None:
         """Ask the live voters that are not following this leader to join the group."""
         known = (self._ports.me, *self._group.followers)
         for node in self._group.electorate:
             if node in known or node not in alive:
                 continue
             try:
-                await self._form(node, await self._job_records.founders(self._job))
+                await self._invite(node, await self._job_records.founders(self._job))
             except RAFT_OR_STORAGE_ERRORS as error:
                 logger.info("event=form_failed job=%s node=%s error=%s", self._job, node, error)
 
-    def _missing(self, alive: Sequence[str], now: float) -> list[str]:
+    def _find_missing(self, alive: Sequence[str], now: float) -> list[str]:
         """Return the voters that have been absent from `alive` for at least `voter_missing_s`."""
         since = self._missing_since
         self._missing_since = {
@@ -207,8 +210,8 @@ class VoterUpkeep:
         except RAFT_OR_STORAGE_ERRORS as error:
             logger.debug("event=job_record_unreadable job=%s error=%s", self._job, error)
             return False
-        self._settled = record is None or {*record.voters} == {*self._group.voters}
-        return not self._settled
+        self._is_record_current = record is None or {*record.voters} == {*self._group.voters}
+        return not self._is_record_current
 
     async def _change(self, voters: tuple[str, ...]) -> bool:
         """Change the group's voters, and return True if the job record matches them afterwards.
@@ -223,30 +226,37 @@ class VoterUpkeep:
         old_and_new = tuple(dict.fromkeys((*voters, *self._group.voters)))
         try:
             for node in voters:
-                if node not in self._group.voters and not await self._form(node):
+                if node not in self._group.voters and not await self._invite(node):
                     return False
-            named = await self._job_records.admit(self._job, old_and_new)
-            if not named:
+            recorded = await self._job_records.admit(self._job, old_and_new)
+            if not recorded:
                 return False
             await self._group.change_voters(voters, timeout=self._config.commit_timeout_s)
-            left = [node for node in named if node not in voters]
-            return await self._job_records.release(self._job, left)
+            replaced = [node for node in recorded if node not in voters]
+            return await self._job_records.release(self._job, replaced)
         except RAFT_OR_STORAGE_ERRORS as error:
             logger.info("event=change_voters_failed job=%s error=%s", self._job, error)
             return False
 
-    async def _form(self, node: str, voters: tuple[str, ...] = ()) -> bool:
+    async def _invite(self, node: str, voters: tuple[str, ...] = ()) -> bool:
         """Ask a node to join. Pass `voters` only while the group has its original voters."""
         group = self._group
-        floor, wire = group.known_commit, self._wire
+        floor = group.known_commit
+        wire = self._wire
         form = Form(
-            self._job, voters, campaign=False, recoveries=group.recoveries, floor=floor, wire=wire
+            job=self._job,
+            voters=voters,
+            campaign=False,
+            recoveries=group.recoveries,
+            floor=floor,
+            wire=wire,
         )
-        method, timeout_s = calls.form_method(wire), self._config.call_timeout_s
+        method = calls.form_method(wire)
+        timeout_s = self._config.call_timeout_s
         try:
-            code = (await calls.call(self._ports.rpc, node, method, form, timeout_s)).code
+            response = await calls.call(self._ports.rpc, node, method, form, timeout_s)
         except BadMessage:
             return False
-        if code is ResponseCode.DAMAGED:
-            self._unfit[node] = None
-        return code is ResponseCode.OK
+        if response.code is ResponseCode.DAMAGED:
+            self._unusable_nodes[node] = None
+        return response.code is ResponseCode.OK

@@ -374,7 +374,7 @@ def test_a_node_sweeps_by_itself():
 def test_a_job_that_is_being_submitted_holds_up_no_purge(run, jobs, monkeypatch):
     for name in ("old", "first", "second"):
         jobs.ready(name)
-    reports = Listing._reports
+    reports = Listing._collect_reports
 
     async def with_a_new_job(listing, **options):
         new = ListedJob("new@1:2:3", "", JobPhase.ACTIVE, 0.0)
@@ -383,7 +383,7 @@ def test_a_job_that_is_being_submitted_holds_up_no_purge(run, jobs, monkeypatch)
     async def keep(*_):
         """Its record would say that it is active."""
 
-    monkeypatch.setattr(Listing, "_reports", with_a_new_job)
+    monkeypatch.setattr(Listing, "_collect_reports", with_a_new_job)
     monkeypatch.setattr(Listing, "_drop_purged", keep)
     assert not run("job", "list").stderr
     assert "none was purged" in run("job", "purge", "--state", "running").stderr

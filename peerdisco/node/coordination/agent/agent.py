@@ -6,6 +6,14 @@ so if the next heartbeat does not mention an assigned attempt, the coordinator k
 attempt is lost. Attempts survive the failure of their coordinator: they keep running while the
 heartbeats find the new leader.
 
+For example, on a node with two free slots:
+
+    coordinator  Offer       the job has tasks
+    agent        Heartbeat   slots=2
+    coordinator  response    assignments: attempts 5 and 6
+    agent        Heartbeat   slots=1, running=(6,), reports: attempt 5 has finished
+    coordinator  response    assignments: attempt 9
+
 Slots are bound late. No slot is allocated to a job in advance; the node's policy decides which job
 may request a task for each free slot (`slots.py`). While a job's attempts are short, the agent
 requests several per slot and runs them in sequence, so that they share a heartbeat and a commit.
@@ -23,8 +31,6 @@ import logging
 import random
 from collections.abc import Container, Iterator
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass, field
-from typing import NamedTuple
 
 from peerdisco.messages import (
     RETURNED,
@@ -34,7 +40,6 @@ from peerdisco.messages import (
     Finished,
     MoreInputs,
     Outcome,
-    Resources,
     TaskError,
 )
 from peerdisco.node.coordination import calls
@@ -42,6 +47,7 @@ from peerdisco.node.coordination.agent.leftovers import Leftovers
 from peerdisco.node.coordination.agent.preparation import Preparation
 from peerdisco.node.coordination.agent.slots import Shares, SlotClaim, SlotQueue
 from peerdisco.node.coordination.agent.throttled import ThrottledTasks, is_held_back
+from peerdisco.node.coordination.agent.tracked_job import EndedAttempt, TrackedJob
 from peerdisco.node.coordination.agent.turns import Turns
 from peerdisco.node.coordination.details.messages import Stack, StackRequest
 from peerdisco.node.coordination.errors import JobOver, JobRefused, JobUnreachable, NoSuchJob
@@ -50,8 +56,6 @@ from peerdisco.node.coordination.outputs import OutputReader
 from peerdisco.node.coordination.ports import Ports
 from peerdisco.node.coordination.scheduling.config import CoordinationConfig
 from peerdisco.node.coordination.scheduling.placement import ONE_SLOT
-from peerdisco.node.coordination.state.history import PRINTED_MAX
-from peerdisco.node.coordination.state.log_events import Printed
 from peerdisco.node.coordination.state.messages import (
     CallsAsked,
     Heartbeat,
@@ -87,96 +91,6 @@ node, which does not use up one of the task's retries.
 """
 
 
-class _Ended(NamedTuple):
-    """The outcome of an attempt, with its start and end times on the event loop's clock."""
-
-    outcome: Outcome
-    began_at: float
-    ended_at: float
-
-
-@dataclass(slots=True, kw_only=True)
-class _Job:
-    """The agent's state for one job.
-
-    Attributes:
-        heard_at: When the coordinator last responded.
-        claims: One claim for each distinct resource need of the job's tasks.
-        claim: The claim that most recently requested slots.
-        running: The asyncio tasks of the job's attempts on this node, by attempt number.
-        lost: Whether the last heartbeat failed to reach a coordinator.
-        is_paused: Whether the job temporarily requests no slots, for example after a failure.
-        has_ended: Whether the job has ended and only keeps its outputs.
-        is_declined: Whether the job's tasks are meant for nodes of another release.
-        reports: The outcomes that no coordinator has acknowledged yet.
-        uncommitted: The reports that the coordinator has received and will acknowledge later.
-        wire: The job's wire version, taken from its offers.
-        printed: For each attempt, the printed lines that no coordinator has acknowledged yet.
-        listened_at: When the printed lines of the job's attempts were last collected.
-        is_due: Whether a heartbeat is due even without reports or free slots.
-        stage: The highest stage from which this node has been assigned a task.
-        faults: How many attempts have failed because of this node since the last that did not fail.
-        wake: Set to make the heartbeat loop check whether a heartbeat is due.
-        call: The heartbeat in flight.
-        heartbeats: The asyncio task that runs the heartbeat loop.
-        preparation: None unless the job requires libraries or an environment.
-        kept_until: Until when a slot is reserved for the job's next stage, or None if none is.
-        needs, blocked_run: Copied from the latest `HeartbeatResponse`.
-    """
-
-    name: str
-    route: Route
-    heard_at: float
-    claims: dict[Resources, SlotClaim]
-    claim: SlotClaim
-    running: dict[int, asyncio.Future[None]] = field(default_factory=dict)
-    lost: bool = False
-    is_paused: bool = False
-    has_ended: bool = False
-    is_declined: bool = False
-    reports: dict[int, _Ended] = field(default_factory=dict)
-    uncommitted: dict[int, None] = field(default_factory=dict)
-    wire: int = 1
-    printed: dict[int, Printed] = field(default_factory=dict)
-    listened_at: float = float("-inf")
-    is_due: bool = True
-    stage: int = 0
-    faults: int = 0
-    wake: asyncio.Event = field(default_factory=asyncio.Event)
-    call: asyncio.Future[None] | None = None
-    heartbeats: asyncio.Future[None] | None = None
-    preparation: Preparation | None = None
-    preparing: asyncio.Future[None] | None = None
-    kept_until: float | None = None
-    needs: tuple[Resources, ...] = ()
-    blocked_run: str = ""
-
-    @property
-    def state(self) -> ReadyState:
-        """Whether this node is ready for the job's tasks."""
-        return self.preparation.readiness.state if self.preparation else ReadyState.READY
-
-    @property
-    def has_due_reports(self) -> bool:
-        """Whether reports should be sent now. Reports of short attempts are sent in batches."""
-        unreported = len(self.reports) - len(self.uncommitted)
-        return unreported > 0 and (not self.running or 2 * unreported > self.claim.width)
-
-    @property
-    def has_work(self) -> bool:
-        """Whether the job's coordinator may have more tasks for this node."""
-        return any(claim.has_work for claim in self.claims.values())
-
-    def expect(self, needs: tuple[Resources, ...]) -> None:
-        """Record that the coordinator has tasks for this node with exactly these needs."""
-        self.needs = needs
-        for need in needs:
-            if need not in self.claims:
-                self.claims[need] = self.claim.for_need(need)
-        for need, claim in self.claims.items():
-            claim.has_work = need in needs
-
-
 class Agent:
     """Requests attempts from coordinators for this node's slots, and runs them."""
 
@@ -185,19 +99,19 @@ class Agent:
         self._outputs = outputs
         self._config = config
         self._leader_client = LeaderClient(ports, config)
-        self._session = _session(ports.rng)
-        self._number = 0
+        self._session = _draw_session_id(ports.rng)
+        self._heartbeat_number = 0
         self._slot_queue = SlotQueue(ports.execution.capacity, config.policy, config.runs_max)
         self._shares = Shares(
             ports.execution.capacity, config.policy, self._slot_queue.loans, config.runs_max
         )
         self._turns = Turns(config)
         self._throttled = ThrottledTasks()
-        self._jobs: dict[str, _Job] = {}
-        self._slow_jobs: dict[str, _Job] = {}
+        self._jobs: dict[str, TrackedJob] = {}
+        self._slow_jobs: dict[str, TrackedJob] = {}
         """The jobs whose latest attempt on this node took longer than `stage_gap_s`."""
-        self._over: BoundedDict[str, None] = BoundedDict(OVER_REMEMBERED_MAX)
-        ports.on_forgetting(self._over.clear)
+        self._ended_jobs: BoundedDict[str, None] = BoundedDict(OVER_REMEMBERED_MAX)
+        ports.on_forgetting(self._ended_jobs.clear)
         self._leftovers = Leftovers(ports, config, self._jobs.__contains__)
         self._spawn: Spawn | None = None
         ports.pauses.subscribe(self.adapt)
@@ -218,17 +132,9 @@ class Agent:
 
     def needed_by(self) -> list[str]:
         """Return the unfinished jobs that have work in progress or keep outputs on this node."""
-        return [
-            job.name
-            for job in self._jobs.values()
-            if not job.has_ended
-            and (
-                job.running
-                or job.reports
-                or job.state is ReadyState.PREPARING
-                or self._ports.execution.keeps_outputs(job.name)
-            )
-        ]
+        keeps_outputs = self._ports.execution.keeps_outputs
+        unfinished = (job for job in self._jobs.values() if not job.has_ended)
+        return [job.name for job in unfinished if job.is_working or keeps_outputs(job.name)]
 
     async def more_inputs(self, assignment: Assignment) -> MoreInputs:
         """Wait for inputs that an attempt lacked when it started, or tell it to yield its slot.
@@ -236,9 +142,15 @@ class Agent:
         The attempt keeps waiting only while nothing else wants its slot. The wait continues across
         a change of coordinator.
         """
-        name, missing = assignment.job, assignment.missing
-        key = assignment.stage, assignment.task
-        request = InputsRequest(name, *key, missing, assignment.attempt)
+        name = assignment.job
+        missing = assignment.missing
+        request = InputsRequest(
+            job=name,
+            stage=assignment.stage,
+            task=assignment.task,
+            missing=missing,
+            attempt=assignment.attempt,
+        )
         call_timeout_s = self._config.inputs_wait_s + self._config.commit_timeout_s
         while (job := self._jobs.get(name)) is not None:
             try:
@@ -263,12 +175,13 @@ class Agent:
 
         Returns an empty response on failure, after which the attempt repeats its request.
         """
-        asked = CallsAsked(assignment.job, assignment.attempt, request)
+        forwarded = CallsAsked(job=assignment.job, attempt=assignment.attempt, request=request)
         timeout_s = self._config.commit_timeout_s
-        if (job := self._jobs.get(assignment.job)) is not None:
+        job = self._jobs.get(assignment.job)
+        if job is not None:
             with suppress(JobOver, NoSuchJob, JobUnreachable, JobRefused, BadMessage):
                 response = await self._leader_client.call(
-                    calls.CALLS, asked, job.route, timeout_s=timeout_s, call_timeout_s=timeout_s
+                    calls.CALLS, forwarded, job.route, timeout_s=timeout_s, call_timeout_s=timeout_s
                 )
                 if response.grant is not None and assignment.batch is None:
                     self._follow_limits(job, assignment, request, response.grant)
@@ -276,7 +189,7 @@ class Agent:
         return CallResponse()
 
     def _follow_limits(
-        self, job: _Job, task: Assignment, request: CallRequest, grant: CallGrant
+        self, job: TrackedJob, task: Assignment, request: CallRequest, grant: CallGrant
     ) -> None:
         """Let other jobs use an attempt's slots while it is only waiting for its call limits."""
         now = asyncio.get_running_loop().time()
@@ -287,11 +200,11 @@ class Agent:
         elif request.is_last or self._throttled.has_recovered(task, now):
             self._end_throttling(job, task)
 
-    def _end_throttling(self, job: _Job, task: Assignment) -> None:
+    def _end_throttling(self, job: TrackedJob, task: Assignment) -> None:
         if self._throttled.remove(task):
             self._count_throttled(job, task, -1)
 
-    def _count_throttled(self, job: _Job, task: Assignment, change: int) -> None:
+    def _count_throttled(self, job: TrackedJob, task: Assignment, change: int) -> None:
         """Release a throttled attempt's slots if `change` is 1, or take them back if it is -1."""
         for claim in job.claims.values():
             if task.attempt in claim.running:
@@ -303,7 +216,8 @@ class Agent:
 
     def lend(self, assignment: Assignment, awaited: tuple[str, ...]) -> None:
         """Lend an attempt's slots to the jobs that it is now waiting for (see `loans.py`)."""
-        if (job := self._jobs.get(assignment.job)) is not None:
+        job = self._jobs.get(assignment.job)
+        if job is not None:
             self._end_throttling(job, assignment)
         self._slot_queue.lend(assignment.job, assignment.attempt, awaited)
         self._wake_borrowers()
@@ -313,7 +227,7 @@ class Agent:
 
         With `may_keep`, outputs that another job may still use are kept. See `Over`.
         """
-        self._over[name] = None
+        self._ended_jobs[name] = None
         self._forget(name, may_keep=may_keep)
 
     def _forget(self, name: str, *, may_keep: bool = False) -> None:
@@ -327,7 +241,7 @@ class Agent:
         if self._spawn is not None:
             self._spawn(self._leftovers.delete(name, may_keep=may_keep))
 
-    def _withdraw(self, job: _Job) -> None:
+    def _withdraw(self, job: TrackedJob) -> None:
         """Cancel the heartbeats and preparation of a dropped job, and remove its claims."""
         for task in filter(None, (job.heartbeats, job.preparing)):
             task.cancel()
@@ -341,13 +255,13 @@ class Agent:
     # Offers.
 
     async def _serve_offer(self, _node: str, offer: Offer) -> Nothing:
-        self._offered(offer)
+        self._accept_offer(offer)
         return NOTHING
 
-    def _offered(self, offer: Offer) -> None:
+    def _accept_offer(self, offer: Offer) -> None:
         """Start tracking the offered job if it is new, and make a heartbeat due."""
         assert self._spawn is not None
-        if offer.job in self._over:
+        if offer.job in self._ended_jobs:
             return
         job = self._jobs.get(offer.job)
         if job is None:
@@ -362,13 +276,14 @@ class Agent:
                 is_nested=offer.is_nested,
                 turn=self._turns.join(),
             )
-            job = self._jobs[offer.job] = _Job(
+            job = self._jobs[offer.job] = TrackedJob(
                 name=offer.job, route=route, heard_at=now, claims={ONE_SLOT: claim}, claim=claim
             )
             job.heartbeats = self._spawn(self._send_heartbeats(job))
         elif job.route.leader != offer.leader:
             # The old leader will answer the heartbeat in flight too late or never, so cancel it.
-            job.route.leader, job.route.voters = offer.leader, offer.voters
+            job.route.leader = offer.leader
+            job.route.voters = offer.voters
             if job.call is not None:
                 job.call.cancel()
         # An offer from before the job restarted on a newer release may arrive late.
@@ -376,12 +291,14 @@ class Agent:
         # This node must decline by itself, because the coordinator of an older release would assign
         # tasks to any node that asks.
         job.is_declined = job.wire != self._config.wire
-        job.claim.has_work, job.is_due, job.lost = True, True, False
+        job.claim.has_work = True
+        job.is_due = True
+        job.is_unreachable = False
         self._prepare(job, offer.requirements)
         job.wake.set()
         self._wake_next(job)
 
-    def _prepare(self, job: _Job, requirements: Requirements | None) -> None:
+    def _prepare(self, job: TrackedJob, requirements: Requirements | None) -> None:
         """Start preparing for a job's requirements, or check again for what was missing."""
 
         def on_change() -> None:
@@ -410,9 +327,9 @@ class Agent:
 
     # Slots.
 
-    def _wake_next(self, changed: _Job) -> None:
+    def _wake_next(self, changed: TrackedJob) -> None:
         """Update a job's claims after a change, and wake the jobs that may now request slots."""
-        self._update(changed)
+        self._update_claims(changed)
         for claim in self._shares.next():
             self._jobs[claim.name].wake.set()
         self._wake_borrowers()
@@ -422,18 +339,19 @@ class Agent:
             if (job := self._jobs.get(name)) is not None and job.has_work:
                 job.wake.set()
 
-    def _update(self, job: _Job) -> None:
+    def _update_claims(self, job: TrackedJob) -> None:
         """Work out whether the job may request slots, and update its claims in `Shares`."""
         if self._jobs.get(job.name) is job:
-            may_ask = job.state is ReadyState.READY and not (
-                job.lost or job.is_paused or job.is_declined or self._lacks_memory(job)
+            is_held_up = (
+                job.is_unreachable or job.is_paused or job.is_declined or self._lacks_memory(job)
             )
+            may_ask = job.state is ReadyState.READY and not is_held_up
             for claim in job.claims.values():
                 claim.may_ask = may_ask
                 claim.keeps_slot = may_ask and claim is job.claim and job.kept_until is not None
                 self._shares.update(claim)
 
-    def _lacks_memory(self, job: _Job) -> bool:
+    def _lacks_memory(self, job: TrackedJob) -> bool:
         """Return True if the job must not start another task because the node is low on memory."""
         intake = self._ports.execution.memory.intake
         return intake is Intake.NONE or (intake is Intake.ONE_OF_EACH_JOB and bool(job.running))
@@ -445,7 +363,7 @@ class Agent:
             await changed.wait()
             changed.clear()
             for job in self._jobs.values():
-                self._update(job)
+                self._update_claims(job)
                 job.wake.set()
 
     def adapt(self) -> None:
@@ -457,42 +375,44 @@ class Agent:
         for job in self._jobs.values():
             job.wake.set()
 
-    def _share(self, job: _Job) -> int:
+    def _count_attempts_to_request(self, job: TrackedJob) -> int:
         """Return how many attempts the job may request now, and set `job.claim` accordingly."""
         kept_until = job.kept_until
         if kept_until is None:
-            return self._free_share(job)
+            return self._count_from_free_slots(job)
         # Release the reserved slot and let the job compete for it as usual, so that a job with a
         # higher priority still goes first.
         job.kept_until = None
-        self._update(job)
-        share = self._free_share(job)
+        self._update_claims(job)
+        share = self._count_from_free_slots(job)
         if share and not job.has_ended and asyncio.get_running_loop().time() < kept_until:
             job.kept_until = kept_until
-            self._update(job)
+            self._update_claims(job)
         else:
             self._wake_next(job)
         return share
 
-    def _free_share(self, job: _Job) -> int:
-        """Implement `_share`, using the job's share of the free slots or else borrowed slots."""
+    def _count_from_free_slots(self, job: TrackedJob) -> int:
+        """Return how many attempts fit in the job's share of the free slots, or in lent slots."""
         if self._ports.pauses.own:
             return 0
-        for claim in [one for one in job.claims.values() if one.has_work] or [job.claim]:
+        with_work = [claim for claim in job.claims.values() if claim.has_work]
+        for claim in with_work or [job.claim]:
             if tasks := self._shares.free_for(claim):
                 job.claim = claim
                 if self._ports.execution.memory.intake is not Intake.FULL:
                     return 1
                 return (claim.tasks + tasks) * claim.width - len(claim.running)
             lent = self._slot_queue.on_loan(claim) if claim.may_ask else 0
-            if lent and (more := (claim.begun + lent) * claim.width - len(claim.running)) > 0:
+            more = (claim.begun + lent) * claim.width - len(claim.running) if lent else 0
+            if more > 0:
                 job.claim = claim
                 return more
         return 0
 
     # Heartbeats.
 
-    async def _send_heartbeats(self, job: _Job) -> None:
+    async def _send_heartbeats(self, job: TrackedJob) -> None:
         """Send heartbeats to the job's coordinator until the job is over."""
         loop = asyncio.get_running_loop()
         # Most jobs are ready almost immediately, so a short wait saves one heartbeat.
@@ -501,8 +421,9 @@ class Agent:
                 async with asyncio.timeout(self._config.gather_s):
                     await job.preparation.has_news.wait()
         while True:
-            slots = await self._next_heartbeat(job)
-            job.claim.asking, job.is_due = slots, False
+            slots = await self._wait_until_heartbeat_due(job)
+            job.claim.asking = slots
+            job.is_due = False
             if slots:
                 self._wake_next(job)
             assert self._spawn is not None
@@ -511,26 +432,24 @@ class Agent:
                 await asyncio.wait([call])
             finally:
                 call.cancel()
-                job.claim.asking, job.call = 0, None
-                self._update(job)
+                job.claim.asking = 0
+                job.call = None
+                self._update_claims(job)
             if loop.time() - job.heard_at > self._config.give_up_s:
                 self._forget(job.name)
                 return
 
-    async def _next_heartbeat(self, job: _Job) -> int:
+    async def _wait_until_heartbeat_due(self, job: TrackedJob) -> int:
         """Wait until a heartbeat is due, and return how many attempts it should request."""
         loop = asyncio.get_running_loop()
         while True:
             job.wake.clear()
-            slots = self._share(job)
-            if (
-                self._collect_printed(job)
-                or job.has_due_reports
-                or job.is_due
-                or (job.has_work and slots > 0)
-            ):
+            slots = self._count_attempts_to_request(job)
+            has_printed = self._collect_printed(job)
+            wants_tasks = job.has_work and slots > 0
+            if has_printed or job.has_due_reports or job.is_due or wants_tasks:
                 return slots
-            interval = self._interval(job)
+            interval = self._compute_interval_s(job)
             due = job.heard_at + interval
             if supports(job.wire, Feature.LIVE_EVENTS) and (job.running or job.printed):
                 due = min(due, job.listened_at + self._config.listen_s)
@@ -541,73 +460,42 @@ class Agent:
                     await job.wake.wait()
             except TimeoutError:
                 if loop.time() >= job.heard_at + interval:
-                    return self._share(job)
+                    return self._count_attempts_to_request(job)
 
-    def _interval(self, job: _Job) -> float:
+    def _compute_interval_s(self, job: TrackedJob) -> float:
         """Return how long after the last response a heartbeat is due if nothing else happens."""
         if len(job.reports) > len(job.uncommitted):
             return self._config.gather_s
         # Persistent processes stop when their stage ends, and only a response reports that.
-        busy = job.running or job.reports or self._ports.execution.has_persistent(job.name)
-        busy = busy or (job.state is ReadyState.PREPARING and not job.has_ended)
+        is_busy = job.running or job.reports or self._ports.execution.has_persistent(job.name)
+        is_busy = is_busy or (job.state is ReadyState.PREPARING and not job.has_ended)
         # Resources must not stay held for a task that another node has taken meanwhile.
-        busy = busy or any(map(self._shares.is_holding, job.claims.values()))
+        is_busy = is_busy or any(map(self._shares.is_holding, job.claims.values()))
         # A waiting run must keep reporting what it is waiting for.
-        busy = busy or any(claim.need.is_run and claim.has_work for claim in job.claims.values())
-        return self._config.keepalive_s if busy else self._config.idle_check_s
+        is_busy = is_busy or any(
+            claim.need.is_run and claim.has_work for claim in job.claims.values()
+        )
+        return self._config.keepalive_s if is_busy else self._config.idle_check_s
 
-    def _collect_printed(self, job: _Job) -> bool:
-        """Collect the attempts' printed lines if it is time to, and return True if any are due.
-
-        Each attempt's last PRINTED_MAX lines are kept until a coordinator acknowledges them. The
-        number of the first kept line shows how many were dropped.
-        """
+    def _collect_printed(self, job: TrackedJob) -> bool:
+        """Collect the attempts' printed lines if it is time to, and return True if any are due."""
         now = asyncio.get_running_loop().time()
         is_early = now < job.listened_at + self._config.listen_s
         if is_early or not supports(job.wire, Feature.LIVE_EVENTS):
             return False
         job.listened_at = now
-        for number, new in self._ports.execution.printed(job.name).items():
-            known = job.printed.get(number) or Printed(number, 0, ())
-            lines = known.lines + new
-            first = known.first + max(0, len(lines) - PRINTED_MAX)
-            job.printed[number] = Printed(number, first, lines[-PRINTED_MAX:])
-        return any(one.lines for one in job.printed.values())
+        for number, lines in self._ports.execution.printed(job.name).items():
+            job.add_printed(number, lines)
+        return any(output.lines for output in job.printed.values())
 
-    async def _heartbeat(self, job: _Job, slots: int) -> None:
+    async def _heartbeat(self, job: TrackedJob, slots: int) -> None:
         """Send one heartbeat that requests `slots` attempts, and process its response."""
-        sent: dict[int, _Ended] = {}
+        sent: dict[int, EndedAttempt] = {}
 
         def request() -> Heartbeat:
-            self._number += 1
             sent.clear()
             sent.update(job.reports)
-            now = asyncio.get_running_loop().time()
-            reports = tuple(
-                TaskReport(number, one.outcome, now - one.began_at, now - one.ended_at)
-                for number, one in sent.items()
-            )
-            running = tuple(job.running)
-            printed = tuple(one for one in job.printed.values() if one.lines)
-            wire = self._config.wire
-            return Heartbeat(
-                job.name,
-                self._session,
-                self._number,
-                slots,
-                running,
-                reports,
-                wire,
-                printed,
-                job.claim.width,
-                self._ports.usable_bytes(),
-                job.claim.need,
-                job.preparation.readiness if job.preparation else None,
-                self._holders(job, slots),
-                *self._live(job),
-                waits_for_runs=self._waits_for_runs(job),
-                is_deadlocked=self._is_deadlocked(job),
-            )
+            return self._build_heartbeat(job, slots)
 
         try:
             response = await self._leader_client.heartbeat(job.name, request, job.route)
@@ -616,25 +504,70 @@ class Agent:
             return
         except (JobUnreachable, JobRefused, BadMessage) as error:
             logger.info("event=coordinator_unreachable job=%s error=%s", job.name, error)
-            job.lost, job.claim.asking = True, 0
+            job.is_unreachable = True
+            job.claim.asking = 0
             self._wake_next(job)
             await asyncio.sleep(self._config.pause_max_s)
             job.is_due = True
             return
         self._process_response(job, slots, sent, response)
 
-    def _live(self, job: _Job) -> tuple[tuple[LiveAttempt, ...], int]:
+    def _build_heartbeat(self, job: TrackedJob, slots: int) -> Heartbeat:
+        """Describe the job's attempts on this node as they are now, and request `slots` more."""
+        self._heartbeat_number += 1
+        now = asyncio.get_running_loop().time()
+        reports = tuple(
+            TaskReport(
+                attempt=number,
+                outcome=ended.outcome,
+                began_s=now - ended.began_at,
+                ended_s=now - ended.ended_at,
+            )
+            for number, ended in job.reports.items()
+        )
+        running = tuple(job.running)
+        printed = tuple(output for output in job.printed.values() if output.lines)
+        live, other_attempts = self._describe_progress(job)
+        return Heartbeat(
+            job=job.name,
+            session=self._session,
+            number=self._heartbeat_number,
+            slots=slots,
+            running=running,
+            reports=reports,
+            wire=self._config.wire,
+            printed=printed,
+            width=job.claim.width,
+            usable_bytes=self._ports.usable_bytes(),
+            need=job.claim.need,
+            readiness=job.preparation.readiness if job.preparation else None,
+            holders=self._describe_occupants(job, slots),
+            live=live,
+            others=other_attempts,
+            waits_for_runs=self._waits_for_runs(job),
+            is_deadlocked=self._is_deadlocked(job),
+        )
+
+    def _describe_progress(self, job: TrackedJob) -> tuple[tuple[LiveAttempt, ...], int]:
         """Return the progress of the job's attempts, and how many other attempts use a slot."""
-        live, others = [], 0
-        for one in self._ports.execution.running():
-            if one.assignment.job != job.name:
-                others += one.uses_slots
-            elif one.counters or one.timing:
-                number = one.assignment.attempt
-                live.append(LiveAttempt(number, one.counters, one.timing, one.records_in))
+        live = []
+        others = 0
+        for attempt in self._ports.execution.running():
+            if attempt.assignment.job != job.name:
+                others += attempt.uses_slots
+            elif attempt.counters or attempt.timing:
+                number = attempt.assignment.attempt
+                live.append(
+                    LiveAttempt(
+                        attempt=number,
+                        counters=attempt.counters,
+                        timing=attempt.timing,
+                        records_in=attempt.records_in,
+                    )
+                )
         return tuple(live), others
 
-    def _holders(self, job: _Job, slots: int) -> str:
+    def _describe_occupants(self, job: TrackedJob, slots: int) -> str:
         """Describe what occupies this node if the job has no room here, or else return ""."""
         # With several needs, a request for slots does not show that there is room, because it may
         # be for a need that has no tasks.
@@ -643,7 +576,7 @@ class Agent:
             return ""
         return self._slot_queue.loans.holders(job.name, only_runs=self._waits_for_runs(job))
 
-    def _waits_for_runs(self, job: _Job, only: Container[str] | None = None) -> bool:
+    def _waits_for_runs(self, job: TrackedJob, only: Container[str] | None = None) -> bool:
         """Return True if runs leave no room for any of the job's next tasks.
 
         If `only` is given, only the runs that it names are counted.
@@ -652,33 +585,31 @@ class Agent:
             self._slot_queue.waits_for_runs(need, only) for need in job.needs
         )
 
-    def _is_deadlocked(self, job: _Job) -> bool:
+    def _is_deadlocked(self, job: TrackedJob) -> bool:
         """Return True if the job waits for runs that are themselves blocked (`starvation.py`)."""
         if not job.blocked_run:
             return False
         # Newer jobs are ignored so that only the newest job in a deadlock fails. Its failure
         # unblocks the others.
         submitted = job.claim.submitted
-        older = (one for one in self._jobs.values() if one.claim.submitted <= submitted)
-        return self._waits_for_runs(job, {one.blocked_run for one in older})
+        older = (other for other in self._jobs.values() if other.claim.submitted <= submitted)
+        return self._waits_for_runs(job, {other.blocked_run for other in older})
 
     def _process_response(
-        self, job: _Job, slots: int, sent: dict[int, _Ended], response: HeartbeatResponse
+        self,
+        job: TrackedJob,
+        slots: int,
+        sent: dict[int, EndedAttempt],
+        response: HeartbeatResponse,
     ) -> None:
         """Apply the response to a heartbeat that requested `slots` and reported `sent`."""
-        job.heard_at, job.lost = asyncio.get_running_loop().time(), False
+        job.heard_at = asyncio.get_running_loop().time()
+        job.is_unreachable = False
         # Reports are dropped only once they are committed. Until then every heartbeat repeats them,
         # so that they survive the failure of the coordinator.
         job.uncommitted = dict.fromkeys(sent) if response.keep else {}
         if not response.keep:
-            for number in sent:
-                job.reports.pop(number, None)
-            # Lines are only collected between heartbeats, so these are the ones that were sent.
-            job.printed = {
-                number: Printed(number, one.first + len(one.lines), ())
-                for number, one in job.printed.items()
-                if number in job.running or number in job.reports
-            }
+            job.acknowledge(sent)
         if response.over:
             self.over(job.name)
             return
@@ -705,32 +636,33 @@ class Agent:
         for assignment in response.assignments:
             # The new stage's tasks may be long, so go back to one attempt per slot.
             if assignment.stage > job.stage:
-                job.stage, claim.width = assignment.stage, 1
+                job.stage = assignment.stage
+                claim.width = 1
             if assignment.attempt not in job.running:
                 job.kept_until = None
                 claim.running[assignment.attempt] = ()
                 job.running[assignment.attempt] = self._spawn(self._run(job, claim, assignment))
         self._wake_next(job)
 
-    async def _run(self, job: _Job, claim: SlotClaim, assignment: Assignment) -> None:
+    async def _run(self, job: TrackedJob, claim: SlotClaim, assignment: Assignment) -> None:
         """Wait for a slot, run one attempt, and queue its report."""
         number = assignment.attempt
         outcome: Outcome | None = None
         loop = asyncio.get_running_loop()
         began = loop.time()
         try:
-            wait_s = self._wait_s(claim, assignment)
+            wait_s = self._compute_queue_limit_s(claim, assignment)
             async with self._slot_queue.slot(claim, number, wait_s) as devices:
                 began = loop.time()
                 if devices is None:
                     outcome = RETURNED
-                    self._narrow()
+                    self._reset_widths()
                 else:
                     claim.running[number] = devices
                     # If the attempt borrowed its slot, the slot that was counted for it is free.
                     if self._slot_queue.loans.borrowed:
                         self._wake_next(job)
-                    with self._using_slot(job, assignment):
+                    with self._count_turn(job, assignment):
                         outcome = await self._outputs.run(assignment, devices)
                 self._set_width(claim, assignment, outcome, loop.time() - began)
             is_fault = isinstance(outcome, Failed) and outcome.error.kind is not ErrorKind.USER
@@ -746,7 +678,7 @@ class Agent:
             job.running.pop(number, None)
             claim.running.pop(number, None)
             if outcome is not None:
-                job.reports[number] = _Ended(outcome, began, loop.time())
+                job.reports[number] = EndedAttempt(outcome, began, loop.time())
                 self._back_off(job, outcome)
             if isinstance(outcome, Finished) and self._should_keep_slot(job, assignment):
                 job.kept_until = loop.time() + self._config.stage_gap_s
@@ -754,7 +686,7 @@ class Agent:
             self._wake_next(job)
 
     @contextmanager
-    def _using_slot(self, job: _Job, task: Assignment) -> Iterator[None]:
+    def _count_turn(self, job: TrackedJob, task: Assignment) -> Iterator[None]:
         """Count the time spent in the block towards the job's turn (see `turns.py`)."""
         if task.resources.is_run:
             yield
@@ -772,13 +704,13 @@ class Agent:
             if now - began > self._config.stage_gap_s and self._jobs.get(job.name) is job:
                 self._slow_jobs[job.name] = job
 
-    def _should_keep_slot(self, job: _Job, finished: Assignment) -> bool:
+    def _should_keep_slot(self, job: TrackedJob, finished: Assignment) -> bool:
         """Return True if the job's next stage could get stuck behind another job's long task."""
         if job.running or job.claim.turn.is_over or finished.batch is not None:
             return False
         return any(other.has_work for other in self._slow_jobs.values() if other is not job)
 
-    def _wait_s(self, claim: SlotClaim, assignment: Assignment) -> float:
+    def _compute_queue_limit_s(self, claim: SlotClaim, assignment: Assignment) -> float:
         """Return how long an attempt may be queued before it is handed back, or 0 for no limit."""
         # A restore says nothing about how long tasks take to compute, so the width may be far too
         # high. Use shorter limits after one.
@@ -793,15 +725,15 @@ class Agent:
         """Set how many attempts to request per slot, based on the duration of the last one.
 
         The width at most doubles each time, because a slow attempt delays those queued behind it
-        until they are handed back or get backups. It stays 1 for batches, which are already cut to
-        the right length, and for tasks with GPUs, which are counted per attempt.
+        until they are handed back or are run speculatively. It stays 1 for batches, which are
+        already cut to the right length, and for tasks with GPUs, which are counted per attempt.
         """
         fitting = self._config.slot_work_s / max(took_s, self._config.slot_work_s / WIDTH_MAX)
         may_queue = isinstance(outcome, Finished) and last.batch is None and not claim.need.gpus
         claim.width = max(1, min(2 * claim.width, int(fitting))) if may_queue else 1
         claim.is_restoring = isinstance(outcome, Finished) and bool(outcome.made_by)
 
-    def _narrow(self) -> None:
+    def _reset_widths(self) -> None:
         """Reset the width of every busy claim to 1, after an attempt has been queued too long."""
         for job in self._jobs.values():
             for claim in job.claims.values():
@@ -809,7 +741,7 @@ class Agent:
                     claim.width = 1
                     self._shares.update(claim)
 
-    def _back_off(self, job: _Job, outcome: Outcome) -> None:
+    def _back_off(self, job: TrackedJob, outcome: Outcome) -> None:
         """Pause the job with exponential backoff if this node caused the attempt to fail.
 
         A node with a full disk fails tasks faster than other nodes finish them, and would soon have
@@ -826,20 +758,21 @@ class Agent:
             pause_s = self._config.pause_min_s * 2.0 ** min(job.faults, 16)
             self._pause_job(job, min(pause_s, self._config.rest_max_s))
 
-    def _pause_job(self, job: _Job, pause_s: float) -> None:
+    def _pause_job(self, job: TrackedJob, pause_s: float) -> None:
         """Stop requesting the job's tasks for `pause_s`, so that other jobs get the free slots."""
         if not job.is_paused:
             assert self._spawn is not None
             job.is_paused = True
-            self._update(job)
+            self._update_claims(job)
             self._spawn(self._resume_after(job, pause_s))
 
-    async def _resume_after(self, job: _Job, pause_s: float) -> None:
+    async def _resume_after(self, job: TrackedJob, pause_s: float) -> None:
         await asyncio.sleep(pause_s)
         job.is_paused = False
         job.wake.set()
         self._wake_next(job)
 
 
-def _session(rng: random.Random) -> str:
+def _draw_session_id(rng: random.Random) -> str:
+    """Return a random ID, by which coordinators notice that this node has restarted."""
     return f"{rng.getrandbits(64):016x}"

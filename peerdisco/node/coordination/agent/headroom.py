@@ -67,7 +67,9 @@ class Headroom:
         """
         share = min(gpus, GPU)
         fullest = sorted(range(len(self.gpus)), key=self.gpus.__getitem__)
-        fitting = [n for n in dict.fromkeys((*recent, *fullest)) if self.gpus[n] >= share]
+        fitting = [
+            device for device in dict.fromkeys((*recent, *fullest)) if self.gpus[device] >= share
+        ]
         return tuple(sorted(fitting[: gpus // share]))
 
     def take_gpus(self, gpus: int, devices: Devices) -> Devices:

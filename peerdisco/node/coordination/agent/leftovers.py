@@ -44,7 +44,7 @@ class Leftovers:
         """Periodically delete expired files and those of jobs whose end this node missed."""
         while True:
             await asyncio.sleep(self._config.garbage_interval_s)
-            await self._review()
+            await self._delete_unneeded()
 
     async def watch_space(self) -> None:
         """Delete kept segments whenever disk space is low, until cancelled."""
@@ -55,11 +55,11 @@ class Leftovers:
             is_full = self._is_full.is_set()
             self._is_full.clear()
             if is_full or self._ports.usable_bytes() == 0:
-                await self._give_up(None if is_full else 1)
+                await self._delete_kept_segments(None if is_full else 1)
 
-    async def _give_up(self, jobs: int | None) -> None:
+    async def _delete_kept_segments(self, jobs: int | None) -> None:
         """Delete the kept segments of the `jobs` jobs that expire soonest, or of all if None."""
-        kept = await self._review()
+        kept = await self._delete_unneeded()
         for name in sorted(kept, key=kept.__getitem__)[:jobs]:
             logger.warning("event=finished_tasks_given_up job=%s reason=disk_short", name)
             await self.delete(name)
@@ -72,7 +72,7 @@ class Leftovers:
         """Delete a job's files. With `may_keep`, keep any segments that other jobs may need."""
         await self._forget(name, keeps_segments=may_keep)
         if may_keep:
-            await self._review(only=name)
+            await self._delete_unneeded(only=name)
 
     async def _forget(self, name: str, *, keeps_segments: bool) -> None:
         """Delete a job's files. A failure is only logged, because `sweep` will try again."""
@@ -81,7 +81,7 @@ class Leftovers:
         except OSError as error:
             logger.warning("event=cleanup_failed job=%s error=%s", name, error)
 
-    async def _review(self, only: str = "") -> dict[str, float]:
+    async def _delete_unneeded(self, only: str = "") -> dict[str, float]:
         """Delete the files that are no longer needed, of all jobs or `only` of the named job.
 
         Returns the expiry time of each job whose segments are kept.

@@ -67,15 +67,15 @@ class Loans:
 
     def offered(self, job: str) -> int:
         """Return how many slots the job could borrow now."""
-        return len(self._offered(job))
+        return len(self._find_lendable_slots(job))
 
-    def _offered(self, job: str) -> list[list[Seat]]:
+    def _find_lendable_slots(self, job: str) -> list[list[Seat]]:
         lenders = (seat for seat, jobs in self._awaited.items() if job in jobs)
         return [stack for seat in lenders for stack in seat.slots if stack[-1] is seat]
 
     def enter(self, seat: Seat) -> int:
         """Assign slots to a seat, borrowing where possible, and return how many it borrowed."""
-        lent = self._offered(seat.job)[: seat.need.slots]
+        lent = self._find_lendable_slots(seat.job)[: seat.need.slots]
         seat.slots = lent + [[] for _ in range(seat.need.slots - len(lent))]
         for stack in seat.slots:
             stack.append(seat)
@@ -110,18 +110,18 @@ class Loans:
             holds_resources = seat.need.slots or seat.need.memory_bytes or seat.need.gpus
             if seat.need.is_run if only_runs else holds_resources:
                 by_job.setdefault(seat.job, []).append(seat)
-        ranked = sorted(by_job.values(), key=lambda seats: -sum(one.need.slots for one in seats))
-        texts = [self._held_by(seats, job) for seats in ranked[:HOLDERS_SHOWN_MAX]]
+        ranked = sorted(by_job.values(), key=lambda seats: -sum(seat.need.slots for seat in seats))
+        texts = [self._describe_seats(seats, job) for seats in ranked[:HOLDERS_SHOWN_MAX]]
         more = len(ranked) - len(texts)
         return ", ".join(texts) + (f" and {more} more" if more else "")
 
-    def _held_by(self, seats: list[Seat], job: str) -> str:
+    def _describe_seats(self, seats: list[Seat], job: str) -> str:
         needs = [seat.need for seat in seats]
         facts = ["a run" if needs[0].is_run else plural(sum(need.slots for need in needs), "slot")]
         if memory_bytes := sum(need.memory_bytes for need in needs):
             facts.append(f"memory={memory_bytes >> 20}M")
         if gpus := sum(need.gpus for need in needs):
             facts.append(f"gpus={gpus / GPU:g}")
-        if awaited := [one for seat in seats for one in self._awaited.get(seat, ())]:
+        if awaited := [name for seat in seats for name in self._awaited.get(seat, ())]:
             facts.append("waiting for " + ("this job" if job in awaited else f"job {awaited[0]}"))
         return f"job {seats[0].job} ({', '.join(facts)})"

@@ -49,8 +49,9 @@ class Preparation:
         turns failing could keep a job waiting forever.
         """
         while True:
-            if (environment := self._requirements.environment) is None:
-                await self._compare()
+            environment = self._requirements.environment
+            if environment is None:
+                await self._check_libraries()
             else:
                 await self._build(environment)
                 await asyncio.sleep(REBUILD_PAUSE_S)
@@ -63,7 +64,7 @@ class Preparation:
         """Request another try, because missing libraries may have been installed since the last."""
         self._is_asked.set()
 
-    async def _compare(self) -> None:
+    async def _check_libraries(self) -> None:
         """Set `readiness` according to which of the job's libraries are installed."""
         libraries = self._requirements.libraries
         try:
@@ -72,53 +73,67 @@ class Preparation:
             # Report ready if the check itself fails. A missing library will then show up as an
             # error in the job's tasks.
             logger.warning("event=libraries_unknown job=%s error=%r", self._job, error)
-            self._become(Readiness(ReadyState.READY))
+            self._set_readiness(Readiness(ReadyState.READY))
             return
-        missing = [one for one in libraries if one.need > Need.RUN and one.module not in found]
-        if needed := tuple(one.module for one in missing if one.need is Need.LOAD):
+        missing = [
+            library
+            for library in libraries
+            if library.need > Need.RUN and library.module not in found
+        ]
+        needed = tuple(library.module for library in missing if library.need is Need.LOAD)
+        if needed:
             installer = self._runner.installer
-            self._become(Readiness(ReadyState.UNABLE, missing=needed, installer=installer))
+            self._set_readiness(Readiness(ReadyState.UNABLE, missing=needed, installer=installer))
         else:
-            modules = tuple(one.module for one in missing)
-            self._become(Readiness(ReadyState.READY, "", modules, self._other_versions(found)))
+            modules = tuple(library.module for library in missing)
+            versions = self._find_other_versions(found)
+            self._set_readiness(Readiness(ReadyState.READY, missing=modules, versions=versions))
 
     async def _build(self, environment: Environment) -> None:
         """Build the job's environment and keep it in use. This returns only if that fails."""
         try:
-            await self._hold(environment)
+            await self._hold_environment(environment)
         except NoEnvironment as error:
-            self._become(Readiness(ReadyState.UNABLE, _shortened(str(error))))
+            self._set_readiness(Readiness(ReadyState.UNABLE, _shorten(str(error))))
         except Exception as error:
             # A bug must fail the job, not the node.
             logger.exception("event=preparation_crashed job=%s", self._job)
-            self._become(Readiness(ReadyState.UNABLE, _shortened(repr(error))))
+            self._set_readiness(Readiness(ReadyState.UNABLE, _shorten(repr(error))))
 
-    async def _hold(self, environment: Environment) -> NoReturn:
+    async def _hold_environment(self, environment: Environment) -> NoReturn:
         async with self._runner.prepare(self._job, environment, self._on_progress) as prepared:
             libraries = self._requirements.libraries
-            found = {one.module: prepared.versions.get(one.name, "") for one in libraries}
-            self._become(Readiness(ReadyState.READY, versions=self._other_versions(found)))
+            found = {
+                library.module: prepared.versions.get(library.name, "") for library in libraries
+            }
+            self._set_readiness(
+                Readiness(ReadyState.READY, versions=self._find_other_versions(found))
+            )
             await asyncio.get_running_loop().create_future()
         raise AssertionError("only cancelling ends that wait")
 
     def _on_progress(self, line: str) -> None:
         if self.readiness.state is ReadyState.PREPARING:
-            self._become(Readiness(ReadyState.PREPARING, _shortened(line)))
+            self._set_readiness(Readiness(ReadyState.PREPARING, _shorten(line)))
 
-    def _other_versions(self, found: Mapping[str, str]) -> tuple[tuple[str, str], ...]:
+    def _find_other_versions(self, found: Mapping[str, str]) -> tuple[tuple[str, str], ...]:
         """Return (module, local version) for each library whose version differs from the job's."""
-        known = (one for one in self._requirements.libraries if one.version)
-        pairs = ((one, found.get(one.module, "")) for one in known)
-        return tuple((one.module, ours) for one, ours in pairs if ours not in ("", one.version))
+        known = (library for library in self._requirements.libraries if library.version)
+        pairs = ((library, found.get(library.module, "")) for library in known)
+        return tuple(
+            (library.module, installed)
+            for library, installed in pairs
+            if installed not in ("", library.version)
+        )
 
-    def _become(self, readiness: Readiness) -> None:
+    def _set_readiness(self, readiness: Readiness) -> None:
         if readiness != self.readiness:
             self.readiness = readiness
             self.has_news.set()
             self._on_change()
 
 
-def _shortened(text: str) -> str:
+def _shorten(text: str) -> str:
     """Cut the middle out of a long text, because the end of an installer's output matters most."""
     half = TEXT_CHARACTERS_MAX // 2
     return text if len(text) <= TEXT_CHARACTERS_MAX else f"{text[:half]} ... {text[-half:]}"

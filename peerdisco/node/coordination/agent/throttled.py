@@ -1,4 +1,4 @@
-"""`ThrottledTasks`: finds the tasks that only wait for their job's call limits. It performs no I/O.
+"""`ThrottledTasks`: finds the tasks that only wait for their job's call limits. Pure.
 
 A dataset's task may wait for hours under a rate limit, and cannot return its rows to the job as a
 map's task can. While it waits, other jobs may use its slots. It keeps its memory and GPUs.

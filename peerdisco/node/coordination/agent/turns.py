@@ -1,4 +1,4 @@
-"""`Turns`: decides which of several equal jobs goes first on a node. It performs no I/O.
+"""`Turns`: decides which of several equal jobs goes first on a node. This module is pure.
 
 Jobs with the same priority and the same number of slots form a queue. A job stays at its position
 for one *turn*, and then moves to the back. A job whose turn is over continues while no other job
@@ -73,12 +73,12 @@ class Turns:
         turn.last_ended_at = now
         if attempt == turn.first_attempt:
             turn.first_task_s = took_s
-        if turn.is_over or now - turn.began_at >= self._length_s(turn, need, took_s):
+        if turn.is_over or now - turn.began_at >= self._compute_length_s(turn, need, took_s):
             turn.is_over = True
             self._last_position += 1
             turn.position = self._last_position
 
-    def _length_s(self, turn: JobTurn, need: Resources, last_task_s: float) -> float:
+    def _compute_length_s(self, turn: JobTurn, need: Resources, last_task_s: float) -> float:
         """Return how long the turn lasts, allowing for the time that the job took to load."""
         config = self._config
         if not (need.gpus or need.memory_bytes):

@@ -50,7 +50,8 @@ TASKS_BYTES_MAX = 64 * 1024
 """Task details up to this size are stored in the `ArchivedJob`, and larger ones in a blob."""
 NAMES_PER_PAGE = 12_500
 """How many job names are listed per page. Each page costs a call to every node."""
-NAMES_MAX, NAME_PAGES_MAX = 100_000, 100
+NAMES_MAX = 100_000
+NAME_PAGES_MAX = 100
 """The limits on names and pages read. Beyond them, a listing is reported as incomplete."""
 KINDS_MAX = NAMES_MAX
 """How many ambiguous names have their classification cached. This suffices for a full listing."""
@@ -83,14 +84,15 @@ class Archive:
 
     async def write(self, job: ArchivedJob) -> None:
         """Store a job durably in the archive. This is idempotent."""
-        name, results = job.status.name, job.status.results
-        results = results or tuple((one.url,) for one in job.done if one.url)
+        name = job.status.name
+        results = job.status.results
+        results = results or tuple((result.url,) for result in job.done if result.url)
         # Store large task details separately, so that reading a job's status stays fast.
         if len(job.tasks) > TASKS_BYTES_MAX:
             tasks = await self._blobs.put_bytes(job.tasks, owner=name, vital=True)
             job = msgspec.structs.replace(job, tasks=b"", tasks_blob=tasks.id)
         stored = await self._blobs.put_bytes(encode(job), owner=name, vital=True)
-        side_results = [(one.url,) for one in job.status.side_results]
+        side_results = [(side_result.url,) for side_result in job.status.side_results]
         urls = [(blob_url(stored.id),), *results, *side_results]
         if job.pack and not job.logged_pack:
             urls.insert(1, (blob_url(job.pack),))
@@ -103,7 +105,8 @@ class Archive:
 
     async def read(self, name: str) -> ArchivedJob:
         """Return an archived job, or raise LookupError if there is none with that name."""
-        if (cached := self._cache.use(name)) is not None:
+        cached = self._cache.use(name)
+        if cached is not None:
             return cached
         tag = await self._tags.get(JOB_TAG + name)
         blob = blob_id(tag.urls[0][0])
@@ -120,28 +123,30 @@ class Archive:
     async def names(self, prefix: str) -> tuple[list[str], bool]:
         """Return the archived job names that start with `prefix`, and whether the list is whole."""
         found: list[str] = []
-        whole = True
+        is_complete = True
         after = ""
         for _ in range(NAME_PAGES_MAX):
             page = await self._tags.list(JOB_TAG + prefix, after=after, limit=NAMES_PER_PAGE)
-            jobs, is_sure = await self._jobs_in([name.removeprefix(JOB_TAG) for name in page.names])
+            jobs, is_sure = await self._select_jobs(
+                [name.removeprefix(JOB_TAG) for name in page.names]
+            )
             found += jobs
-            whole = whole and is_sure and not page.missing
+            is_complete = is_complete and is_sure and not page.missing
             if page.next is None:
-                return found, whole
+                return found, is_complete
             if len(found) >= NAMES_MAX:
                 break
             after = page.next
         return found, False
 
-    async def _jobs_in(self, names: Sequence[str]) -> tuple[list[str], bool]:
+    async def _select_jobs(self, names: Sequence[str]) -> tuple[list[str], bool]:
         """Return the names that are jobs' archives, and whether every name could be classified."""
         kinds = {name: self._is_job.get(name) for name in names if name.startswith(AMBIGUOUS)}
 
         async def look_up(name: str) -> None:
             # After a failure the name stays unclassified, which marks the listing as incomplete.
             with suppress(Exception):
-                owner = await self._owner(name)
+                owner = await self._read_owner(name)
                 kinds[name] = owner == name
                 if owner is not None:
                     self._is_job[name] = owner == name
@@ -149,7 +154,7 @@ class Archive:
         await each([name for name, kind in kinds.items() if kind is None], look_up)
         return [name for name in names if kinds.get(name, True)], None not in kinds.values()
 
-    async def _owner(self, name: str) -> str | None:
+    async def _read_owner(self, name: str) -> str | None:
         """Return the owner of the tag `JOB_TAG + name`, or None if there is no such tag."""
         try:
             return (await self._tags.get(JOB_TAG + name)).owner
@@ -179,16 +184,16 @@ class Archive:
         Pass `disowns` if the caller releases the job's blobs itself. Pass the result of
         `has_nothing_beside` as `is_alone`, to skip looking for tags that cannot exist.
         """
-        if name.startswith(AMBIGUOUS) and await self._owner(name) not in (None, name):
+        if name.startswith(AMBIGUOUS) and await self._read_owner(name) not in (None, name):
             # The tag is not an archive. It holds another job's extra values.
             return
         # A job that was abandoned before its pack was stored may have this tag too.
-        pushed = INPUT_TAG + name
+        upload_tag = INPUT_TAG + name
         # True if every node can find the job's blobs by their owner, without a list.
         is_indexed = False
         with suppress(LookupError):
             job = await self.read(name)
-            pushed = pushed if job.spec is None else job.spec.temporary_tag
+            upload_tag = upload_tag if job.spec is None else job.spec.temporary_tag
             is_indexed = supports(job.status.wire, Feature.OWNERS)
 
         async def forget(tag: str, last: int = 0) -> None:
@@ -197,15 +202,15 @@ class Archive:
             else:
                 await self._forget_tag(tag, name, last=last)
 
-        if pushed:
-            await forget(pushed)
-        for beside in () if is_alone else (OOB_TAG + name, CLEANED_TAG + name):
-            await self._delete_beside(beside)
+        if upload_tag:
+            await forget(upload_tag)
+        for extra_tag in () if is_alone else (OOB_TAG + name, CLEANED_TAG + name):
+            await self._delete_extra_tag(extra_tag)
         # Delete the archive's tag last, because a retry reads it to find the rest.
         await forget(JOB_TAG + name, last=1)
         self._cache.pop(name, None)
 
-    async def _delete_beside(self, tag: str) -> None:
+    async def _delete_extra_tag(self, tag: str) -> None:
         """Delete a tag that few jobs have, after checking that it exists.
 
         Deleting a tag that does not exist would leave a tombstone.
@@ -244,11 +249,10 @@ class Archive:
 def named_at(job: str) -> float:
     """Return the timestamp that the client put in a job's name, or 0 if there is none."""
     _, parts, _ = newest_first(job)
-    return (
-        float(-parts[0] * 10**6 - parts[1])
-        if len(parts) == 3 and min(parts[:2]) > -(10**6)
-        else 0.0
-    )
+    # The sort key holds the negated megaseconds, seconds and microseconds.
+    if len(parts) != 3 or min(parts[:2]) <= -(10**6):
+        return 0.0
+    return float(-parts[0] * 10**6 - parts[1])
 
 
 @functools.lru_cache(ORDERED_MAX)  # the same names are sorted for every list

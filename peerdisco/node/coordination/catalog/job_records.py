@@ -38,7 +38,7 @@ CREATED_REMEMBERED_MAX = 1000
 """How many new records are cached, so that their first change need not read them."""
 
 
-class _Guarded(Message, frozen=True, array_like=True):
+class _VersionedRecord(Message, frozen=True, array_like=True):
     """Wraps an active record above wire version 1, so that the first release cannot decode it."""
 
     wire: int
@@ -59,21 +59,20 @@ class JobRecords:
 
     async def create(self, job: str, record: JobRecord) -> JobRecord:
         """Create the job's record unless it exists, and return the record that is now stored."""
-        current = self._decoded(
-            await self._registers.create(PREFIX + job, _encoded(record), is_sole=True)
-        )
+        stored = await self._registers.create(PREFIX + job, _encode(record), is_sole=True)
+        current = self._decode(stored)
         if current == record:
             self._created[job] = record
         return current
 
     async def read(self, job: str) -> JobRecord | None:
         register = await self._registers.read(PREFIX + job)
-        return None if register is None else self._decoded(register.value)
+        return None if register is None else self._decode(register.value)
 
     async def versioned(self, job: str) -> tuple[int, JobRecord] | None:
         """Return the register's version and the job's record, or None if there is no record."""
         register = await self._registers.read(PREFIX + job)
-        return None if register is None else (register.version, self._decoded(register.value))
+        return None if register is None else (register.version, self._decode(register.value))
 
     async def may_be_over(self, job: str) -> bool:
         """Return True unless the job's record can be read and shows that the job is active."""
@@ -91,20 +90,20 @@ class JobRecords:
         register = await self._registers.read(PREFIX + job)
         if register is None or register.version != CREATED:
             return ()
-        return self._decoded(register.value).voters
+        return self._decode(register.value).voters
 
     async def admit(self, job: str, voters: tuple[str, ...]) -> tuple[str, ...]:
         """Add nodes that will become voters. Return all voters, or () if the job is over."""
-        named: tuple[str, ...] = ()
+        all_voters: tuple[str, ...] = ()
 
-        def admitted(record: JobRecord) -> JobRecord | None:
-            nonlocal named
+        def add_voters(record: JobRecord) -> JobRecord | None:
+            nonlocal all_voters
             if record.state is not RecordState.ACTIVE:
                 return None
-            named = tuple(dict.fromkeys((*voters, *record.voters)))
-            return msgspec.structs.replace(record, voters=named)
+            all_voters = tuple(dict.fromkeys((*voters, *record.voters)))
+            return msgspec.structs.replace(record, voters=all_voters)
 
-        return named if await self._change(job, admitted) else ()
+        return all_voters if await self._change(job, add_voters) else ()
 
     async def release(self, job: str, nodes: Sequence[str]) -> bool:
         """Remove nodes that are no longer voters. Return False if the job is over.
@@ -112,24 +111,26 @@ class JobRecords:
         Only the given nodes are removed, because another leader may have added voters meanwhile.
         """
 
-        def released(record: JobRecord) -> JobRecord | None:
+        def remove_voters(record: JobRecord) -> JobRecord | None:
             if record.state is not RecordState.ACTIVE:
                 return None
             voters = tuple(node for node in record.voters if node not in nodes)
-            left = [node for node in record.voters if node in nodes]
-            left_out = tuple(dict.fromkeys((*record.left_out, *left)))
+            removed = [node for node in record.voters if node in nodes]
+            left_out = tuple(dict.fromkeys((*record.left_out, *removed)))
             return msgspec.structs.replace(record, voters=voters, left_out=left_out)
 
-        return await self._change(job, released)
+        return await self._change(job, remove_voters)
 
     async def add_keepers(self, job: str, keepers: Sequence[Keeper]) -> None:
         """Record that these tags need the job's segments, which then survive even a purge."""
 
-        def kept(record: JobRecord) -> JobRecord:
-            every = sorted(dict.fromkeys((*record.keepers, *keepers)), key=lambda one: -one.until)
-            return msgspec.structs.replace(record, keepers=tuple(every[:KEEPERS_MAX]))
+        def add(record: JobRecord) -> JobRecord:
+            latest_first = sorted(
+                dict.fromkeys((*record.keepers, *keepers)), key=lambda keeper: -keeper.until
+            )
+            return msgspec.structs.replace(record, keepers=tuple(latest_first[:KEEPERS_MAX]))
 
-        await self._change(job, kept)
+        await self._change(job, add)
 
     async def defer_purge(self, job: str) -> None:
         """Record that a job is to be purged when its run ends."""
@@ -138,12 +139,12 @@ class JobRecords:
     async def finish(self, job: str, state: RecordState) -> bool:
         """Record that the job's group is over. Return False if the job is unknown or purged."""
 
-        def finished(record: JobRecord) -> JobRecord | None:
+        def set_state(record: JobRecord) -> JobRecord | None:
             if record.state is RecordState.PURGED:
                 return None
             return msgspec.structs.replace(record, state=state)
 
-        return await self._change(job, finished)
+        return await self._change(job, set_state)
 
     async def finish_purge(self, job: str, read: tuple[int, JobRecord] | None) -> None:
         """Mark the job as purged. Passing the result of `versioned` as `read` can save a read."""
@@ -173,7 +174,7 @@ class JobRecords:
             register = await self._registers.read(PREFIX + job)
             if register is None:
                 return False
-            old = self._decoded(register.value)
+            old = self._decode(register.value)
             new = change(old)
             if new is None:
                 return False
@@ -182,10 +183,10 @@ class JobRecords:
         raise TimeoutError(f"cannot update the record of job {job!r}: too many concurrent changes")
 
     async def _set(self, job: str, version: int, record: JobRecord) -> bool:
-        value = _encoded(record)
+        value = _encode(record)
         return await self._registers.compare_and_set(PREFIX + job, version, value, is_sole=True)
 
-    def _decoded(self, value: bytes) -> JobRecord:
+    def _decode(self, value: bytes) -> JobRecord:
         record = decode_record(value)
         if record.state is RecordState.ACTIVE and record.wire > self._wire:
             raise OSError(
@@ -217,7 +218,9 @@ def is_over(key: str, value: bytes, now: float) -> bool:
         record = decode_record(value)
     except OSError:
         return False
-    return record.state is RecordState.PURGED and all(one.until < now for one in record.keepers)
+    return record.state is RecordState.PURGED and all(
+        keeper.until < now for keeper in record.keepers
+    )
 
 
 def active_record(value: bytes) -> JobRecord | None:
@@ -229,16 +232,16 @@ def active_record(value: bytes) -> JobRecord | None:
     return record if record.state is RecordState.ACTIVE else None
 
 
-def _encoded(record: JobRecord) -> bytes:
+def _encode(record: JobRecord) -> bytes:
     if record.state is RecordState.ACTIVE and supports(record.wire, Feature.VERSIONED_GROUPS):
-        return encode(_Guarded(record.wire, record))
+        return encode(_VersionedRecord(record.wire, record))
     return encode(record)
 
 
 def decode_record(value: bytes) -> JobRecord:
     """Decode a register's value, or raise OSError if it is not a job record."""
     with suppress(BadMessage):
-        return decode(value, _Guarded).record
+        return decode(value, _VersionedRecord).record
     try:
         return decode(value, JobRecord)
     except BadMessage as error:

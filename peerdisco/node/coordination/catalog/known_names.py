@@ -60,9 +60,12 @@ class KnownNames:
 
     def reset(self, ordered: list[str], live: Sequence[str], now: float, *, is_whole: bool) -> None:
         """Replace the cache with a full listing that began at `now`."""
-        self.ordered, self.members, self._live = ordered, dict.fromkeys(ordered), list(live)
+        self.ordered = ordered
+        self.members = dict.fromkeys(ordered)
+        self._live = list(live)
         self.is_whole = is_whole
-        self._seen_at, self._until = now, now + (FOLLOWED_S if is_whole else UNFOLLOWED_S)
+        self._seen_at = now
+        self._until = now + (FOLLOWED_S if is_whole else UNFOLLOWED_S)
 
     def follow(self, responses: Sequence[JobSummaries], now: float) -> bool:
         """Apply the changes that the nodes report. Return False if a full listing is needed."""
@@ -83,9 +86,8 @@ class KnownNames:
                 self.members[job] = None
                 self.ordered.insert(self.place_after(job), job)
         live = {job.name: None for response in responses for job in response.jobs}
-        if any(
-            not (job in live or job in self.members or job in self._purged) for job in self._live
-        ):
+        no_longer_live = (job for job in self._live if job not in live)
+        if any(job not in self.members and job not in self._purged for job in no_longer_live):
             # A running job has vanished without a report, so a change was missed.
             self._until = float("-inf")
         self._live = list(live)

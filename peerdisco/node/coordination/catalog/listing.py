@@ -98,8 +98,8 @@ class Listing:
         self._reported: tuple[float, Sequence[JobSummaries]] = float("-inf"), ()
         self._periodic = asyncio.Lock()
         self._quiet = QuietNodes(ports, config.call_timeout_s)
-        self._reader = _Reader(lambda names: each(names, self._read_ahead))
-        self._measurer = _Reader(self._measure)
+        self._reader = _BackgroundReader(lambda names: each(names, self._read_ahead))
+        self._measurer = _BackgroundReader(self._measure)
         for cache in (self._summaries, self._sizes, self._failed_at, self._rejected, archive):
             ports.on_forgetting(cache.clear)
 
@@ -125,14 +125,15 @@ class Listing:
         to be read from the archive. Within the page, jobs are ordered by the time at which they
         were accepted, newest first.
         """
-        names = await self._names(prefix, text, after, is_periodic=is_periodic)
+        names = await self._collect_names(prefix, text, after, is_periodic=is_periodic)
         page = names.ordered[:limit]
-        found = {**names.live, **await self._summaries_of(page, names.live)}
+        found = {**names.live, **await self._read_summaries(page, names.live)}
         jobs = [found[name] for name in page if name in found]
         following = page[-1] if len(page) < len(names.ordered) else ""
         is_read = len(jobs) == len(page)
-        whole, has_all = names.whole and is_read, names.has_all and is_read
-        return JobList(_by_time(jobs), whole, following, has_all_names=has_all)
+        whole = names.whole and is_read
+        has_all = names.has_all and is_read
+        return JobList(jobs=_sort_by_time(jobs), whole=whole, next=following, has_all_names=has_all)
 
     async def search(
         self,
@@ -153,31 +154,41 @@ class Listing:
         A periodic search passes a key that identifies its `matches` as `periodic_as`, so that
         archived jobs that it has rejected are not examined again.
         """
-        loop, is_periodic = asyncio.get_running_loop(), periodic_as is not None
-        names = await self._names(prefix, text, after, is_periodic=is_periodic)
+        loop = asyncio.get_running_loop()
+        is_periodic = periodic_as is not None
+        names = await self._collect_names(prefix, text, after, is_periodic=is_periodic)
         rejected = self._rejected.setdefault(periodic_as, {}) if is_periodic else {}
         if rejected:
-            names = replace(names, ordered=[one for one in names.ordered if one not in rejected])
+            names = replace(names, ordered=[name for name in names.ordered if name not in rejected])
         jobs: list[ListedJob] = []
-        is_read, deadline, asked_until = True, loop.time() + wait_s, 0
+        is_read = True
+        deadline = loop.time() + wait_s
+        asked_until = 0
 
         def page(following: str = "", unsearched: int = 0) -> JobList:
-            whole, has_all = names.whole and is_read, names.has_all and is_read
-            return JobList(_by_time(jobs), whole, following, unsearched, has_all)
+            whole = names.whole and is_read
+            has_all = names.has_all and is_read
+            return JobList(
+                jobs=_sort_by_time(jobs),
+                whole=whole,
+                next=following,
+                unsearched=unsearched,
+                has_all_names=has_all,
+            )
 
-        async for place, name in in_steps(enumerate(names.ordered)):
+        async for index, name in in_steps(enumerate(names.ordered)):
             if len(jobs) == limit:
-                return page(names.ordered[place - 1])
-            while (job := self._known(name, names)) is None and not self._has_failed(name):
-                if place >= asked_until or not self._reader.is_wanted(name):
-                    asked_until = place + min(READ_AHEAD, self._summaries.maximum)
-                    self._reader.want(await self._unread(names, place, asked_until))
+                return page(names.ordered[index - 1])
+            while (job := self._find_cached(name, names)) is None and not self._has_failed(name):
+                if index >= asked_until or not self._reader.is_wanted(name):
+                    asked_until = index + min(READ_AHEAD, self._summaries.maximum)
+                    self._reader.want(await self._list_unread(names, index, asked_until))
                 # Always read the first job, because the next page needs a name to start after.
-                if not place:
+                if not index:
                     await self._read_first(name)
                 elif not await self._reader.progress(deadline - loop.time()):
-                    unsearched = len(names.ordered) - place
-                    return page(names.ordered[place - 1], unsearched)
+                    unsearched = len(names.ordered) - index
+                    return page(names.ordered[index - 1], unsearched)
             if job is None:
                 is_read = False
             elif matches(job):
@@ -209,17 +220,18 @@ class Listing:
         A job without a coordinator is reported by its voters, which may lack its start time after a
         restart. A job whose voters are down is reported by the nodes that store its record.
         """
-        jobs, has_all = _merged(await self._reports())
+        jobs, has_all = _merge_reports(await self._collect_reports())
         return jobs, has_all and _are_detailed(jobs)
 
     async def live_names(self) -> tuple[Sequence[str], bool]:
         """Return the names of the jobs that are not archived, and whether all nodes reported."""
-        jobs, has_all = _merged(await self._reports())
+        jobs, has_all = _merge_reports(await self._collect_reports())
         return [job.name for job in jobs], has_all
 
-    async def _reports(self, *, is_periodic: bool = False) -> Sequence[JobSummaries]:
+    async def _collect_reports(self, *, is_periodic: bool = False) -> Sequence[JobSummaries]:
         """Collect each permanent node's report. A failed call yields an incomplete report."""
-        rpc, timeout_s = self._ports.rpc, self._config.call_timeout_s
+        rpc = self._ports.rpc
+        timeout_s = self._config.call_timeout_s
         summaries = self._quiet.reports() if is_periodic else {}
 
         async def ask(node: str) -> None:
@@ -235,18 +247,25 @@ class Listing:
             self._quiet.watch(node for node in asked if summaries.get(node) == QUIET)
         return [summaries.get(node, JobSummaries(whole=False)) for node in nodes]
 
-    async def _names(self, prefix: str, text: str, after: str, *, is_periodic: bool) -> _Names:
+    async def _collect_names(
+        self, prefix: str, text: str, after: str, *, is_periodic: bool
+    ) -> _Names:
         """Merge the live and archived job names, and apply the filters of a request."""
-        text, known = text.lower(), self._known_names
+        text = text.lower()
+        known = self._known_names
         if is_periodic:
-            jobs, whole = await self._followed()
-            ended, members = known.ordered, known.members
+            jobs, whole = await self._poll_periodically()
+            ended = known.ordered
+            members = known.members
         else:
-            jobs, whole = _merged(await self._reports())
+            jobs, whole = _merge_reports(await self._collect_reports())
             # Live jobs are listed first, so a job that ends meanwhile is in one of the two lists.
-            ended, all_named = await self._archived_names(prefix)
-            members, whole = dict.fromkeys(ended), whole and all_named
-        live = {j.name: j for j in jobs if j.name.startswith(prefix) and j.name not in members}
+            ended, all_named = await self._list_archived_names(prefix)
+            members = dict.fromkeys(ended)
+            whole = whole and all_named
+        live = {
+            job.name: job for job in jobs if job.name.startswith(prefix) and job.name not in members
+        }
         ordered = ended[:]
         await self._drop_purged(live)
         for name in live:
@@ -257,23 +276,27 @@ class Listing:
             ordered = [name for name in ordered if name.startswith(prefix)]
         if text:
             ordered = [name for name in ordered if text in name.lower()]
-        return _Names(ordered, live, whole and _are_detailed(jobs), whole)
+        return _Names(
+            ordered=ordered, live=live, whole=whole and _are_detailed(jobs), has_all=whole
+        )
 
-    async def _followed(self) -> tuple[Sequence[ListedJob], bool]:
+    async def _poll_periodically(self) -> tuple[Sequence[ListedJob], bool]:
         """Return the live jobs and whether the listing is complete, and update the name cache."""
-        now, known = asyncio.get_running_loop().time, self._known_names
+        now = asyncio.get_running_loop().time
+        known = self._known_names
         async with self._periodic:
             if now() >= self._reported[0]:
-                began, responses = now(), await self._reports(is_periodic=True)
+                began = now()
+                responses = await self._collect_reports(is_periodic=True)
                 if not known.follow(responses, began):
-                    names, is_whole = await self._archived_names("")
+                    names, is_whole = await self._list_archived_names("")
                     live = [job.name for response in responses for job in response.jobs]
                     known.reset(names, live, began, is_whole=is_whole)
                 self._reported = now() + SHARED_S, responses
-        jobs, whole = _merged(self._reported[1])
+        jobs, whole = _merge_reports(self._reported[1])
         return jobs, whole and known.is_whole
 
-    async def _archived_names(self, prefix: str) -> tuple[list[str], bool]:
+    async def _list_archived_names(self, prefix: str) -> tuple[list[str], bool]:
         """Return the names of archived jobs, newest first, and whether the list is complete."""
         try:
             names, is_whole = await self._archive.names(prefix)
@@ -293,33 +316,35 @@ class Listing:
                 if record is None or record.state is RecordState.PURGED:
                     del live[name]
 
-        doubtful = [job.name for job in live.values() if job.ended or not job.coordinator]
+        candidates = [job.name for job in live.values() if job.ended or not job.coordinator]
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(RECORDS_TIMEOUT_S):
-                await each(doubtful, check)
+                await each(candidates, check)
 
-    def _known(self, name: str, names: _Names) -> ListedJob | None:
+    def _find_cached(self, name: str, names: _Names) -> ListedJob | None:
         return names.live.get(name) or self._summaries.use(name)
 
     def _has_failed(self, name: str) -> bool:
         failed_at = self._failed_at.get(name)
         return failed_at is not None and asyncio.get_running_loop().time() < failed_at + RETRY_S
 
-    async def _unread(self, names: _Names, first: int, end: int) -> list[str]:
-        some = in_steps(names.ordered[first:end])
+    async def _list_unread(self, names: _Names, first: int, end: int) -> list[str]:
+        candidates = in_steps(names.ordered[first:end])
         return [
-            name async for name in some if not (self._known(name, names) or self._has_failed(name))
+            name
+            async for name in candidates
+            if not (self._find_cached(name, names) or self._has_failed(name))
         ]
 
     async def _read_first(self, name: str) -> None:
-        if not await self._summaries_of([name], {}):
+        if not await self._read_summaries([name], {}):
             self._failed_at.put(name, asyncio.get_running_loop().time())
 
     async def _read_ahead(self, name: str) -> None:
         if name not in self._summaries:
             await self._read_first(name)
 
-    async def _summaries_of(
+    async def _read_summaries(
         self, names: Sequence[str], live: Mapping[str, ListedJob]
     ) -> dict[str, ListedJob]:
         """Return the summaries of the archived jobs that can be read within `list_timeout_s`."""
@@ -327,7 +352,8 @@ class Listing:
         known = {name: self._summaries[name] for name in names if name in self._summaries}
 
         async def summarise(name: str) -> None:
-            if (summary := await self._summarise(name)) is not None:
+            summary = await self._read_summary(name)
+            if summary is not None:
                 known[name] = summary
 
         with contextlib.suppress(TimeoutError):
@@ -336,7 +362,7 @@ class Listing:
                 await each(unread, summarise)
         return known
 
-    async def _summarise(self, name: str) -> ListedJob | None:
+    async def _read_summary(self, name: str) -> ListedJob | None:
         try:
             job = await self._archive.read(name)
         except (LookupError, BadMessage) as error:
@@ -357,7 +383,7 @@ class Listing:
 
         try:
             await each(names, read)
-            sizes = await self._ports.usage.sizes([one for name in names for one in blobs[name]])
+            sizes = await self._ports.usage.sizes([blob for name in names for blob in blobs[name]])
         except STORAGE_ERRORS as error:
             logger.debug("event=jobs_not_measured error=%s", error)
             return
@@ -371,13 +397,14 @@ async def blobs_of(ports: Ports, job: str) -> Sequence[str]:
 
     The result is empty if the job is not archived. Storage errors propagate.
     """
-    if (archived := await ports.tags.contents(JOB_TAG + job)) is None:
+    archived = await ports.tags.contents(JOB_TAG + job)
+    if archived is None:
         return ()
     _, uploaded = await ports.tags.contents(INPUT_TAG + job) or ("", ())
     return list(dict.fromkeys((*archived[1], *uploaded)))
 
 
-class _Reader:
+class _BackgroundReader:
     """Reads jobs in the background, a few at a time, for as long as requests keep arriving."""
 
     def __init__(self, read: Callable[[Sequence[str]], Awaitable[None]]) -> None:
@@ -409,9 +436,9 @@ class _Reader:
         loop = asyncio.get_running_loop()
         while True:
             await self._asked.wait()
-            some = list(islice(self._wanted, AT_ONCE_MAX))
-            await self._read(some)
-            for name in some:
+            batch = list(islice(self._wanted, AT_ONCE_MAX))
+            await self._read(batch)
+            for name in batch:
                 self._wanted.pop(name, None)
             if not self._wanted or loop.time() > self._asked_at + UNWATCHED_S:
                 self._wanted = {}
@@ -420,7 +447,7 @@ class _Reader:
             self._progressed = asyncio.Event()
 
 
-def _merged(responses: Sequence[JobSummaries]) -> tuple[Sequence[ListedJob], bool]:
+def _merge_reports(responses: Sequence[JobSummaries]) -> tuple[Sequence[ListedJob], bool]:
     """Return the most complete report of each job, and whether every response was complete."""
     found = sorted((job for response in responses for job in response.jobs), key=_completeness)
     known = {job.name: job for job in found}.values()
@@ -431,7 +458,7 @@ def _are_detailed(jobs: Sequence[ListedJob]) -> bool:
     return all(job.coordinator or job.submitted or job.is_voterless for job in jobs)
 
 
-def _by_time(jobs: Sequence[ListedJob]) -> list[ListedJob]:
+def _sort_by_time(jobs: Sequence[ListedJob]) -> list[ListedJob]:
     return sorted(jobs, key=lambda job: (-job.submitted, job.name))
 
 

@@ -61,7 +61,8 @@ class QuietNodes:
                 self._spawn(self._wait(node))
 
     async def _wait(self, node: str) -> None:
-        rpc, now = self._ports.rpc, asyncio.get_running_loop().time
+        rpc = self._ports.rpc
+        now = asyncio.get_running_loop().time
         with contextlib.suppress(OSError, BadMessage):
             while now() < self._asked_at + UNWATCHED_S:
                 if await calls.call(rpc, node, calls.AWAIT_LIST, NOTHING, self._timeout_s) != QUIET:
@@ -72,7 +73,8 @@ class QuietNodes:
 async def next_report(report: Callable[[], Awaitable[JobSummaries]]) -> JobSummaries:
     """Return this node's report as soon as it is not quiet, or after WAIT_S."""
     for _ in range(round(WAIT_S / LOOK_S)):
-        if (found := await report()) != QUIET:
+        found = await report()
+        if found != QUIET:
             return found
         await asyncio.sleep(LOOK_S)
     return await report()

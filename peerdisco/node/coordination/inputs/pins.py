@@ -41,7 +41,7 @@ class InputPins:
         self._blobs = ports.blobs
         self._may_exist = not is_new
         self._is_over = False
-        self._turn = asyncio.Lock()
+        self._lock = asyncio.Lock()
 
     async def keep(self, replica: JobReplica, after_s: float) -> None:
         """Pin the inputs after `after_s` seconds, and retry at that interval if necessary."""
@@ -50,7 +50,7 @@ class InputPins:
             state = replica.state
             try:
                 if state.inputs is not None and not state.lacks_inputs:
-                    await self._name_blobs(state.inputs, await self._owner(state.spec))
+                    await self._write_tag(state.inputs, await self._choose_owner(state.spec))
                     return
             except LookupError as error:
                 # The attempt that reads the missing input will report it to the user.
@@ -60,22 +60,22 @@ class InputPins:
                 logger.info("event=pinning_inputs_failed job=%s error=%s", self._job, error)
             await asyncio.sleep(after_s)
 
-    async def _owner(self, spec: JobSpec | None) -> str:
+    async def _choose_owner(self, spec: JobSpec | None) -> str:
         """Return the pins' owner: the tag's own name if the job names any blob directly."""
         async for urls in in_steps(spec.inputs if spec else ()):
             if any(url.startswith(BLOB) for url in urls):
                 return self._name
         return TAG_OWNER
 
-    async def _name_blobs(self, inputs: Sequence[Input], owner: str) -> None:
+    async def _write_tag(self, inputs: Sequence[Input], owner: str) -> None:
         """List the input blobs in the job's tag.
 
         Raises LookupError if a blob no longer exists. Storage errors propagate.
         """
-        every = in_steps(one.urls for one in inputs)
-        entries = [urls async for urls in every if any(url.startswith(BLOB) for url in urls)]
+        all_urls = in_steps(given.urls for given in inputs)
+        entries = [urls async for urls in all_urls if any(url.startswith(BLOB) for url in urls)]
         # The lock and the check keep a late write from recreating the tag after `release`.
-        async with self._turn:
+        async with self._lock:
             if entries and not self._is_over:
                 self._may_exist = True
                 await self._tags.replace(self._name, entries, owner=owner)
@@ -83,7 +83,7 @@ class InputPins:
     async def release(self) -> None:
         """Delete the tag once the job has ended. After a storage error, call this again."""
         self._is_over = True
-        async with self._turn:
+        async with self._lock:
             if self._may_exist:
                 with suppress(LookupError):
                     await self._tags.delete(self._name, now=True)

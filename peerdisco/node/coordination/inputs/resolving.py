@@ -50,7 +50,7 @@ def names_tag(urls: Sequence[str]) -> bool:
 
 def named_inputs(spec: JobSpec) -> list[Input]:
     """Return a job's inputs as submitted. Their origins are the names that the user knows."""
-    return _within_size_limit(list(spec.listed_inputs()))
+    return _fit_size_limit(list(spec.listed_inputs()))
 
 
 async def resolve(inputs: Sequence[Input], get_tag: GetTag) -> Iterator[Input]:
@@ -64,43 +64,46 @@ async def resolve(inputs: Sequence[Input], get_tag: GetTag) -> Iterator[Input]:
     """
     contents: list[_Level] = []
     seen: dict[tuple[str, str], None] = {}
-    tagged = [(one.name, one.urls[0]) for one in inputs if names_tag(one.urls)]
+    tagged = [(given.name, given.urls[0]) for given in inputs if names_tag(given.urls)]
     count = len(inputs)
     while tagged:
         new = dict.fromkeys(tag for tag in tagged if tag not in seen)
         seen.update(new)
         if len(seen) > TAGS_MAX:
-            raise _unresolvable(f"too many tags in the inputs: at most {TAGS_MAX} are allowed", "")
+            raise _make_error(f"too many tags in the inputs: at most {TAGS_MAX} are allowed", "")
         read = await _read(list(dict.fromkeys(url for _, url in new)), get_tag)
         contents.append({(name, url): read[url] for name, url in new})
         tagged = []
         for (name, _), listed in contents[-1].items():
             count += len(listed)
             for start in range(0, len(listed), LISTED_AT_A_TIME):
-                some = listed[start : start + LISTED_AT_A_TIME]
-                tagged += [(name, urls[0]) for urls in some if names_tag(urls)]
+                batch = listed[start : start + LISTED_AT_A_TIME]
+                tagged += [(name, urls[0]) for urls in batch if names_tag(urls)]
                 # Yield, so that a long tag does not block the event loop.
                 await asyncio.sleep(0)
         if count > RESOLVED_MAX:
             reason = f"too many inputs: a job can have at most {RESOLVED_MAX}"
-            raise _unresolvable(reason, "")
-    return _expanded(inputs, contents)
+            raise _make_error(reason, "")
+    return _expand(inputs, contents)
 
 
-def _expanded(inputs: Iterable[Input], contents: Sequence[_Level]) -> Iterator[Input]:
+def _expand(inputs: Iterable[Input], contents: Sequence[_Level]) -> Iterator[Input]:
     """Replace tags by their entries. `contents` holds the tags of this depth and all deeper ones.
 
     A tag that occurs twice at one depth is expanded twice. If it recurs deeper, it is skipped.
     """
-    for one in inputs:
-        if names_tag(one.urls):
-            origin, listed = one.origin or one.urls[0], contents[0].get((one.name, one.urls[0]), ())
-            yield from _expanded((_listed(urls, origin, one.name) for urls in listed), contents[1:])
+    for given in inputs:
+        if names_tag(given.urls):
+            origin = given.origin or given.urls[0]
+            listed = contents[0].get((given.name, given.urls[0]), ())
+            yield from _expand(
+                (_make_input(urls, origin, given.name) for urls in listed), contents[1:]
+            )
         else:
-            yield one
+            yield given
 
 
-def _listed(urls: Sequence[str], tag: str, name: str) -> Input:
+def _make_input(urls: Sequence[str], tag: str, name: str) -> Input:
     if len(urls) == 1 and urls[0].startswith(BLOB):
         return Input(tuple(urls), origin=tag, name=name)
     file = file_name(urls)
@@ -112,37 +115,38 @@ def in_one_entry(inputs: Sequence[Input]) -> list[Input]:
 
     Raises Unresolvable if they do not fit.
     """
-    limited = _within_size_limit(list(inputs))
-    check_limits([one.urls for one in inputs], [one.name for one in inputs])
+    limited = _fit_size_limit(list(inputs))
+    check_limits([given.urls for given in inputs], [given.name for given in inputs])
     return limited
 
 
-def _within_size_limit(inputs: list[Input]) -> list[Input]:
+def _fit_size_limit(inputs: list[Input]) -> list[Input]:
     """Return the inputs, without their origins if the list would otherwise be too large.
 
     Origins are only for display, so the job can run without them.
     """
-    return (
-        inputs
-        if _size(one.origin + one.name + "".join(one.urls) for one in inputs) <= INPUTS_BYTES_MAX
-        else [Input(one.urls, one.label, name=one.name) for one in inputs]
-    )
+    if (
+        _count_bytes(given.origin + given.name + "".join(given.urls) for given in inputs)
+        <= INPUTS_BYTES_MAX
+    ):
+        return inputs
+    return [Input(given.urls, given.label, name=given.name) for given in inputs]
 
 
 def check_limits(inputs: Sequence[Sequence[str]], names: Sequence[str] = ()) -> None:
     """Raise Unresolvable if the number or total size of these inputs exceeds a job's limits."""
     if len(inputs) > INPUTS_MAX:
-        raise _unresolvable(f"too many inputs: a job can have at most {INPUTS_MAX}", "")
-    size = _size(chain(chain.from_iterable(inputs), names[: len(inputs)]))
+        raise _make_error(f"too many inputs: a job can have at most {INPUTS_MAX}", "")
+    size = _count_bytes(chain(chain.from_iterable(inputs), names[: len(inputs)]))
     if size > INPUTS_BYTES_MAX:
-        raise _unresolvable(
+        raise _make_error(
             f"the URLs of the {len(inputs)} inputs take {size / 2**20:.1f} MiB, and the limit "
             f"is {INPUTS_BYTES_MAX >> 20} MiB: use fewer, larger inputs",
             "",
         )
 
 
-def _size(texts: Iterable[str]) -> int:
+def _count_bytes(texts: Iterable[str]) -> int:
     return sum(map(len, map(str.encode, texts)))
 
 
@@ -160,13 +164,13 @@ async def _read(urls: Sequence[str], get_tag: GetTag) -> _Contents:
             try:
                 tag = await get_tag(name)
             except TagDeleted:
-                failed[url] = _unresolvable(TagDeleted.describe(name), shown)
+                failed[url] = _make_error(TagDeleted.describe(name), shown)
             except LookupError:
-                failed[url] = _unresolvable(f"tag {name!r} does not exist", shown)
+                failed[url] = _make_error(f"tag {name!r} does not exist", shown)
             except ValueError as error:
-                failed[url] = _unresolvable(f"invalid tag name {name!r}: {error}", shown)
+                failed[url] = _make_error(f"invalid tag name {name!r}: {error}", shown)
             except PermissionError as error:
-                failed[url] = _unresolvable(
+                failed[url] = _make_error(
                     f"{error}: name this tag as an input, and set DDFS_READ_TOKEN where you submit "
                     f"the job, or write tag://token:TOKEN@localhost/{name}",
                     shown,
@@ -185,7 +189,7 @@ async def _read(urls: Sequence[str], get_tag: GetTag) -> _Contents:
     return contents
 
 
-def _unresolvable(message: str, url: str) -> Unresolvable:
+def _make_error(message: str, url: str) -> Unresolvable:
     return Unresolvable(TaskError(ErrorKind.INPUT, message, input=url))
 
 

@@ -12,6 +12,8 @@ has its own start time. With `rate="10/s"`, two tasks that ask at time 0 might r
 
 Permits expire quickly, so a disconnected task stops by itself, and nothing has to be revoked. After
 a failover, the new coordinator grants nothing until all its predecessor's permits have expired.
+
+This module is pure.
 This module performs no I/O.
 """
 

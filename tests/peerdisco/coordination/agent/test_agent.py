@@ -342,14 +342,14 @@ async def test_a_job_that_was_out_of_reach_for_long_is_taken_up_again(world):
 async def test_the_end_of_a_task_is_no_business_of_all_jobs_that_wait(world, monkeypatch):
     """With a thousand in the queue each looked at all others, which took more than a second."""
     looks = 0
-    share = Agent._share
+    share = Agent._count_attempts_to_request
 
     def look(self, job):
         nonlocal looks
         looks += 1
         return share(self, job)
 
-    monkeypatch.setattr(Agent, "_share", look)
+    monkeypatch.setattr(Agent, "_count_attempts_to_request", look)
     await world.start("n0", slots=1)
     boss = await play(world)
     boss.work = {f"job-{number}": 1 for number in range(60)}

@@ -1,0 +1,137 @@
+"""What the agent knows about one job: its attempts on this node, and its unsent reports."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterable
+from dataclasses import dataclass, field
+from typing import NamedTuple
+
+from peerdisco.messages import (
+    Outcome,
+    Resources,
+)
+from peerdisco.node.coordination.agent.preparation import Preparation
+from peerdisco.node.coordination.agent.slots import SlotClaim
+from peerdisco.node.coordination.leader_client import Route
+from peerdisco.node.coordination.state.history import PRINTED_MAX
+from peerdisco.node.coordination.state.log_events import Printed
+from peerdisco.node.coordination.state.messages import (
+    ReadyState,
+)
+
+
+class EndedAttempt(NamedTuple):
+    """The outcome of an attempt, with its start and end times on the event loop's clock."""
+
+    outcome: Outcome
+    began_at: float
+    ended_at: float
+
+
+@dataclass(slots=True, kw_only=True)
+class TrackedJob:
+    """The agent's state for one job.
+
+    Attributes:
+        heard_at: When the coordinator last responded.
+        claims: One claim for each distinct resource need of the job's tasks.
+        claim: The claim that most recently requested slots.
+        running: The asyncio tasks of the job's attempts on this node, by attempt number.
+        is_unreachable: Whether the last heartbeat failed to reach a coordinator.
+        is_paused: Whether the job temporarily requests no slots, for example after a failure.
+        has_ended: Whether the job has ended and only keeps its outputs.
+        is_declined: Whether the job's tasks are meant for nodes of another release.
+        reports: The outcomes that no coordinator has acknowledged yet.
+        uncommitted: The reports that the coordinator has received and will acknowledge later.
+        wire: The job's wire version, taken from its offers.
+        printed: For each attempt, the printed lines that no coordinator has acknowledged yet.
+        listened_at: When the printed lines of the job's attempts were last collected.
+        is_due: Whether a heartbeat is due even without reports or free slots.
+        stage: The highest stage from which this node has been assigned a task.
+        faults: How many attempts have failed because of this node since the last that did not fail.
+        wake: Set to make the heartbeat loop check whether a heartbeat is due.
+        call: The heartbeat in flight.
+        heartbeats: The asyncio task that runs the heartbeat loop.
+        preparation: None unless the job requires libraries or an environment.
+        kept_until: Until when a slot is reserved for the job's next stage, or None if none is.
+        needs, blocked_run: Copied from the latest `HeartbeatResponse`.
+    """
+
+    name: str
+    route: Route
+    heard_at: float
+    claims: dict[Resources, SlotClaim]
+    claim: SlotClaim
+    running: dict[int, asyncio.Future[None]] = field(default_factory=dict)
+    is_unreachable: bool = False
+    is_paused: bool = False
+    has_ended: bool = False
+    is_declined: bool = False
+    reports: dict[int, EndedAttempt] = field(default_factory=dict)
+    uncommitted: dict[int, None] = field(default_factory=dict)
+    wire: int = 1
+    printed: dict[int, Printed] = field(default_factory=dict)
+    listened_at: float = float("-inf")
+    is_due: bool = True
+    stage: int = 0
+    faults: int = 0
+    wake: asyncio.Event = field(default_factory=asyncio.Event)
+    call: asyncio.Future[None] | None = None
+    heartbeats: asyncio.Future[None] | None = None
+    preparation: Preparation | None = None
+    preparing: asyncio.Future[None] | None = None
+    kept_until: float | None = None
+    needs: tuple[Resources, ...] = ()
+    blocked_run: str = ""
+
+    @property
+    def state(self) -> ReadyState:
+        """Whether this node is ready for the job's tasks."""
+        return self.preparation.readiness.state if self.preparation else ReadyState.READY
+
+    @property
+    def has_due_reports(self) -> bool:
+        """Whether reports should be sent now. Reports of short attempts are sent in batches."""
+        unreported = len(self.reports) - len(self.uncommitted)
+        return unreported > 0 and (not self.running or 2 * unreported > self.claim.width)
+
+    @property
+    def has_work(self) -> bool:
+        """Whether the job's coordinator may have more tasks for this node."""
+        return any(claim.has_work for claim in self.claims.values())
+
+    @property
+    def is_working(self) -> bool:
+        """Whether this node runs attempts of the job, has reports for it, or prepares for it."""
+        return bool(self.running or self.reports) or self.state is ReadyState.PREPARING
+
+    def add_printed(self, attempt: int, new_lines: tuple[str, ...]) -> None:
+        """Keep an attempt's last PRINTED_MAX lines until a coordinator acknowledges them.
+
+        The number of the first kept line shows how many lines were dropped.
+        """
+        known = self.printed.get(attempt) or Printed(attempt, 0, ())
+        lines = known.lines + new_lines
+        first = known.first + max(0, len(lines) - PRINTED_MAX)
+        self.printed[attempt] = Printed(attempt, first, lines[-PRINTED_MAX:])
+
+    def acknowledge(self, reported: Iterable[int]) -> None:
+        """Drop the reports of these attempts and all printed lines, which are now committed."""
+        for attempt in reported:
+            self.reports.pop(attempt, None)
+        # Lines are only collected between heartbeats, so these are the ones that were sent.
+        self.printed = {
+            attempt: Printed(attempt, output.first + len(output.lines), ())
+            for attempt, output in self.printed.items()
+            if attempt in self.running or attempt in self.reports
+        }
+
+    def expect(self, needs: tuple[Resources, ...]) -> None:
+        """Record that the coordinator has tasks for this node with exactly these needs."""
+        self.needs = needs
+        for need in needs:
+            if need not in self.claims:
+                self.claims[need] = self.claim.for_need(need)
+        for need, claim in self.claims.items():
+            claim.has_work = need in needs
