@@ -25,7 +25,7 @@ from peerdisco.node.coordination.jobs import Jobs
 from peerdisco.node.coordination.state.log_events import JobPhase
 from peerdisco.node.coordination.state.messages import JobStatus
 from peerdisco.node.coordination.state.snapshots import JobSnapshot
-from peerdisco.node.coordination.state.tasks import input_task
+from peerdisco.node.coordination.state.tasks import make_input_task
 from peerdisco.node.node import Node
 from peerdisco.node.runner.runner import Runner
 from peerdisco.worker.tasks import Task
@@ -481,7 +481,7 @@ def test_a_crash_at_any_step_of_the_disk_leaves_what_boots_again(schedule):
 
 def test_a_snapshot_by_an_older_version_has_the_same_state():
     """It writes fewer fields of each task."""
-    newer = encode((input_task(0),))
+    newer = encode((make_input_task(0),))
     older = encode([task[:-1] for task in decode(newer, list[list[Any]])])
     assert newer != older
     same, also, other = (
@@ -492,7 +492,7 @@ def test_a_snapshot_by_an_older_version_has_the_same_state():
                 blocks=[[block]],
             )
         )
-        for block in (newer, older, encode((input_task(1),)))
+        for block in (newer, older, encode((make_input_task(1),)))
     )
     assert state_of("job/a", same) == state_of("job/a", also)
     assert state_of("job/a", same) != state_of("job/a", other)

@@ -14,8 +14,11 @@ from importlib import import_module
 from typing import TYPE_CHECKING
 
 from peerdisco.node.coordination.errors import JobRefused, JobUnreachable, NoNodeFits, NoSuchJob
-from peerdisco.node.coordination.scheduling.config import CoordinationConfig, Policy
-from peerdisco.node.coordination.scheduling.scheduler import SchedulerConfig
+from peerdisco.node.coordination.scheduling.config import (
+    CoordinationConfig,
+    Policy,
+    SchedulerConfig,
+)
 from peerdisco.node.coordination.state.log_events import JobPhase
 from peerdisco.node.coordination.state.messages import (
     ArchivedJob,

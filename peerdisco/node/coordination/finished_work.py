@@ -16,8 +16,9 @@ from peerdisco.messages import JobSpec, StoredTask
 from peerdisco.node.coordination.catalog.job_records import JobRecords
 from peerdisco.node.coordination.ports import Ports
 from peerdisco.node.coordination.state.messages import JobRecord, JobStatus, Keeper
+from peerdisco.node.coordination.state.results import compute_resume_deadline
 from peerdisco.node.coordination.state.state import JobState
-from peerdisco.node.coordination.state.task_keys import finished_tasks
+from peerdisco.node.coordination.state.task_keys import list_finished_tasks
 from peerdisco.node.output_cache.names import resume_tag
 from peerdisco.node.runner.paths import job_of, split_segment_url
 from peerdisco.spec.written_output import is_writing, resumed_writers
@@ -34,7 +35,7 @@ class FinishedWork:
 
     async def keep(self, state: JobState) -> None:
         """Save an ended job's finished tasks. Its results must already be blobs. Idempotent."""
-        spec, finished = state.spec, finished_tasks(state)
+        spec, finished = state.spec, list_finished_tasks(state)
         assert spec is not None
         keepers: dict[str, dict[Keeper, None]] = {}
         for stage in range(len(spec.stages)):
@@ -45,7 +46,7 @@ class FinishedWork:
                 inherited.pop(one.key, None)
             if entries:
                 await self._ports.entries.keep(spec, stage, list(entries.values()))
-            keeper = Keeper(resume_tag(spec.name, stage), state.resumable_until)
+            keeper = Keeper(resume_tag(spec.name, stage), compute_resume_deadline(state))
             async for one in in_steps(list(entries.values())):
                 if holder := _job_with_segments(one):
                     keepers.setdefault(holder, {})[keeper] = None

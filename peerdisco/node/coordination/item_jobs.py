@@ -10,8 +10,8 @@ from peerdisco.node.coordination.ports import Ports
 from peerdisco.node.coordination.scheduling.config import CoordinationConfig
 from peerdisco.node.coordination.state.log_events import JobPhase
 from peerdisco.node.coordination.state.messages import AddItems, DoneBatch, DoneBatches, DoneRequest
-from peerdisco.node.coordination.state.said import with_said
-from peerdisco.node.coordination.state.view import done_batches, without_items
+from peerdisco.node.coordination.state.said import add_captured_output
+from peerdisco.node.coordination.state.view import build_batch_page, build_empty_page
 
 
 class ItemJobs:
@@ -69,11 +69,11 @@ class ItemJobs:
         job = await self._jobs.archived(request.job)
         status = job.status
         if status.items < 0:
-            return without_items(job.spec, status.status, status.error)
-        page = done_batches(
+            return build_empty_page(job.spec, status.status, status.error)
+        page = build_batch_page(
             status.items, job.done, request.after, status.status, status.error, status.events
         )
-        return with_said(page, status.events, request)
+        return add_captured_output(page, status.events, request)
 
 
 def _checked(job: str, found: DoneBatches) -> DoneBatches:

@@ -23,7 +23,7 @@ from peerdisco.node.coordination.calls import J
 from peerdisco.node.coordination.catalog.job_records import PREFIX, JobRecords
 from peerdisco.node.coordination.catalog.known_names import RecentChanges
 from peerdisco.node.coordination.catalog.quiet_nodes import next_report
-from peerdisco.node.coordination.details.description import described
+from peerdisco.node.coordination.details.description import describe_spec
 from peerdisco.node.coordination.details.live import LiveDetails
 from peerdisco.node.coordination.details.messages import (
     Description,
@@ -50,7 +50,8 @@ from peerdisco.node.coordination.state.messages import (
     Response,
     ResponseCode,
 )
-from peerdisco.node.coordination.state.view import before_ready, job_status, job_summary
+from peerdisco.node.coordination.state.results import compute_resume_deadline
+from peerdisco.node.coordination.state.view import hide_readiness, job_status, job_summary
 from peerdisco.node.coordination.voterless import VoterlessJobs
 from peerdisco_common.background import Bell, Spawn, background, each
 from peerdisco_common.bounded import BoundedDict
@@ -379,7 +380,7 @@ class JobGroups:
 
     async def _announce_over(self, hosted: _Hosted, nodes: Sequence[str]) -> None:
         """Notify nodes that the job is archived. A node that misses this finds out in its sweep."""
-        request = Over(hosted.job, may_keep=bool(hosted.replica.state.resumable_until))
+        request = Over(hosted.job, may_keep=bool(compute_resume_deadline(hosted.replica.state)))
         others = dict.fromkeys(nodes)
         others.pop(self._ports.me, None)
         async with asyncio.TaskGroup() as group:
@@ -424,7 +425,7 @@ class JobGroups:
         serve(calls.START, lambda leader, _, request: leader.start(request))
         serve(calls.PACK, lambda leader, *_: leader.logged_pack())
         serve(calls.KILL, lambda leader, _, request: leader.kill(request.cause))
-        serve(calls.KEPT, lambda leader, *_: leader.kept())
+        serve(calls.KEPT, lambda leader, *_: leader.wait_until_resumable())
         serve(calls.STATUS, lambda leader, _, request: leader.status(request))
         serve(calls.OUTPUTS, lambda leader, _, request: leader.outputs(request))
         serve(calls.INPUTS, lambda leader, node, request: leader.more_inputs(node, request))
@@ -465,22 +466,26 @@ class JobGroups:
         state = hosted.replica.state
         status = job_status(hosted.job, state, coordinator="", term=group.term, voters=group.voters)
         # Only a coordinator can know whether the results are stored.
-        return before_ready(status) if state.logged_results or status.saved else status
+        return hide_readiness(status) if state.logged_results or status.saved else status
 
     async def _tasks(self, request: TasksRequest) -> TaskPage:
         hosted = self._hosted[request.job]
-        return await hosted.details.page(hosted.replica.state, self._ports.wall_time(), request)
+        return await hosted.details.list_tasks(
+            hosted.replica.state, self._ports.wall_time(), request
+        )
 
     async def _survey(self, leader: Coordinator, request: JobRequest) -> JobSurvey:
         hosted = self._hosted[request.job]
-        found = await hosted.details.survey(hosted.replica.state, self._ports.wall_time())
-        return leader.watch.survey(found, hosted.replica.state)
+        found = await hosted.details.collect_statistics(
+            hosted.replica.state, self._ports.wall_time()
+        )
+        return leader.progress.add_to_statistics(found, hosted.replica.state)
 
     async def _errors(self, request: JobRequest) -> JobErrors:
         return JobErrors(self._hosted[request.job].replica.state.history.errors)
 
     async def _description(self, request: DescriptionRequest) -> Description:
-        return described(self._hosted[request.job].replica.state.spec, request)
+        return describe_spec(self._hosted[request.job].replica.state.spec, request)
 
     def _serve_as_coordinator(
         self, method: Method[J, A], handler: Callable[[Coordinator, str, J], Awaitable[A]]

@@ -44,10 +44,10 @@ from peerdisco.node.coordination.output_folders import OutputFolders
 from peerdisco.node.coordination.ports import STORAGE_ERRORS, Ports
 from peerdisco.node.coordination.scheduling.config import CoordinationConfig
 from peerdisco.node.coordination.scheduling.placement import (
-    needs_of,
-    refusal,
-    refusal_beside_run,
-    sole_nodes,
+    explain_refusal,
+    explain_refusal_beside_run,
+    find_sole_nodes,
+    list_needs,
 )
 from peerdisco.node.coordination.state.giving_up import abandoned
 from peerdisco.node.coordination.state.log_events import JobPhase
@@ -185,19 +185,19 @@ class Jobs:
 
         Nodes that are down or paused count too, because they may return.
         """
-        if not needs_of(spec):
+        if not list_needs(spec):
             return ""
         members = self._ports.members
         wires = members.wires()
         nodes = [one for one in members.known() if one not in wires or wires[one][1] >= spec.wire]
-        lack = refusal(spec, nodes, members.capacities(), members.name_of)
+        lack = explain_refusal(spec, nodes, members.capacities(), members.name_of)
         return lack or await self._lack_beside_run(spec, nodes)
 
     async def _lack_beside_run(self, spec: JobSpec, nodes: Sequence[str]) -> str:
         """Explain why a job could not start until its own run has ended, or return ""."""
         members = self._ports.members
         capacities = members.capacities()
-        if not spec.parent_run or not (stages := sole_nodes(spec, nodes, capacities)):
+        if not spec.parent_run or not (stages := find_sole_nodes(spec, nodes, capacities)):
             return ""
         try:
             run = await self.status(spec.parent_run)
@@ -206,7 +206,9 @@ class Jobs:
         for stage, node in stages.items():
             if run.run_need and any(attempt.node == node for attempt in run.running):
                 name = members.name_of(node)
-                if lack := refusal_beside_run(spec, stage, run.run_need, name, capacities[node]):
+                if lack := explain_refusal_beside_run(
+                    spec, stage, run.run_need, name, capacities[node]
+                ):
                     return lack
         return ""
 

@@ -18,7 +18,7 @@ from peerdisco.node.coordination.catalog.job_records import JobRecords
 from peerdisco.node.coordination.errors import NoSuchJob
 from peerdisco.node.coordination.finished_work import FinishedWork
 from peerdisco.node.coordination.ports import Ports
-from peerdisco.node.coordination.scheduling.placement import suitable
+from peerdisco.node.coordination.scheduling.placement import filter_suitable
 from peerdisco.node.coordination.state.log_events import JobPhase
 from peerdisco.node.coordination.state.messages import (
     ArchivedJob,
@@ -93,7 +93,7 @@ class OutputFolders:
     async def _ask(self, spec: JobSpec, request: Discard) -> None:
         members, me = self._ports.members, self._ports.me
         need = resources_of(spec, len(spec.stages) - 2)
-        nodes = suitable(need, members.alive(), members.capacities()) or [me]
+        nodes = filter_suitable(need, members.alive(), members.capacities()) or [me]
         for node in sorted(nodes, key=lambda node: node != me)[:NODES_MAX]:
             with suppress(OSError, BadMessage):
                 response = await calls.call(self._ports.rpc, node, calls.DISCARD, request, CALL_S)

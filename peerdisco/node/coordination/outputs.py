@@ -40,7 +40,7 @@ from peerdisco.node.coordination.state.kept_outputs import (
     OutputAddress,
     OutputsRequest,
     addresses_of,
-    ended_by,
+    explain_end,
     output_address,
 )
 from peerdisco.node.coordination.state.messages import (
@@ -48,7 +48,7 @@ from peerdisco.node.coordination.state.messages import (
     SideResultsRequest,
     StatusRequest,
 )
-from peerdisco.node.coordination.state.side_results import urls_among
+from peerdisco.node.coordination.state.side_results import select_urls
 from peerdisco.node.runner.shuffle.client import OutputsMissing
 from peerdisco.spec.bundle_messages import BundleContents, Member
 from peerdisco.spec.contributions import MARK, Wanted, version_of
@@ -206,7 +206,7 @@ class OutputReader:
             request = SideResultsRequest(job, stage, key)
             return (await self._leader_client.call(calls.SIDE_RESULTS, request)).urls
         status = await self._leader_client.call(calls.STATUS, StatusRequest(job))
-        return urls_among(status.side_results, stage, key)
+        return select_urls(status.side_results, stage, key)
 
     async def _read_all(self, urls: Sequence[str]) -> bytes:
         streams: dict[str, bytes] = {}
@@ -239,7 +239,7 @@ class OutputReader:
         is_kept = is_gone and any(one.output.url in place.urls for one in found.outputs)
         if found.ended_by or is_kept:
             what = "is lost or damaged" if is_gone else "is on a node that cannot be reached"
-            raise _lost(address.job, f"{url} {what}", found.ended_by or ended_by(None))
+            raise _lost(address.job, f"{url} {what}", found.ended_by or explain_end(None))
 
     async def _places(
         self, urls: Sequence[str], *, recomputes: bool = True
@@ -304,8 +304,8 @@ class OutputReader:
             archived = await self._archive.read(job)
             if archived.status.error is None and archived.spec and archived.spec.temporary:
                 return "it was killed"
-            return ended_by(archived.status.error)
-        return ended_by(None)
+            return explain_end(archived.status.error)
+        return explain_end(None)
 
 
 def changed(job: str) -> str:

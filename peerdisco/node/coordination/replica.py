@@ -16,7 +16,7 @@ from dataclasses import dataclass
 from msgspec.structs import replace
 
 from peerdisco.messages import WIRE
-from peerdisco.node.coordination.state.giving_up import on_newer_release
+from peerdisco.node.coordination.state.giving_up import make_newer_release_error
 from peerdisco.node.coordination.state.log_events import (
     EventBatch,
     JobEnded,
@@ -26,7 +26,12 @@ from peerdisco.node.coordination.state.log_events import (
     JobSubmitted,
     LogEvent,
 )
-from peerdisco.node.coordination.state.snapshots import JobSnapshot
+from peerdisco.node.coordination.state.snapshots import (
+    JobSnapshot,
+    encode_snapshot,
+    restore_state,
+    stream_snapshot,
+)
 from peerdisco.node.coordination.state.state import JobState
 from peerdisco.node.coordination.state.transitions.apply import apply
 from peerdisco_common.codec import decode, encode
@@ -103,19 +108,23 @@ class JobReplica:
     def snapshot(self) -> Iterable[bytes]:
         state = self.state
         if not self._restarted_on or state.spec is None:
-            return state.snapshot_pieces()
+            return stream_snapshot(state)
         dead = JobState()
         apply(dead, JobSubmitted(state.spec, state.pack, state.submitted_at, self._restarted_on))
         apply(dead, _died(state.submitted_at))
-        return [encode(replace(decode(dead.snapshot(), JobSnapshot), newer=state.snapshot()))]
+        return [
+            encode(
+                replace(decode(encode_snapshot(dead), JobSnapshot), newer=encode_snapshot(state))
+            )
+        ]
 
     def restore(self, data: bytes) -> None:
         image, self._restarted_on = decode(data, JobSnapshot), 0
         if image.newer and image.wire <= self._wire:
             image, self._restarted_on = decode(image.newer, JobSnapshot), image.wire
-        self.state = JobState.of(image)
+        self.state = restore_state(image)
         self._on_change()
 
 
 def _died(at: float) -> JobEnded:
-    return JobEnded(JobPhase.DEAD, (), on_newer_release(), at)
+    return JobEnded(JobPhase.DEAD, (), make_newer_release_error(), at)

@@ -26,7 +26,7 @@ from peerdisco.node.coordination.catalog.listing import JobList
 from peerdisco.node.coordination.errors import JobUnreachable
 from peerdisco.node.coordination.leader.coordinator import FIRST_TERM
 from peerdisco.node.coordination.replica import JobReplica
-from peerdisco.node.coordination.state.contributions import decisions_of
+from peerdisco.node.coordination.state.contributions import describe_decisions
 from peerdisco.node.coordination.state.log_events import (
     Assigned,
     AttemptEnded,
@@ -48,7 +48,7 @@ from peerdisco.node.coordination.state.log_events import (
     StageRepeated,
 )
 from peerdisco.node.coordination.state.messages import JobHandle, JobStatus
-from peerdisco.node.coordination.state.parts.items import may_be_of_item
+from peerdisco.node.coordination.state.parts.items import can_item_cause
 from peerdisco.node.coordination.state.state import JobState
 from peerdisco.node.node import Node
 from peerdisco.node.runner.paths import SEGMENTS, SPOOL, job_of
@@ -203,8 +203,8 @@ class JobChecker:
 
     def _look_at(self, job: str, state: JobState) -> None:
         self._look_for_versions(job, state)
-        for stage, step in enumerate(state.steps[: len(state.stages)]):
-            if step.decisions and (texts := decisions_of(state, stage)):
+        for stage, step in enumerate(state.stage_specs[: len(state.stages)]):
+            if step.decisions and (texts := describe_decisions(state, stage)):
                 self.marks["job.flipped"] += texts != self._decided.get((job, stage), texts)
                 self._decided[job, stage] = texts
         if state.phase is JobPhase.READY:
@@ -312,7 +312,7 @@ class JobChecker:
                 self.marks["items.stored"] += bool(batch.block.url)
                 self.marks["items.shared"] += bool(batch.block.values)
             elif batch is not None and isinstance(outcome, Failed):
-                self.marks["items.split"] += batch.count > 1 and may_be_of_item(outcome.error)
+                self.marks["items.split"] += batch.count > 1 and can_item_cause(outcome.error)
             if isinstance(outcome, Finished) and not assignment.reads_job_inputs:
                 self.marks["job.divided"] += assignment.share[1] > 1
                 written = sum(each.records for each in assignment.inputs)

@@ -6,7 +6,7 @@ from msgspec.structs import replace
 
 from peerdisco.messages import WIRE
 from peerdisco.node.coordination.scheduling.batches import BatchCutter
-from peerdisco.node.coordination.scheduling.core import CoordinatorCore
+from peerdisco.node.coordination.scheduling.input_recorder import InputRecorder
 from peerdisco.node.coordination.state.messages import AddItems
 from peerdisco_sim.planted.bug import DURATION_S, bug, focused, put
 from peerdisco_sim.run.schedule import Fault, Schedule
@@ -28,23 +28,23 @@ def _dying_coordinators(seed: int, workload: str) -> Schedule:
 @bug("J12 no result", schedule=lambda seed: _dying_coordinators(seed, "map"))
 def rest_of_batch_forgotten() -> None:
     """A new coordinator takes a whole batch for done although its task has stopped early."""
-    original = BatchCutter._covered
+    original = BatchCutter._list_covered_ranges
 
     def covered(self: BatchCutter) -> list[tuple[int, int]]:
         whole = (self._draft.item_range(task) for task in range(len(original(self))))
         items = sorted({item for first, count in whole for item in range(first, first + count)})
         return [(item, 1) for item in reversed(items)]
 
-    put(BatchCutter, "_covered", covered)
+    put(BatchCutter, "_list_covered_ranges", covered)
 
 
 @bug("J12 items from nowhere", schedule=lambda seed: _dying_coordinators(seed, "executor"))
 def items_added_twice() -> None:
     """A job takes the items of a repeated request again."""
-    original = CoordinatorCore.add_items
+    original = InputRecorder.add_items
 
-    def add_items(self: CoordinatorCore, request: AddItems, wall: float) -> None:
+    def add_items(self: InputRecorder, request: AddItems, wall: float) -> None:
         if self._draft.items is not None:
             original(self, replace(request, first=self._draft.items.total), wall)
 
-    put(CoordinatorCore, "add_items", add_items)
+    put(InputRecorder, "add_items", add_items)

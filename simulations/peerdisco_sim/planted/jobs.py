@@ -11,13 +11,14 @@ from peerdisco.messages import GPU, WIRE, Finished
 from peerdisco.node.coordination.agent.headroom import Devices, Headroom
 from peerdisco.node.coordination.leader.coordinator import Coordinator
 from peerdisco.node.coordination.leader.finalizer import Finalizer
-from peerdisco.node.coordination.scheduling.turn import Turn
+from peerdisco.node.coordination.scheduling.decisions import Decisions
 from peerdisco.node.coordination.state import contributions, task_keys
 from peerdisco.node.coordination.state.grouping import InputGroup
 from peerdisco.node.coordination.state.log_events import JobPhase
 from peerdisco.node.coordination.state.state import JobState
 from peerdisco.node.coordination.state.tasks import Attempt, JobTask, TaskKey
-from peerdisco.node.coordination.state.transitions import attempts, revising
+from peerdisco.node.coordination.state.transitions import attempts, losses, mutations, revising
+from peerdisco.node.coordination.state.transitions.mutations import change_task
 from peerdisco.node.peers.service import Peers
 from peerdisco.spec.merges import Merge
 from peerdisco.worker import service
@@ -44,10 +45,10 @@ def no_fencing() -> None:
     """A coordinator assigns work before that is committed, even after it was deposed."""
     original = Coordinator._commit
 
-    async def commit(self: Coordinator, turn: Turn) -> bool:
-        for response in turn.responses:
+    async def commit(self: Coordinator, decisions: Decisions) -> bool:
+        for response in decisions.responses:
             self._respond(response)
-        return await original(self, turn)
+        return await original(self, decisions)
 
     put(Coordinator, "_commit", commit)
 
@@ -75,19 +76,19 @@ def _slow_workers(seed: int) -> Schedule:
 @bug("J1", "J2", "wrong result", schedule=_slow_workers)
 def double_output() -> None:
     """Records are counted twice when a task and its backup both succeed."""
-    original = attempts._finished
+    original = attempts._on_success
 
     def finished(state: JobState, attempt: Attempt, outcome: Finished, at: float) -> None:
         task = state.task((attempt.stage, attempt.task))
         if task.done:
             outputs = sorted((*task.outputs, *outcome.outputs), key=lambda output: output.label)
-            state.change_task(attempt.stage, attempt.task, outputs=tuple(outputs))
+            change_task(state, attempt.stage, attempt.task, outputs=tuple(outputs))
             return
         others = {number: state.attempts[number] for number in task.running}
         original(state, attempt, outcome, at)
         state.lost_attempts.update(others)
 
-    put(attempts, "_finished", finished)
+    put(attempts, "_on_success", finished)
 
 
 def _busy_gpus(seed: int) -> Schedule:
@@ -130,8 +131,8 @@ def early_kill() -> None:
 
     async def kill(self: Coordinator, cause: str = "") -> Nothing:
         self._finalizer.released.set()
-        (await self._ready()).end(JobPhase.KILLED, None, self._ports.wall_time(), cause)
-        self._work.set()
+        (await self._wait_for_core()).end(JobPhase.KILLED, None, self._ports.wall_time(), cause)
+        self._turn_requested.set()
         return NOTHING
 
     put(Coordinator, "kill", kill)
@@ -177,7 +178,7 @@ def _lost_outputs(seed: int, *kinds: str) -> Schedule:
 @bug("J1 wrong result", schedule=lambda seed: _lost_outputs(seed, "scatter"))
 def stale_consumer() -> None:
     """A finished task keeps its outputs although a task that it read from has new ones."""
-    original = revising._undo
+    original = revising._undo_task
 
     def undo(state: JobState, key: TaskKey, at: float) -> None:
         if not state.task(key).done:
@@ -188,7 +189,7 @@ def stale_consumer() -> None:
             voiding(state, key, at)
 
     voiding = revising._make_void
-    put(revising, "_undo", undo)
+    put(revising, "_undo_task", undo)
     put(revising, "_make_void", make_void)
 
 
@@ -202,19 +203,19 @@ def _hit_decisions(seed: int) -> Schedule:
 @bug("J1 wrong result", schedule=_hit_decisions)
 def stale_decision() -> None:
     """A revised stage keeps its scan tasks, although the decision for them has flipped."""
-    original = contributions.scan_groups
+    original = contributions.list_scan_groups
 
-    def scan_groups(state: JobState, stage: int) -> list[InputGroup]:
+    def list_scan_groups(state: JobState, stage: int) -> list[InputGroup]:
         kept = (task.scanned for task in state.stages[stage].tasks if task.is_scan)
         return original(state, stage) or [InputGroup(0, "", (), scanned=one) for one in kept]
 
-    put(revising, "scan_groups", scan_groups)
+    put(revising, "list_scan_groups", list_scan_groups)
 
 
 @bug("J1 wrong result", schedule=_hit_decisions)
 def key_without_contributions() -> None:
     """A scan task is reused although earlier stages have contributed something else."""
-    put(task_keys, "contributions_before", lambda _state, _stage: {})
+    put(task_keys, "collect_contributions", lambda _state, _stage: {})
 
 
 def _slow_reduces(seed: int) -> Schedule:
@@ -226,13 +227,13 @@ def _slow_reduces(seed: int) -> Schedule:
 @bug("J1 wrong counters", "J1 wrong totals", schedule=_slow_reduces)
 def forgotten_counts() -> None:
     """A re-opened task no longer counts, although a reader of its outputs may end the job."""
-    original = JobState.reopen
+    original = mutations.reopen_task
 
-    def reopen(self: JobState, stage: int, number: int) -> None:
-        self.cached.totals.pop(stage, None)
-        original(self, stage, number)
+    def reopen_task(state: JobState, stage: int, number: int) -> None:
+        state.cached.totals.pop(stage, None)
+        original(state, stage, number)
 
-    put(JobState, "reopen", reopen)
+    put(losses, "reopen_task", reopen_task)
     put(JobTask, "is_reopened", property(lambda _: False))
 
 

@@ -17,8 +17,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 
-from peerdisco.node.coordination.scheduling.batching import AHEAD_MAX
-from peerdisco.node.coordination.scheduling.scheduler import SchedulerConfig
+from peerdisco.node.coordination.scheduling.commit_batcher import AHEAD_MAX
+from peerdisco.node.coordination.scheduling.config import SchedulerConfig
 from peerdisco.node.coordination.state.tasks import STARVED_MAX
 from peerdisco_sim.rules.raft import Fail
 

@@ -8,7 +8,7 @@ import pytest
 
 from peerdisco.messages import Finished, Output, SideResults
 from peerdisco.node.coordination import JobPhase, JobUnreachable, NoSuchJob
-from peerdisco.node.coordination.scheduling.batching import AHEAD_MAX
+from peerdisco.node.coordination.scheduling.commit_batcher import AHEAD_MAX
 from tests.peerdisco.coordination.world import RAFT, STORAGE
 
 NODES = ("n0", "n1", "n2")

@@ -95,7 +95,7 @@ async def test_a_submission_that_meets_the_end_of_a_coordinator_goes_on_with_the
     """It waited for a commit that nobody would make."""
     world.config = replace(world.config, commit_timeout_s=60.0)
     await world.start("n0")
-    invite, ended = Coordinator._offer_own, []
+    invite, ended = Coordinator._offer_to_own_node, []
 
     async def end_meanwhile(self, core):
         if ended:
@@ -105,7 +105,7 @@ async def test_a_submission_that_meets_the_end_of_a_coordinator_goes_on_with_the
         self.depose()
         await asyncio.sleep(0.05)
 
-    monkeypatch.setattr(Coordinator, "_offer_own", end_meanwhile)
+    monkeypatch.setattr(Coordinator, "_offer_to_own_node", end_meanwhile)
     async with asyncio.timeout(10):
         await world.nodes["n0"].jobs.submit(pack())
     assert ended

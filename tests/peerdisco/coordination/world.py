@@ -20,7 +20,7 @@ from aiohttp import web
 from peerdisco.messages import WIRE, JobSpec
 from peerdisco.node.coordination import Coordination, CoordinationConfig, Ports
 from peerdisco.node.coordination.catalog.job_records import PREFIX, JobRecords, owner_of
-from peerdisco.node.coordination.scheduling.scheduler import SchedulerConfig
+from peerdisco.node.coordination.scheduling.config import SchedulerConfig
 from peerdisco.node.coordination.state.log_events import EventBatch
 from peerdisco.node.output_cache.entries import EntryTags
 from peerdisco.node.peers import Peers

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from peerdisco.node.coordination.scheduling import scheduler
+from peerdisco.node.coordination.scheduling import retries
 
 PROGRAMS = Path(__file__).parent / "programs"
 DATA = {
@@ -24,8 +24,8 @@ TIMEOUT_S = 110
 @pytest.fixture(autouse=True)
 def short_pauses(monkeypatch):
     """Disco's jobs retry often, and the pauses between the retries grow to many seconds."""
-    growing = scheduler._growing
-    monkeypatch.setattr(scheduler, "_growing", lambda *given: min(growing(*given), 0.2))
+    growing = retries._grow_delay
+    monkeypatch.setattr(retries, "_grow_delay", lambda *given: min(growing(*given), 0.2))
 
 
 @pytest.fixture

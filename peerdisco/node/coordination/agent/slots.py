@@ -41,7 +41,7 @@ from peerdisco.node.coordination.agent.headroom import Devices, Headroom
 from peerdisco.node.coordination.agent.loans import Loans, Seat
 from peerdisco.node.coordination.agent.turns import JobTurn
 from peerdisco.node.coordination.scheduling.config import RUNS_MAX, Policy
-from peerdisco.node.coordination.scheduling.placement import ONE_SLOT, suffices
+from peerdisco.node.coordination.scheduling.placement import ONE_SLOT, is_sufficient
 from peerdisco.spec.resources import reserved
 
 Rank = tuple[float, int, int, float, str]
@@ -321,7 +321,9 @@ class Shares:
         """
         if (claim.need.is_run or claim.throttled) and self._has_all(claim):
             return False
-        return claim.may_ask and (claim.need is ONE_SLOT or suffices(self._capacity, claim.need))
+        return claim.may_ask and (
+            claim.need is ONE_SLOT or is_sufficient(self._capacity, claim.need)
+        )
 
     def _count(self, claim: SlotClaim, tasks: int) -> None:
         """Update the totals of reserved resources, now that the claim counts as `tasks` tasks."""
@@ -388,7 +390,9 @@ class SlotQueue:
         If `only` is given, only the runs that it names are counted.
         """
         left = self.loans.left_by_runs(self._capacity, self._runs_max, only)
-        return suffices(self._capacity, need) and not left.count(reserved(need, self._capacity))
+        return is_sufficient(self._capacity, need) and not left.count(
+            reserved(need, self._capacity)
+        )
 
     def resize(self, capacity: Capacity) -> None:
         """Change the slot count. Running attempts continue, so the free count may go negative."""
@@ -409,7 +413,7 @@ class SlotQueue:
     def on_loan(self, claim: SlotClaim) -> int:
         """Return how many more of the claim's attempts could begin now on borrowed slots."""
         lent = self.loans.offered(claim.name)
-        if not lent or claim.need.is_run or not suffices(self._capacity, claim.need):
+        if not lent or claim.need.is_run or not is_sufficient(self._capacity, claim.need):
             return 0
         free, need = self._free.copy(), reserved(claim.need, self._capacity)
         free.slots = max(0, free.slots) + lent
@@ -507,7 +511,7 @@ class SlotQueue:
         # The sort is stable, so the longest wait goes first among equal priorities.
         for key in sorted(self._waiting, key=itemgetter(0)):
             need = reserved(key[1].need, self._capacity)
-            if need is ONE_SLOT or suffices(self._capacity, need):
+            if need is ONE_SLOT or is_sufficient(self._capacity, need):
                 if free.count(need):
                     return key
                 if not self.waits_for_runs(need):

@@ -14,7 +14,7 @@ from peerdisco.spec.stage_inputs import NO_INPUT
 T = TypeVar("T")
 
 
-def described(spec: JobSpec | None, request: DescriptionRequest) -> Description:
+def describe_spec(spec: JobSpec | None, request: DescriptionRequest) -> Description:
     """Return the specification with one page of its inputs, and without its other long fields."""
     if spec is None:
         return Description(None)
@@ -23,19 +23,21 @@ def described(spec: JobSpec | None, request: DescriptionRequest) -> Description:
         numbers = [number for number in numbers if spec.inputs[number] != NO_INPUT]
     shown = numbers[request.first : request.first + request.limit]
 
-    def page(values: Sequence[T]) -> tuple[T, ...]:
+    def select_page(values: Sequence[T]) -> tuple[T, ...]:
         return tuple(values[number] for number in shown if number < len(values))
 
-    short = replace(
+    short_spec = replace(
         spec,
-        inputs=page(spec.inputs),
-        origins=page(spec.origins),
-        input_names=page(spec.input_names),
-        labels=page(spec.labels),
+        inputs=select_page(spec.inputs),
+        origins=select_page(spec.origins),
+        input_names=select_page(spec.input_names),
+        labels=select_page(spec.labels),
         splits=(),
         file_groups=(),
         cuts=(),
         traits=(),
         blocks=None if spec.blocks is None else (),
     )
-    return Description(short, len(numbers), len(spec.inputs) - len(numbers))
+    return Description(
+        spec=short_spec, inputs=len(numbers), placeholders=len(spec.inputs) - len(numbers)
+    )

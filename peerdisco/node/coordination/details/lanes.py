@@ -7,6 +7,7 @@ span. This module is pure.
 
 from __future__ import annotations
 
+import math
 from bisect import bisect_right, insort
 from collections.abc import Iterable, Iterator, Sequence
 from functools import reduce
@@ -21,8 +22,8 @@ from peerdisco.node.coordination.state.messages import AttemptState
 SPANS_MAX = 3000
 """The maximum number of spans across all nodes. It is exceeded if there are very many lanes."""
 
-FOLDED_FROM = 4500
-"""A timeline with more spans than this, as with thousands of slots, is passed to `folded`."""
+MERGE_LANES_ABOVE = 4500
+"""A timeline with more spans than this, as with thousands of slots, is merged across lanes."""
 SEVERITY = (
     AttemptState.DONE,
     AttemptState.STOPPED,
@@ -48,15 +49,16 @@ class Lanes:
         """Add spans to a timeline that is `length_s` seconds long. Sort them by end time first."""
         for span in spans:
             lanes = self._lanes.setdefault(span.node, [])
-            free = bisect_right(lanes, span.since, key=_end)
-            lane = lanes.pop(free - 1) if free else []
+            # Continue the lane that became free last, or start a new lane if none is free.
+            free_lanes = bisect_right(lanes, span.since, key=_get_end)
+            lane = lanes.pop(free_lanes - 1) if free_lanes else []
             self._append(lane, span)
-            insort(lanes, lane, key=_end)
-        every = [lane for lanes in self._lanes.values() for lane in lanes]
-        if sum(map(len, every)) > SPANS_MAX:
+            insort(lanes, lane, key=_get_end)
+        all_lanes = [lane for lanes in self._lanes.values() for lane in lanes]
+        if sum(map(len, all_lanes)) > SPANS_MAX:
             # Two consecutive spans that are not merged cover at least this much time, which limits
             # each lane to its share of SPANS_MAX.
-            self._coarsen(every, 2 * length_s * len(every) / SPANS_MAX)
+            self._coarsen(all_lanes, 2 * length_s * len(all_lanes) / SPANS_MAX)
 
     def _coarsen(self, lanes: list[list[Span]], grain_s: float) -> None:
         # A grain that is only slightly larger would merge too few spans to be worth a pass.
@@ -64,54 +66,59 @@ class Lanes:
             return
         self._grain_s = grain_s
         for lane in lanes:
-            spans, lane[:] = list(lane), []
+            spans = list(lane)
+            lane.clear()
             for span in spans:
                 self._append(lane, span)
 
     def _append(self, lane: list[Span], span: Span) -> None:
         if lane and lane[-1].stage == span.stage and span.until - lane[-1].since < self._grain_s:
-            lane[-1] = _joined(lane[-1], span)
+            lane[-1] = _merge_pair(lane[-1], span)
         else:
             lane.append(span)
 
 
-def folded(spans: Iterable[Span]) -> Iterator[list[Span]]:
+def merge_across_lanes(spans: Iterable[Span]) -> Iterator[list[Span]]:
     """Yield each node's spans, reduced to its share of SPANS_MAX by merging across lanes.
 
     Only spans with the same stage and state are merged, so a node may exceed its share slightly.
     """
-    nodes: dict[str, list[Span]] = {}
+    by_node: dict[str, list[Span]] = {}
     for span in spans:
-        nodes.setdefault(span.node, []).append(span)
-    for own in nodes.values():
-        size = -(-len(own) * len(nodes) // SPANS_MAX)
-        own.sort(key=attrgetter("stage", "state", "since"))
-        kinds = (list(kind) for _, kind in groupby(own, attrgetter("stage", "state")))
-        yield [_union(kind[at : at + size]) for kind in kinds for at in range(0, len(kind), size)]
+        by_node.setdefault(span.node, []).append(span)
+    for node_spans in by_node.values():
+        step = math.ceil(len(node_spans) * len(by_node) / SPANS_MAX)
+        node_spans.sort(key=attrgetter("stage", "state", "since"))
+        merged = []
+        for _, group in groupby(node_spans, attrgetter("stage", "state")):
+            similar = list(group)
+            starts = range(0, len(similar), step)
+            merged += [_merge_all(similar[start : start + step]) for start in starts]
+        yield merged
 
 
-def _union(spans: Sequence[Span]) -> Span:
-    return replace(reduce(_joined, spans), until=max(span.until for span in spans))
+def _merge_all(spans: Sequence[Span]) -> Span:
+    return replace(reduce(_merge_pair, spans), until=max(span.until for span in spans))
 
 
-def _end(lane: list[Span]) -> float:
+def _get_end(lane: list[Span]) -> float:
     return lane[-1].until
 
 
-def _joined(first: Span, second: Span) -> Span:
-    is_alike = first.state is second.state
+def _merge_pair(first: Span, second: Span) -> Span:
+    is_same_state = first.state is second.state
     return Span(
-        first.node,
-        first.since,
-        second.until,
-        first.stage,
-        first.task,
-        first.state if is_alike else max(first.state, second.state, key=SEVERITY.index),
-        first.attempts + second.attempts,
-        first.bad + second.bad,
-        first.reason or second.reason,
-        first.backup or second.backup,
-        first.retry or second.retry,
-        first.timing.plus(second.timing) if first.timing else second.timing,
-        first.records + second.records,
+        node=first.node,
+        since=first.since,
+        until=second.until,
+        stage=first.stage,
+        task=first.task,
+        state=first.state if is_same_state else max(first.state, second.state, key=SEVERITY.index),
+        attempts=first.attempts + second.attempts,
+        bad=first.bad + second.bad,
+        reason=first.reason or second.reason,
+        backup=first.backup or second.backup,
+        retry=first.retry or second.retry,
+        timing=first.timing.plus(second.timing) if first.timing else second.timing,
+        records=first.records + second.records,
     )

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Generator
+from functools import partial
 from typing import TypeVar
 
+from peerdisco.node.coordination.details.collector import TASKS_MAX, StatisticsCollector
 from peerdisco.node.coordination.details.messages import (
     JobSurvey,
     TaskArchive,
@@ -13,9 +15,8 @@ from peerdisco.node.coordination.details.messages import (
     TaskPage,
     TasksRequest,
 )
-from peerdisco.node.coordination.details.survey import TASKS_MAX, Surveyor
-from peerdisco.node.coordination.details.tasks import task_detail, task_page
-from peerdisco.node.coordination.details.watch import Watch
+from peerdisco.node.coordination.details.progress import LiveProgress
+from peerdisco.node.coordination.details.tasks import build_task_page, describe_task
 from peerdisco.node.coordination.state.state import JobState
 from peerdisco.node.coordination.state.task_blocks import BLOCK_TASKS
 from peerdisco_common.codec import encode
@@ -30,60 +31,69 @@ class LiveDetails:
     """Computes the details of an active job on demand, examining only what has changed."""
 
     def __init__(self) -> None:
-        self._surveyor = Surveyor()
-        self._turn = asyncio.Lock()
+        self._collector = StatisticsCollector()
+        self._lock = asyncio.Lock()
 
-    async def survey(self, state: JobState, now: float) -> JobSurvey:
-        """Return a survey of all the job's attempts. `now` is wall-clock time."""
-        async with self._turn:
-            return await _in_steps(self._surveyor.survey(state, now))
+    async def collect_statistics(self, state: JobState, now: float) -> JobSurvey:
+        """Return the timeline and statistics of the job's attempts. `now` is wall-clock time."""
+        async with self._lock:
+            return await _run_steps(self._collector.collect(state, now))
 
-    async def page(self, state: JobState, now: float, request: TasksRequest) -> TaskPage:
+    async def list_tasks(self, state: JobState, now: float, request: TasksRequest) -> TaskPage:
         """Return a page of one stage's tasks. The page is empty if the stage has not begun."""
-        is_ranked = request.only in (TaskFilter.FAILED, TaskFilter.SLOWEST)
-        found = await self.survey(state, now) if is_ranked else JobSurvey(now)
+        statistics = JobSurvey(now)
+        if request.only in (TaskFilter.FAILED, TaskFilter.SLOWEST):
+            statistics = await self.collect_statistics(state, now)
         stage = request.stage
         if not 0 <= stage < len(state.stages):
             return TaskPage((), 0)
-        running = sorted({one.task for one in state.attempts.values() if one.stage == stage})
-        tasks = len(state.stages[stage].tasks)
-        return task_page(
-            request, found, running, tasks, lambda number: task_detail(state, stage, number)
+        running = {attempt.task for attempt in state.attempts.values() if attempt.stage == stage}
+        return build_task_page(
+            request,
+            statistics,
+            running=sorted(running),
+            task_count=len(state.stages[stage].tasks),
+            read_task=partial(describe_task, state, stage),
         )
 
 
-async def archived_tasks(state: JobState, watch: Watch | None = None) -> bytes:
+async def encode_task_archive(state: JobState, progress: LiveProgress | None = None) -> bytes:
     """Return the encoded `TaskArchive` of an ended job.
 
-    If the tasks are too many or too large, the archive contains only the survey.
+    If the tasks are too many or too large, the archive contains only the statistics.
     """
-    tasks = sum(len(stage.tasks) for stage in state.stages)
-    pauses = tasks > BLOCK_TASKS
-    found = await _in_steps(Surveyor().survey(state, state.ended_at), pauses=pauses)
-    found = watch.survey(found, state) if watch else found
-    blocks, bytes_left = [], ARCHIVED_BYTES_MAX
+    task_count = sum(len(stage.tasks) for stage in state.stages)
+    should_yield = task_count > BLOCK_TASKS
+    steps = StatisticsCollector().collect(state, state.ended_at)
+    statistics = await _run_steps(steps, should_yield=should_yield)
+    if progress is not None:
+        statistics = progress.add_to_statistics(statistics, state)
+    if task_count > TASKS_MAX:
+        return encode(TaskArchive(statistics, blocks=((),) * len(state.stages)))
+    blocks_by_stage = []
+    bytes_left = ARCHIVED_BYTES_MAX
     for number, stage in enumerate(state.stages):
-        encoded = []
-        if tasks <= TASKS_MAX:
-            for start in range(0, len(stage.tasks), BLOCK_TASKS):
-                block = range(start, min(start + BLOCK_TASKS, len(stage.tasks)))
-                encoded.append(encode(tuple(task_detail(state, number, task) for task in block)))
-                bytes_left -= len(encoded[-1])
-                if bytes_left < 0:
-                    return encode(TaskArchive(found, ()))
-                if pauses:
-                    await asyncio.sleep(0)
-        blocks.append(tuple(encoded))
-    return encode(TaskArchive(found, tuple(blocks)))
+        blocks = []
+        for start in range(0, len(stage.tasks), BLOCK_TASKS):
+            tasks = range(start, min(start + BLOCK_TASKS, len(stage.tasks)))
+            block = encode(tuple(describe_task(state, number, task) for task in tasks))
+            blocks.append(block)
+            bytes_left -= len(block)
+            if bytes_left < 0:
+                return encode(TaskArchive(statistics, blocks=()))
+            if should_yield:
+                await asyncio.sleep(0)
+        blocks_by_stage.append(tuple(blocks))
+    return encode(TaskArchive(statistics, blocks=tuple(blocks_by_stage)))
 
 
-async def _in_steps(steps: Generator[None, None, T], *, pauses: bool = True) -> T:
-    """Run a generator and return its result. With `pauses`, yield to the loop between steps."""
+async def _run_steps(steps: Generator[None, None, T], *, should_yield: bool = True) -> T:
+    """Run a generator and return its result. By default, the event loop runs between steps."""
     while True:
         try:
             next(steps)
         except StopIteration as end:
             result: T = end.value
             return result
-        if pauses:
+        if should_yield:
             await asyncio.sleep(0)

@@ -126,7 +126,7 @@ class Spread(Message, frozen=True, array_like=True):
     bytes_out: tuple[float, ...]
 
 
-class StageSurvey(Message, frozen=True, array_like=True):
+class StageStatistics(Message, frozen=True, array_like=True):
     """Statistics about the tasks of one stage. Reused tasks are left out of the measures.
 
     Attributes:
@@ -196,7 +196,7 @@ class JobSurvey(Message, frozen=True, array_like=True):
     """The timeline and statistics of all of a job's attempts.
 
     Attributes:
-        at: The timestamp of the survey.
+        at: The timestamp at which the statistics were collected.
         stages: The stages that have begun.
         spans: The attempts on each node. If there are many, short ones are merged.
         coordinators: The timestamp and the node for each change of coordinator.
@@ -207,7 +207,7 @@ class JobSurvey(Message, frozen=True, array_like=True):
     """
 
     at: float
-    stages: tuple[StageSurvey, ...] = ()
+    stages: tuple[StageStatistics, ...] = ()
     spans: tuple[Span, ...] = ()
     coordinators: tuple[tuple[float, str], ...] = ()
     slow: tuple[SlowTask, ...] = ()

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from peerdisco.node.coordination import calls
 from peerdisco.node.coordination.catalog.archive import RECORD_BYTES_MAX
-from peerdisco.node.coordination.details.description import described
+from peerdisco.node.coordination.details.description import describe_spec
 from peerdisco.node.coordination.details.messages import (
     Description,
     DescriptionRequest,
@@ -15,7 +15,7 @@ from peerdisco.node.coordination.details.messages import (
     TaskPage,
     TasksRequest,
 )
-from peerdisco.node.coordination.details.tasks import task_page
+from peerdisco.node.coordination.details.tasks import build_task_page
 from peerdisco.node.coordination.errors import JobOver, JobUnreachable, NoSuchJob
 from peerdisco.node.coordination.jobs import Jobs
 from peerdisco.node.coordination.leader_client import LeaderClient
@@ -47,50 +47,56 @@ class DetailReader:
         ports.on_forgetting(self._cache.clear)
 
     async def survey(self, job: str) -> JobSurvey:
+        """Return the timeline and the statistics of a job's attempts."""
         try:
             return await self._leader_client.call(
                 calls.SURVEY, JobRequest(job), timeout_s=self._timeout_s
             )
         except JobOver:
-            return (await self._archived(job)).survey
+            return (await self._read_archive(job)).survey
 
     async def tasks(self, request: TasksRequest) -> TaskPage:
+        """Return a page of one stage's tasks. The page is empty if the stage has not begun."""
         try:
             return await self._leader_client.call(calls.TASKS, request, timeout_s=self._timeout_s)
         except JobOver:
-            archive = await self._archived(request.job)
+            archive = await self._read_archive(request.job)
         if not 0 <= request.stage < len(archive.blocks) or not archive.blocks[request.stage]:
             return TaskPage((), 0)
         blocks = archive.blocks[request.stage]
         decoded: dict[int, tuple[TaskDetail, ...]] = {}
 
-        def read(number: int) -> TaskDetail:
-            block, place = divmod(number, BLOCK_TASKS)
+        def read_task(number: int) -> TaskDetail:
+            block, index = divmod(number, BLOCK_TASKS)
             if block not in decoded:
                 decoded[block] = decode(blocks[block], tuple[TaskDetail, ...])
-            return decoded[block][place]
+            return decoded[block][index]
 
-        tasks = archive.survey.stages[request.stage].tasks
-        return task_page(request, archive.survey, (), tasks, read)
+        task_count = archive.survey.stages[request.stage].tasks
+        return build_task_page(
+            request, archive.survey, running=(), task_count=task_count, read_task=read_task
+        )
 
     async def stack(self, job: str, node: str, attempt: int) -> str:
         """Return the stack traces of a running attempt, or a message on why there are none."""
-        rpc, request = self._ports.rpc, StackRequest(job, attempt)
+        request = StackRequest(job, attempt)
         try:
-            return (await calls.call(rpc, node, calls.STACK, request, STACK_TIMEOUT_S)).text
+            stack = await calls.call(self._ports.rpc, node, calls.STACK, request, STACK_TIMEOUT_S)
         except (OSError, BadMessage):
             return "The task's node does not respond, or has a release before 0.4.0."
+        return stack.text
 
     async def errors(self, job: str) -> tuple[ErrorGroup, ...] | None:
         """Return the job's errors, or None if it was archived by a release that kept none."""
-        request, route = JobRequest(job), self._jobs.route(job)
+        request = JobRequest(job)
+        route = self._jobs.route(job)
         try:
-            found = await self._leader_client.call(
+            response = await self._leader_client.call(
                 calls.ERRORS, request, route, timeout_s=self._timeout_s
             )
         except JobOver:
             return (await self._jobs.archived(job)).errors
-        return found.groups
+        return response.groups
 
     async def description(self, request: DescriptionRequest, *, is_served: bool) -> Description:
         """Return what a job was submitted with. If `is_served` is False, only read the archive."""
@@ -103,11 +109,11 @@ class DetailReader:
         except JobOver:
             pass
         try:
-            return described((await self._jobs.archived(request.job)).spec, request)
+            return describe_spec((await self._jobs.archived(request.job)).spec, request)
         except NoSuchJob:
             return Description(None)
 
-    async def _archived(self, job: str) -> TaskArchive:
+    async def _read_archive(self, job: str) -> TaskArchive:
         """Return an ended job's details. They are empty if its release did not archive any."""
         if (cached := self._cache.use(job)) is not None:
             return cached

@@ -13,51 +13,56 @@ from peerdisco.node.coordination.details.messages import (
     TasksRequest,
     TaskState,
 )
+from peerdisco.node.coordination.state.dependencies import can_start_task
 from peerdisco.node.coordination.state.log_events import JobPhase
 from peerdisco.node.coordination.state.messages import AttemptState, TaskAttempt
 from peerdisco.node.coordination.state.state import JobState
-from peerdisco.node.coordination.state.task_keys import has_keys, key_of
+from peerdisco.node.coordination.state.task_keys import compute_cache_key, has_cache_keys
 from peerdisco.node.coordination.state.tasks import BY_NODE, READING_ALL, Attempt, JobTask
+from peerdisco.node.coordination.state.view import has_task_failed
 from peerdisco_common.urls import SEGMENT
 
 RESULTS_SHOWN_MAX = 10
 """How many result URLs are shown for one task."""
 
 
-def task_page(
+def build_task_page(
     request: TasksRequest,
-    survey: JobSurvey,
+    statistics: JobSurvey,
+    *,
     running: Sequence[int],
-    tasks: int,
-    read: Callable[[int], TaskDetail],
+    task_count: int,
+    read_task: Callable[[int], TaskDetail],
 ) -> TaskPage:
     """Return the requested page of a stage's tasks.
 
-    `tasks` is the number of tasks in the stage, `running` lists those that are running, and `read`
-    returns the details of a task, given its number.
+    `task_count` is the number of tasks in the stage, `running` lists the tasks that are running,
+    and `read_task` returns the details of a task, given its number.
     """
-    numbers: Sequence[int] = range(tasks)
+    numbers: Sequence[int] = range(task_count)
     if request.only is TaskFilter.RUNNING:
         numbers = running
-    elif request.stage < len(survey.stages) and request.only is not TaskFilter.ALL:
-        stage = survey.stages[request.stage]
+    elif request.stage < len(statistics.stages) and request.only is not TaskFilter.ALL:
+        stage = statistics.stages[request.stage]
         numbers = stage.failed if request.only is TaskFilter.FAILED else stage.slowest
-    shown = numbers[request.first : request.first + request.limit]
-    return TaskPage(tuple(map(read, shown)), len(numbers))
+    page = numbers[request.first : request.first + request.limit]
+    return TaskPage(tasks=tuple(map(read_task, page)), total=len(numbers))
 
 
-def task_detail(state: JobState, stage: int, number: int) -> TaskDetail:
+def describe_task(state: JobState, stage: int, number: int) -> TaskDetail:
     """Return the current details of task `number` of a stage."""
     task = state.stages[stage].tasks[number]
-    words, node, inputs = _input(state, stage, task)
-    running = (running_attempt(one, state.attempts[one]) for one in task.running)
+    description, input_count = _describe_inputs(state, stage, task)
+    is_grouped_by_node = stage > 0 and not task.is_scan and state.grouping(stage) in BY_NODE
+    has_key = task.done and _may_be_stored(state, stage)
+    running = (describe_running(attempt, state.attempts[attempt]) for attempt in task.running)
     results = [output.url for output in task.outputs if not output.url.startswith(SEGMENT)]
     return TaskDetail(
         number=number,
-        state=_state(state, stage, number, task),
-        input=words,
-        input_node=node,
-        inputs=inputs,
+        state=_classify_task(state, stage, number, task),
+        input=description,
+        input_node=task.node if is_grouped_by_node else "",
+        inputs=input_count,
         bytes_in=task.bytes_in,
         records_in=task.records_in,
         records_out=task.records_out,
@@ -68,7 +73,7 @@ def task_detail(state: JobState, stage: int, number: int) -> TaskDetail:
         outputs=sum(output.count or 1 for output in task.outputs),
         bytes_out=task.bytes_out,
         labels=None if task.last_label is None else task.label_range,
-        key=key_of(state, (stage, number)) if task.done and _may_be_stored(state, stage) else b"",
+        key=compute_cache_key(state, (stage, number)) if has_key else b"",
         made_by=task.made_by,
         scanned=task.scanned,
         share=None if task.share == WHOLE else task.share,
@@ -77,46 +82,53 @@ def task_detail(state: JobState, stage: int, number: int) -> TaskDetail:
 
 def _may_be_stored(state: JobState, stage: int) -> bool:
     """Return True if the job has ended and may have stored the stage for reuse or resuming."""
-    if not state.ended or state.spec is None or not has_keys(state, stage):
+    if not state.ended or state.spec is None or not has_cache_keys(state, stage):
         return False
     return state.phase is not JobPhase.READY or state.spec.reuse is not None
 
 
-def _state(state: JobState, stage: int, number: int, task: JobTask) -> TaskState:
+def _classify_task(state: JobState, stage: int, number: int, task: JobTask) -> TaskState:
     if task.done:
         return TaskState.DONE
     if task.running:
         return TaskState.RUNNING
-    if state.has_failed((stage, number)):
+    if has_task_failed(state, (stage, number)):
         return TaskState.FAILED
-    is_ready = not state.ended and state.may_begin((stage, number))
+    is_ready = not state.ended and can_start_task(state, (stage, number))
     return TaskState.WAITING if is_ready else TaskState.PENDING
 
 
-def running_attempt(number: int, attempt: Attempt) -> TaskAttempt:
+def describe_running(number: int, attempt: Attempt) -> TaskAttempt:
     """Return the `TaskAttempt` that describes an attempt which is still running."""
-    node, since, backup = attempt.node, attempt.at, attempt.backup
-    return TaskAttempt(number, node, since, 0.0, AttemptState.RUNNING, backup=backup)
+    return TaskAttempt(
+        number=number,
+        node=attempt.node,
+        since=attempt.at,
+        until=0.0,
+        state=AttemptState.RUNNING,
+        backup=attempt.backup,
+    )
 
 
-def _input(state: JobState, stage: int, task: JobTask) -> tuple[str, str, int]:
-    """Return a description of a task's inputs, their node if grouped by node, and their count."""
-    assert state.spec is not None
-    sources = len(task.sources)
+def _describe_inputs(state: JobState, stage: int, task: JobTask) -> tuple[str, int]:
+    """Return a description of a task's inputs, and their number."""
     if stage == 0 or task.is_scan:
-        if not (numbers := task.input_numbers) or state.inputs is None:
-            return "", "", 0
+        numbers = task.input_numbers
+        if not numbers or state.inputs is None:
+            return "", 0
         first = state.inputs[numbers[0]]
-        return first.described or next(iter(first.urls), ""), "", len(numbers)
-    before, grouping = state.stage_name(stage - 1), state.spec.stages[stage].grouping
+        return first.described or next(iter(first.urls), ""), len(numbers)
+    previous_name = state.stage_name(stage - 1)
+    grouping = state.grouping(stage)
+    count = len(state.stages[stage - 1].tasks) if grouping in READING_ALL else len(task.sources)
     if grouping is Grouping.SPLIT:
-        return f"{before} {task.sources[0][0]}" if sources else "", "", sources
-    if grouping in READING_ALL:
-        sources = len(state.stages[stage - 1].tasks)
+        description = f"{previous_name} {task.sources[0][0]}" if count else ""
+        return description, count
     has_label = grouping in (Grouping.GROUP_LABEL, Grouping.GROUP_NODE_LABEL)
     part = f"partition {task.label} of" if has_label else "all of"
     if task.last_label not in (None, task.label):
         part = f"partitions {task.label} to {task.last_label} of"
     if task.share != WHOLE:
-        part = f"share {task.share[0] + 1}/{task.share[1]} of {part}"
-    return f"{part} {before}", task.node if grouping in BY_NODE else "", sources
+        index, shares = task.share
+        part = f"share {index + 1}/{shares} of {part}"
+    return f"{part} {previous_name}", count

@@ -98,8 +98,8 @@ class InputLister:
         """Pass some inputs to the core, which commits them in a later turn."""
         wall = self._ports.wall_time()
         if not supports(self._wire, Feature.LONG_INPUT_LISTS):
-            core.resolved(inputs, places(inputs, self._locate), wall)
+            core.inputs.set_all(inputs, places(inputs, self._locate), wall)
             return
         readable = [one for one in inputs if one.urls]
-        nodes = places(readable, self._locate) if core.groups_by_node else ()
-        core.listed(readable, nodes, wall, is_last=is_last)
+        nodes = places(readable, self._locate) if core.inputs.are_grouped_by_node else ()
+        core.inputs.append(readable, nodes, wall, is_last=is_last)

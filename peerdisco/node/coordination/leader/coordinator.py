@@ -3,12 +3,13 @@
 This is the asyncio driver of `CoordinatorCore`. Read `scheduling/core.py` first, which explains the
 coordinator's turn with an example.
 
-Request handlers pass their request to the core, wake the main loop and wait. The loop (`_turns`)
-asks the core for its decisions, commits them, and then releases the waiting handlers. Requests that
-arrive during a commit share the next commit, so batches grow with the load.
+Request handlers pass their request to the core, wake the main loop and wait. The loop, which is
+`_run_turns`, asks the core for its decisions, commits them, and then releases the waiting handlers.
+Requests that arrive during a commit share the next commit, so batches grow with the load.
 
 There are two copies of the job's state. The core's draft includes uncommitted events, and is used
-to make decisions. The replica contains only committed events, and is what clients see.
+to make decisions. The replica contains only committed events, and is what clients see
+(`client_view.py`).
 
 Background tasks resolve the job's inputs, maintain the group's voters (`voters.py`) and archive the
 job after it has ended (`finalizer.py`). The coordinator stops when the job is archived, a commit
@@ -24,25 +25,26 @@ from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 
-import msgspec
+from msgspec.structs import replace
 
 from peerdisco.messages import Finished, MoreInputs, TaskError
 from peerdisco.node.coordination import calls
 from peerdisco.node.coordination.catalog.job_records import JobRecords
-from peerdisco.node.coordination.details.watch import Watch
+from peerdisco.node.coordination.details.progress import LiveProgress
 from peerdisco.node.coordination.inputs.lister import InputLister
 from peerdisco.node.coordination.inputs.pins import InputPins
 from peerdisco.node.coordination.inputs.resolving import locator, named_inputs, names_tag
+from peerdisco.node.coordination.leader.client_view import ClientView
 from peerdisco.node.coordination.leader.finalizer import Finalizer
 from peerdisco.node.coordination.leader.stored_outputs import StoredOutputs
-from peerdisco.node.coordination.leader.summing import Summing
+from peerdisco.node.coordination.leader.summing import StageSummer
 from peerdisco.node.coordination.limits.service import CallService, Leadership
 from peerdisco.node.coordination.ports import RAFT_ERRORS, Ports
 from peerdisco.node.coordination.replica import JobGroup, command
 from peerdisco.node.coordination.scheduling.config import CoordinationConfig
 from peerdisco.node.coordination.scheduling.core import CoordinatorCore
-from peerdisco.node.coordination.scheduling.fitness import ALL_FIT, Fitness, judge_fitness
-from peerdisco.node.coordination.scheduling.turn import DueResponse, Turn
+from peerdisco.node.coordination.scheduling.decisions import Decisions, DueResponse
+from peerdisco.node.coordination.scheduling.eligibility import ALL_ELIGIBLE, evaluate_eligibility
 from peerdisco.node.coordination.state.giving_up import abandoned
 from peerdisco.node.coordination.state.input_list import PIECE_INPUTS
 from peerdisco.node.coordination.state.kept_outputs import KeptOutputs, OutputsRequest
@@ -68,10 +70,12 @@ from peerdisco.node.coordination.state.messages import (
     Start,
     StatusRequest,
 )
-from peerdisco.node.coordination.state.said import has_new_lines, with_said
+from peerdisco.node.coordination.state.results import list_kept_outputs
 from peerdisco.node.coordination.state.side_results import look_up
-from peerdisco.node.coordination.state.tasks import StageState
-from peerdisco.node.coordination.state.view import done_batches, job_status, without_items
+from peerdisco.node.coordination.state.task_inputs import (
+    count_unfinished_producers,
+    list_new_inputs,
+)
 from peerdisco.node.coordination.voters import VoterUpkeep
 from peerdisco.node.status.pauses import Fault
 from peerdisco.spec.bundle_messages import BundleContents
@@ -88,8 +92,6 @@ PACED_ATTEMPTS = 20
 """Attempts that wait for inputs are updated once per `status_pace_s` if this many attempts run."""
 OWN_STEPS_MAX = 50
 """The number of event loop iterations for which a new job waits for this node's own heartbeat."""
-FAILED = float("-inf")
-"""The value that `_turn` returns after a failed commit. The commit may still take effect."""
 
 
 class Deposed(Exception):
@@ -100,7 +102,7 @@ class Deposed(Exception):
 
 
 @dataclass(slots=True)
-class _Pending:
+class _WaitingHeartbeat:
     """A heartbeat whose handler is waiting for a turn to produce the response."""
 
     session: str
@@ -132,27 +134,29 @@ class Coordinator:
         self._replica = group.replica
         self._config = config
         self._wire = group.wire
-        self._locate = locator(ports.blobs.replica_set)
-        self._lister = InputLister(group.job, ports, config, group.wire, self._locate)
-        self._core: CoordinatorCore | None = None
-        self._work = asyncio.Event()
-        self._changed = Bell()
-        self._finalizer = Finalizer(group, ports, job_records, config, self._changed.ring)
-        self._over = asyncio.Event()
-        self._has_heard = asyncio.Event()
-        self._pending: dict[str, _Pending] = {}
-        self._commits: list[asyncio.Future[None]] = []
-        self._fitness = ALL_FIT
-        self._fitness_until = float("-inf")
-        """When `_fitness` expires: a node announces its Python version shortly after it joins."""
-        self._closed = False
-        self.watch = Watch(ports.members.capacities)
         self._is_first = is_first
-        self._is_new = False
+        self._is_new_job = False
+        """True if the job has had no earlier coordinator."""
+        self._is_archived = False
+        self._locate = locator(ports.blobs.replica_set)
+        self._core: CoordinatorCore | None = None
+        self._eligibility = ALL_ELIGIBLE
+        self._eligibility_expires_at = float("-inf")
+        """Eligibility expires, because a node announces its Python version only after it joins."""
+        # Signals between the request handlers and the main loop.
+        self._turn_requested = asyncio.Event()
+        self._changed = Bell()
+        self._deposed = asyncio.Event()
+        self._heartbeat_received = asyncio.Event()
+        self._waiting_heartbeats: dict[str, _WaitingHeartbeat] = {}
+        self._commit_waiters: list[asyncio.Future[None]] = []
+        # The parts that do the rest of the work.
+        self._lister = InputLister(group.job, ports, config, group.wire, self._locate)
+        self._finalizer = Finalizer(group, ports, job_records, config, self._changed.ring)
+        self._view = ClientView(group, ports.me, self._finalizer, config.wire)
+        self._summer = StageSummer(ports, config, self._turn_requested.set)
         self._call_service: CallService | None = None
-        self._summing: asyncio.Future[None] | None = None
-        self._summed: tuple[int, int] | None = None
-        """The number and the `changes` counter of the stage whose output sizes are being summed."""
+        self.progress = LiveProgress(ports.members.capacities)
 
     # Request handlers.
 
@@ -162,11 +166,12 @@ class Coordinator:
         Raises Deposed. That includes the case that the job ended before its specification arrived,
         which the caller can find out from the job record.
         """
-        core = await self._ready()
-        if core.ended and not core.submitted:
+        core = await self._wait_for_core()
+        if core.has_ended and not core.is_submitted:
             raise Deposed
-        if not core.submitted:
-            spec, wall = request.spec, self._ports.wall_time()
+        if not core.is_submitted:
+            spec = request.spec
+            wall = self._ports.wall_time()
             core.start(spec, request.pack, wall, wire=self._wire, logged_pack=request.logged_pack)
             # A short list without tags or splits needs no lookups. Recording it now lets the first
             # turn assign tasks.
@@ -174,32 +179,32 @@ class Coordinator:
             if is_short and not any(map(names_tag, spec.inputs)):
                 self._lister.list_some(core, named_inputs(spec), is_last=True)
             self._changed.ring()
-            await self._offer_own(core)
-            await self._ready()  # raises if this node was deposed meanwhile
-        await self._committed()
+            await self._offer_to_own_node(core)
+            self._raise_if_deposed()
+        await self._wait_for_commit()
         return NOTHING
 
-    async def _offer_own(self, core: CoordinatorCore) -> None:
+    async def _offer_to_own_node(self, core: CoordinatorCore) -> None:
         """Offer a new job to this node first, and wait briefly for its heartbeat.
 
         The first assignments can then be committed together with the submission. A small job needs
-        no other node, and can run ahead of its log (`scheduling/batching.py`).
+        no other node, and can run ahead of its log (`scheduling/commit_batcher.py`).
         """
         me = self._ports.me
         await self._offer(me, self._group.voters, core)
-        if core.readiness.applies:  # the node first checks its libraries, which takes a moment
+        if core.readiness.has_requirements:  # The node first checks its libraries.
             with suppress(TimeoutError):
                 async with asyncio.timeout(self._config.run_ahead_s):
-                    await self._has_heard.wait()
+                    await self._heartbeat_received.wait()
             return
         for _ in range(OWN_STEPS_MAX):
-            if me in self._pending:
+            if me in self._waiting_heartbeats:
                 return
             await asyncio.sleep(0)
 
     async def logged_pack(self) -> bytes:
         """Return the job pack if it is stored in the log, or else empty bytes. Raises Deposed."""
-        return (await self._ready()).logged_pack
+        return (await self._wait_for_core()).draft.logged_pack
 
     async def kill(self, cause: str = "") -> Nothing:
         """Kill the job, and return once clients no longer see it as active. Raises Deposed.
@@ -207,65 +212,66 @@ class Coordinator:
         A job that has already ended keeps its phase, but the outputs that it retains are released.
         """
         self._finalizer.released.set()
-        core = await self._ready()
+        core = await self._wait_for_core()
         # A kill while output files are being moved into place could leave half of them moved.
-        if core.delays_kill(self._ports.wall_time()):
-            deadline = asyncio.get_running_loop().time() + self._config.settle_s
-            await self._until(lambda: core.ended, deadline)
-            await self._ready()  # raises if this node was deposed meanwhile
-            if not core.ended:
+        if core.must_delay_kill(self._ports.wall_time()):
+            await self._wait_until(lambda: core.has_ended, _now() + self._config.settle_s)
+            self._raise_if_deposed()
+            if not core.has_ended:
                 raise Deposed("it is committing its output")
         core.end(JobPhase.KILLED, None, self._ports.wall_time(), cause)
-        await self._committed()
+        await self._wait_for_commit()
         try:
             await self._finalizer.kill(cause)
         except RAFT_ERRORS:
             raise Deposed from None
-        deadline = asyncio.get_running_loop().time() + self._config.settle_s
-        await self._until(self._has_visibly_ended, deadline)
-        if not self._has_visibly_ended():  # the job was ready before, and still looks active
+        await self._wait_until(self._view.has_ended, _now() + self._config.settle_s)
+        if not self._view.has_ended():  # The job was ready before, and still looks active.
             raise Deposed(self._finalizer.stall_reason)
         return NOTHING
 
-    async def kept(self) -> Nothing:
+    async def wait_until_resumable(self) -> Nothing:
         """Wait until the ended job's finished tasks are saved for resuming. Raises Deposed."""
-        deadline = asyncio.get_running_loop().time() + self._config.settle_s
-        await self._until(lambda: self._finalizer.has_kept, deadline)
-        if not self._finalizer.has_kept:
+        finalizer = self._finalizer
+        await self._wait_until(lambda: finalizer.has_saved_tasks, _now() + self._config.settle_s)
+        if not finalizer.has_saved_tasks:
             raise Deposed("its finished tasks are not stored yet")
         return NOTHING
 
-    async def heartbeat(self, node: str, request: Heartbeat) -> HeartbeatResponse:
+    async def heartbeat(self, node: str, heartbeat: Heartbeat) -> HeartbeatResponse:
         """Queue a node's heartbeat, and return the response of the next turn. Raises Deposed.
 
         A heartbeat that a newer one from the same node has superseded receives an empty response.
         """
-        core = await self._ready()
-        if not core.heartbeat(node, request, asyncio.get_running_loop().time()):
+        core = await self._wait_for_core()
+        if not core.queue_heartbeat(node, heartbeat, _now()):
             return HeartbeatResponse()
-        self.watch.heard(node, request)
+        self.progress.on_heartbeat(node, heartbeat)
         response: asyncio.Future[HeartbeatResponse] = asyncio.get_running_loop().create_future()
-        older = self._pending.get(node)
+        older = self._waiting_heartbeats.get(node)
         if older is not None and not older.response.done():
             older.response.set_result(HeartbeatResponse())
-        self._pending[node] = _Pending(request.session, request.number, response)
-        self._has_heard.set()
-        self._work.set()
+        self._waiting_heartbeats[node] = _WaitingHeartbeat(
+            session=heartbeat.session, number=heartbeat.number, response=response
+        )
+        self._heartbeat_received.set()
+        self._turn_requested.set()
         return await response
 
     async def outputs(self, request: OutputsRequest) -> KeptOutputs:
         """Return a stage's readable outputs, and have lost ones recomputed. Raises Deposed."""
-        core = await self._ready()
-        wanted = request.tasks if request.recomputes else ()
-        if core.outputs_wanted(request.stage, wanted, request.lost) or request.lost:
-            await self._committed()
+        core = await self._wait_for_core()
+        tasks_to_recompute = request.tasks if request.recomputes else ()
+        has_recorded_loss = core.outputs.recompute(request.stage, tasks_to_recompute, request.lost)
+        if has_recorded_loss or request.lost:
+            await self._wait_for_commit()
         state = self._replica.state
         # The URLs of results that travelled in the log only work once their blobs are stored.
         if state.logged_results and state.is_final(request.stage):
-            is_readable = await self._finalizer.are_stored()
+            is_readable = await self._finalizer.wait_until_stored()
             if not is_readable:
-                return KeptOutputs((), False)
-        return state.kept_outputs(request.stage, request.tasks)
+                return KeptOutputs(outputs=(), complete=False)
+        return list_kept_outputs(state, request.stage, request.tasks)
 
     async def bundle(self, request: BundleRequest) -> BundleContents:
         """Return the contents of a bundle. Raises Deposed.
@@ -273,12 +279,13 @@ class Coordinator:
         Reading from the uncommitted draft is safe here, because a bundle's id is a hash of its
         contents.
         """
-        return (await self._ready()).bundle(request.stage, request.bundle)
+        core = await self._wait_for_core()
+        return core.outputs.get_bundle(request.stage, request.bundle)
 
     async def side_results(self, request: SideResultsRequest) -> SideResultUrls:
         """Look up the committed side results that a task requests. Raises Deposed."""
-        await self._ready()
-        await self._confirm()
+        await self._wait_for_core()
+        await self._confirm_leadership()
         return SideResultUrls(look_up(self._replica.state, request.stage, request.key))
 
     async def more_inputs(self, node: str, request: InputsRequest) -> MoreInputs:
@@ -286,109 +293,89 @@ class Coordinator:
 
         If none arrive in time, the response may tell the attempt to give up its slot.
         """
-        core = await self._ready()
-        state, now = self._replica.state, asyncio.get_running_loop().time()
+        core = await self._wait_for_core()
+        state = self._replica.state
+        count_unfinished = partial(count_unfinished_producers, state, request.stage)
+        now = _now()
         wait_s = self._config.inputs_wait_s
         # Let some inputs accumulate, so that a thousand attempts do not ask at every commit.
         pace_s = min(wait_s, self._config.status_pace_s * len(state.attempts) / PACED_ATTEMPTS)
-        await self._until(lambda: not state.unfinished_producers(request), now + pace_s)
-        await self._until(
-            lambda: state.unfinished_producers(request) < len(request.missing), now + wait_s
-        )
-        await self._ready()  # raises if this node was deposed meanwhile
-        found = state.more_inputs(request)
-        if found.missing != request.missing:
-            return found
+        await self._wait_until(lambda: count_unfinished() == 0, now + pace_s)
+        await self._wait_until(lambda: count_unfinished() < len(request.missing), now + wait_s)
+        self._raise_if_deposed()
+        new_inputs = list_new_inputs(state, request)
+        if new_inputs.missing != request.missing:
+            return new_inputs
         # Nothing new has arrived. The missing producers may be waiting for this very slot, in which
         # case the attempt must yield it to avoid a deadlock.
-        is_needed = core.needs_slot(node, request.stage, asyncio.get_running_loop().time())
-        return msgspec.structs.replace(found, must_yield=found.must_yield or is_needed)
+        is_slot_claimed = core.claim_slot(node, request.stage, _now())
+        return replace(new_inputs, must_yield=new_inputs.must_yield or is_slot_claimed)
 
-    async def exchange_calls(self, asked: CallsAsked) -> CallResponse:
+    async def exchange_calls(self, call: CallsAsked) -> CallResponse:
         """Pass an attempt's request to the service that enforces call limits. Raises Deposed."""
-        await self._ready()
+        await self._wait_for_core()
         if self._call_service is None:
             return CallResponse()
-        return CallResponse(await self._call_service.exchange(asked.attempt, asked.request))
+        return CallResponse(await self._call_service.exchange(call.attempt, call.request))
 
     async def add_items(self, request: AddItems) -> DoneBatches:
         """Append items to an open job, and report how many it has afterwards. Raises Deposed."""
-        core = await self._ready()
-        core.add_items(request, self._ports.wall_time())
-        await self._committed()
+        core = await self._wait_for_core()
+        core.inputs.add_items(request, self._ports.wall_time())
+        await self._wait_for_commit()
         state = self._replica.state
         # The items were not added here. Before reporting that, rule out that a newer leader has
         # accepted them.
         if state.items is None or state.items.total <= request.first:
-            await self._confirm()
-        return self._done_batches(
-            DoneRequest(request.job, len(state.items.done) if state.items else 0)
-        )
+            await self._confirm_leadership()
+        finished_batches = len(state.items.done) if state.items else 0
+        return self._build_batch_page(DoneRequest(request.job, after=finished_batches))
 
     async def done_batches(self, request: DoneRequest) -> DoneBatches:
         """Return newly finished batches, waiting up to the request's timeout. Raises Deposed."""
-
-        def has_news() -> bool:
-            state = self._replica.state
-            if state.items is None:
-                return state.spec is not None or state.ended
-            is_new = len(state.items.done) > request.after or has_new_lines(state.history, request)
-            return is_new or self._has_visibly_ended()
-
-        await self._ready()
-        timeout_s = min(request.timeout_s, self._config.status_wait_max_s)
-        loop = asyncio.get_running_loop()
-        deadline = loop.time() + timeout_s
-        await self._until(lambda: has_news() or bool(self._replica.state.lacks), deadline)
+        await self._wait_for_core()
+        has_news = partial(self._view.has_new_batches, request)
+        deadline = _now() + min(request.timeout_s, self._config.status_wait_max_s)
+        await self._wait_until(lambda: has_news() or bool(self._replica.state.lacks), deadline)
         # The client should hear soon that no node fits, but must not poll in a busy loop.
-        await self._until(has_news, min(deadline, loop.time() + self._config.settle_s))
+        await self._wait_until(has_news, min(deadline, _now() + self._config.settle_s))
         if not has_news():
-            await self._confirm()
-        return self._done_batches(request)
+            await self._confirm_leadership()
+        return self._build_batch_page(request)
 
-    def _done_batches(self, request: DoneRequest) -> DoneBatches:
+    def _build_batch_page(self, request: DoneRequest) -> DoneBatches:
         state = self._replica.state
         if state.spec is None and not state.ended:
             raise Deposed("it has not received the job yet")
-        if self._finalizer.is_unknown:
+        if self._finalizer.is_status_unknown:
             raise Deposed(self._finalizer.stall_reason)
-        if state.items is None:
-            return without_items(state.spec, state.phase, state.error)
-        phase = state.phase if self._has_visibly_ended() else JobPhase.ACTIVE
-        events = [*state.history.warnings, *state.history.printed]
-        items, after = state.items, request.after
-        page = done_batches(items.total, items.done, after, phase, state.error, events)
-        page = with_said(page, events, request)
-        lacks = () if state.ended else (f"WARNING: {lack}" for lack in state.lacks)
-        return msgspec.structs.replace(page, warnings=(*page.warnings, *lacks))
+        return self._view.list_batches(request)
 
     async def status(self, request: StatusRequest) -> JobStatus:
         """Return the committed status once it is newer than `request.since`, or at the timeout.
 
         Raises Deposed.
         """
-        since, timeout_s = request.since, min(request.timeout_s, self._config.status_wait_max_s)
-        now = asyncio.get_running_loop().time()
-        deadline = now + timeout_s
+        now = _now()
+        deadline = now + min(request.timeout_s, self._config.status_wait_max_s)
         # A leader that has committed nothing yet may lack its predecessor's last commit.
-        await self._until(self._knows_status, max(deadline, now + self._config.settle_s))
+        await self._wait_until(self._knows_status, max(deadline, now + self._config.settle_s))
         if not self._knows_status():
             raise Deposed(self._finalizer.stall_reason)
-        await self._until(
-            lambda: self._has_visibly_ended() or self._replica.state.version > since, deadline
+        await self._wait_until(
+            lambda: self._view.has_ended() or self._replica.state.version > request.since, deadline
         )
         # Wait for further changes, so that a large job does not send its status at every commit.
         tasks = sum(len(stage.tasks) for stage in self._replica.state.stages)
         pace_s = self._config.status_pace_s * max(1.0, tasks / PACED_TASKS)
-        pace = asyncio.get_running_loop().time() + pace_s
-        await self._until(self._has_visibly_ended, min(pace, deadline))
+        await self._wait_until(self._view.has_ended, min(_now() + pace_s, deadline))
         # A deposed leader may not know it yet, and would report a stale status. A job that has
         # visibly ended cannot change, so it needs no confirmation.
         if not self._replica.state.ended or self._finalizer.is_saving:
-            await self._confirm()
-        return self.watch.status(self.view(), self._replica.state)
+            await self._confirm_leadership()
+        return self.progress.add_to_status(self.view(), self._replica.state)
 
-    async def _confirm(self) -> None:
+    async def _confirm_leadership(self) -> None:
         """Confirm with a majority that this node still leads, for a linearizable read.
 
         Raises Deposed.
@@ -398,46 +385,26 @@ class Coordinator:
         except RAFT_ERRORS:
             raise Deposed from None
 
-    def _has_visibly_ended(self) -> bool:
-        """Return True if clients may see the job as ended. Any results must be readable first."""
-        state = self._replica.state
-        is_kept = state.is_kept and not self._may_replace_results()
-        return is_kept or (state.ended and not self._finalizer.is_saving)
-
-    def _may_replace_results(self) -> bool:
-        """Return True if the job's temporary results are incomplete and from an older release.
-
-        Such a job may restart on this release, which changes the URLs of its results. It is not
-        shown as ready in the meantime, because clients could not use the old URLs.
-        """
-        state = self._replica.state
-        return state.keeps_results and not state.complete and state.wire < self._config.wire
-
     def _knows_status(self) -> bool:
         return (
             self._core is not None
             and self._replica.state.version > 0
-            and not self._finalizer.is_unknown
+            and not self._finalizer.is_status_unknown
         )
 
-    async def _until(self, condition: Callable[[], bool], deadline: float) -> None:
+    async def _wait_until(self, condition: Callable[[], bool], deadline: float) -> None:
         """Wait until `condition` is true, the deadline passes, or this node is deposed."""
-        loop = asyncio.get_running_loop()
-        while not condition() and not self._over.is_set():
-            remaining = deadline - loop.time()
-            if remaining <= 0 or not await self._changed.wait(remaining):
+        while not condition() and not self._deposed.is_set():
+            remaining_s = deadline - _now()
+            if remaining_s <= 0:
+                return
+            has_changed = await self._changed.wait(remaining_s)
+            if not has_changed:
                 return
 
     def view(self) -> JobStatus:
         """Return the committed status. The job appears ready only once its results are readable."""
-        status = self._finalizer.shown(self._committed_status())
-        if self._may_replace_results():
-            return msgspec.structs.replace(status, status=JobPhase.ACTIVE, ended=0.0, results=())
-        return status
-
-    def _committed_status(self) -> JobStatus:
-        me, group, state = self._ports.me, self._group, self._replica.state
-        return job_status(self._job, state, coordinator=me, term=group.term, voters=group.voters)
+        return self._view.build_status()
 
     @property
     def has_begun(self) -> bool:
@@ -450,7 +417,7 @@ class Coordinator:
         Only the group's first leader can rule that out, because later leaders do not know which
         nodes their predecessors contacted.
         """
-        return not self._is_new or self._core is None or self._core.knows(node)
+        return not self._is_new_job or self._core is None or self._core.has_contacted(node)
 
     # Notifications.
 
@@ -459,13 +426,13 @@ class Coordinator:
 
     def members_changed(self) -> None:
         """Schedule a turn, because a node has joined, become suspect, died or left."""
-        self._fitness_until = float("-inf")
-        self._work.set()
+        self._eligibility_expires_at = float("-inf")
+        self._turn_requested.set()
 
     def depose(self) -> None:
         """Stop coordinating, because this node no longer leads the group."""
-        self._over.set()
-        self._work.set()
+        self._deposed.set()
+        self._turn_requested.set()
         self._changed.ring()
 
     # The main loop.
@@ -476,49 +443,53 @@ class Coordinator:
             async with background() as spawn:
                 return await self._lead(spawn)
         finally:
-            self._release()
+            self._fail_waiters()
 
     async def _lead(self, spawn: Spawn) -> bool:
         """Catch up with the log, start the background tasks, and run turns. See `run`."""
-        # Nothing can have been proposed before the first term. Its leader can therefore skip
-        # `_begin`, which saves every new job a commit.
-        is_new = self._is_new = self._is_first and self._group.term == FIRST_TERM
+        # Nothing can have been proposed before the first term. Its leader can therefore skip the
+        # barrier, which saves every new job a commit.
+        is_new = self._is_first and self._group.term == FIRST_TERM
+        self._is_new_job = is_new
         # Upkeep starts first: until missing voters have joined, there may be no majority to commit.
         upkeep = VoterUpkeep(
             self._job, self._ports, self._group, self._config, self._wire, is_new=is_new
         )
         spawn(upkeep.run())
-        while not is_new and not await self._begin():
-            if self._over.is_set() or not self._group.is_leader:
+        while not is_new and not await self._commit_barrier():
+            if self._deposed.is_set() or not self._group.is_leader:
                 return False
             await asyncio.sleep(self._config.pause_min_s)
-        now = asyncio.get_running_loop().time()
-        draft = self._replica.state.draft()
         core = CoordinatorCore(
-            self._job, draft, self._locate, self._config, now, self._ports.members.name_of
+            job=self._job,
+            draft=self._replica.state.draft(),
+            locate=self._locate,
+            config=self._config,
+            now=_now(),
+            name_of=self._ports.members.name_of,
         )
         if is_new:
-            core.elected(self._elected())
+            core.record_first_election(self._make_election_event())
         self._core = core
         self._changed.ring()
         self._finalizer.take_over(spawn)
         spawn(self._list_inputs(core))
-        stored = StoredOutputs(core, self._ports, self._config)
-        spawn(self._reuse(core, stored, spawn))
+        stored_outputs = StoredOutputs(core, self._ports, self._config)
+        spawn(self._start_services(core, stored_outputs, spawn))
         pins = InputPins(self._job, self._ports, is_new=is_new)
         spawn(pins.keep(self._replica, self._config.keep_inputs_after_s))
-        spawn(self._end_abandoned(core))
+        spawn(self._fail_if_abandoned(core))
         logger.info("event=coordinating job=%s term=%d", self._job, self._group.term)
-        return await self._turns(core, partial(self._close, pins, stored), spawn)
+        return await self._run_turns(core, partial(self._archive, pins, stored_outputs), spawn)
 
-    async def _begin(self) -> bool:
+    async def _commit_barrier(self) -> bool:
         """Commit a `CoordinatorElected` event as a barrier, and return False if that fails.
 
         The log may end with events whose commit timed out for an earlier coordinator, on this node
         or another. Once the barrier is applied, those events are applied too, and no other node can
         add any. A draft that is created afterwards therefore misses nothing.
         """
-        entry = command([self._elected()])
+        entry = command([self._make_election_event()])
         try:
             await self._group.propose(entry, timeout=self._config.commit_timeout_s)
         except RAFT_ERRORS as error:
@@ -526,106 +497,90 @@ class Coordinator:
             return False
         return True
 
-    def _elected(self) -> CoordinatorElected:
-        return CoordinatorElected(self._ports.me, self._group.term, self._ports.wall_time())
+    def _make_election_event(self) -> CoordinatorElected:
+        return CoordinatorElected(
+            node=self._ports.me, term=self._group.term, at=self._ports.wall_time()
+        )
 
-    async def _turns(
-        self, core: CoordinatorCore, close: Callable[[], Coroutine[None, None, None]], spawn: Spawn
+    async def _run_turns(
+        self,
+        core: CoordinatorCore,
+        archive: Callable[[], Coroutine[None, None, None]],
+        spawn: Spawn,
     ) -> bool:
         """Run turns until the job is archived (True) or this coordinator must stop (False).
 
         Turns continue while an ended job is being archived, so that requests are still answered.
         """
-        closing: asyncio.Future[None] | None = None
-        while not self._over.is_set():
+        is_archiving = False
+        while not self._deposed.is_set():
             # Do expensive preparation in small steps, so that a turn does not block the event loop.
             if core.prepare():
                 await asyncio.sleep(0)
                 continue
             # Clear the flag before the turn, so that a request that arrives during the commit
             # triggers another turn.
-            self._work.clear()
-            again_at = await self._turn(core, spawn)
-            if again_at == FAILED:
+            self._turn_requested.clear()
+            decisions = await self._run_turn(core, spawn)
+            if decisions is None:
                 return False
-            if closing is None and self._replica.state.ended:
-                closing = spawn(close())
-            if self._closed:
+            if self._replica.state.ended and not is_archiving:
+                is_archiving = True
+                spawn(archive())
+            if self._is_archived:
                 return True
-            await self._wait(again_at)
-        return self._closed
+            await self._wait_for_next_turn(decisions.again_at)
+        return self._is_archived
 
-    async def _turn(self, core: CoordinatorCore, spawn: Spawn) -> float | None:
+    async def _run_turn(self, core: CoordinatorCore, spawn: Spawn) -> Decisions | None:
         """Run one turn: decide, send offers, commit, and respond to the heartbeats.
 
-        Returns the time at which the next turn is due, None if there is no deadline, or FAILED.
+        Returns the turn's decisions, or None if the commit failed. It may still take effect.
         """
         # Callers that start waiting after this point may have recorded events that this turn does
         # not include, so they must wait for the next turn.
-        commits, self._commits = self._commits, []
-        now = asyncio.get_running_loop().time()
-        alive, wall = self._ports.members.alive(), self._ports.wall_time()
-        if core.submitted and (now >= self._fitness_until or core.readiness.is_changed):
-            core.readiness.is_changed = False
-            self._fitness = self._judge_fitness(core, alive)
-            self._fitness_until = now + self._config.offer_interval_s
-        turn = core.turn(alive, now, wall, self._fitness)
-        self._sum(core, spawn)
-        for node in turn.offers:
+        waiters = self._commit_waiters
+        self._commit_waiters = []
+        now = _now()
+        alive = self._ports.members.alive()
+        wall = self._ports.wall_time()
+        self._refresh_eligibility(core, alive, now)
+        decisions = core.turn(alive, now, wall, self._eligibility)
+        self._summer.update(core, spawn)
+        for node in decisions.offers:
             # Offers need not wait for the commit: the next turn processes their responses anyway.
             spawn(self._offer(node, self._group.voters, core))
-        for node in turn.faulty:
+        for node in decisions.faulty_nodes:
             spawn(self._report_fault(node))
-        self._finalizer.begin_to_store(_logged_results(turn.events), spawn)
-        if not await self._commit(turn):
-            self._commits.extend(commits)
-            return FAILED
-        self.watch.turn(self._replica.state, alive, self._fitness, wall)
+        self._finalizer.start_storing(_iterate_logged_results(decisions.events), spawn)
+        if not await self._commit(decisions):
+            self._commit_waiters.extend(waiters)
+            return None
+        self.progress.on_turn(self._replica.state, alive, self._eligibility, wall)
         # While a new job runs ahead of its log, it is not committed yet. Acknowledging it would
         # promise the client a job that a crash could still erase.
-        if turn.is_ahead:
-            self._commits.extend(commits)
+        if decisions.is_ahead:
+            self._commit_waiters.extend(waiters)
         else:
-            for committed in commits:
-                if not committed.done():
-                    committed.set_result(None)
-        for response in turn.responses:
+            for waiter in waiters:
+                if not waiter.done():
+                    waiter.set_result(None)
+        for response in decisions.responses:
             self._respond(response)
-        return turn.again_at
-
-    def _sum(self, core: CoordinatorCore, spawn: Spawn) -> None:
-        """Start summing a stage's output sizes if the core needs them, and cancel a stale sum."""
-
-        async def ask(number: int, stage: StageState, changes: int) -> None:
-            summing = Summing(self._ports, self._config)
-            sums = await summing.run(stage)
-            core.summed(number, changes, sums, summing.lost)
-            self._summed = None
-            self._work.set()
-
-        wanted = core.wants_sums
-        key = wanted and (wanted[0], wanted[1].changes)
-        if key != self._summed:
-            if self._summing is not None:
-                self._summing.cancel()
-            self._summed = key
-            if wanted is not None:  # a copy, since the draft changes
-                stage = msgspec.structs.replace(wanted[1], tasks=list(wanted[1].tasks))
-                self._summing = spawn(ask(wanted[0], stage, stage.changes))
+        return decisions
 
     async def _offer(self, node: str, voters: tuple[str, ...], core: CoordinatorCore) -> None:
         """Invite a node to send a heartbeat. If the offer is lost, a later turn repeats it."""
-        me = self._ports.me
-        is_nested = core.spec is not None and core.spec.options.is_nested
+        spec = core.draft.spec
         offer = Offer(
-            self._job,
-            me,
-            voters,
-            core.submitted_at,
-            core.priority,
-            core.wire,
-            is_nested,
-            core.readiness.requirements_for(node),
+            job=self._job,
+            leader=self._ports.me,
+            voters=voters,
+            submitted=core.draft.submitted_at,
+            priority=0 if spec is None else spec.options.priority,
+            wire=core.draft.wire,
+            is_nested=spec is not None and spec.options.is_nested,
+            requirements=core.readiness.requirements_for(node),
         )
         await calls.notify(self._ports.rpc, node, calls.OFFER, offer, self._config.call_timeout_s)
 
@@ -637,24 +592,31 @@ class Coordinator:
         fault = Fault(self._job)
         await calls.notify(self._ports.rpc, node, calls.FAULT, fault, self._config.call_timeout_s)
 
-    async def _commit(self, turn: Turn) -> bool:
+    async def _commit(self, decisions: Decisions) -> bool:
         """Commit a turn's events. Return False if it is unknown whether they were committed."""
+        if not decisions.events:
+            return True
         try:
-            for entry in self._replica.entries(turn.events) if turn.events else ():
+            for entry in self._replica.entries(decisions.events):
                 await self._group.propose(entry, timeout=self._config.commit_timeout_s)
         except RAFT_ERRORS as error:
             logger.info("event=commit_failed job=%s error=%s", self._job, error)
             return False
         return True
 
-    def _judge_fitness(self, core: CoordinatorCore, alive: Sequence[str]) -> Fitness:
+    def _refresh_eligibility(self, core: CoordinatorCore, alive: Sequence[str], now: float) -> None:
+        """Evaluate which nodes can run the job, unless the last evaluation is still valid."""
+        is_valid = now < self._eligibility_expires_at and not core.readiness.is_changed
+        if is_valid or core.spec is None:
+            return
+        core.readiness.is_changed = False
         members = self._ports.members
-        assert core.spec is not None
+        # A job with its own environment does not use the node's Python.
         python = core.spec.python if core.spec.environment is None else ""
-        return judge_fitness(
+        self._eligibility = evaluate_eligibility(
             alive,
             members.wires(),
-            job_wire=core.wire,
+            job_wire=core.draft.wire,
             own_wire=self._config.wire,
             other_python=members.unfit(python) if python else (),
             paused=members.paused(),
@@ -664,116 +626,123 @@ class Coordinator:
             readiness=core.readiness,
             without_ephemeral=members.without_ephemeral,
         )
+        self._eligibility_expires_at = now + self._config.offer_interval_s
 
-    async def _wait(self, until: float | None) -> None:
-        if until is None:
-            await self._work.wait()
-            return
+    async def _wait_for_next_turn(self, deadline: float | None) -> None:
         try:
-            async with asyncio.timeout_at(until):
-                await self._work.wait()
+            async with asyncio.timeout_at(deadline):
+                await self._turn_requested.wait()
         except TimeoutError:
             pass
 
-    def _respond(self, response: DueResponse) -> None:
-        pending = self._pending.get(response.node)
+    def _respond(self, due: DueResponse) -> None:
+        waiting = self._waiting_heartbeats.get(due.node)
         # A newer heartbeat may have arrived during the commit. It must not receive the response to
         # an older one, and is answered by a later turn.
-        if pending is None or (pending.session, pending.number) != (
-            response.session,
-            response.number,
-        ):
+        if waiting is None or waiting.session != due.session or waiting.number != due.number:
             return
-        del self._pending[response.node]
-        if not pending.response.done():
-            pending.response.set_result(response.response)
+        del self._waiting_heartbeats[due.node]
+        if not waiting.response.done():
+            waiting.response.set_result(due.response)
 
-    async def _ready(self) -> CoordinatorCore:
+    async def _wait_for_core(self) -> CoordinatorCore:
         """Wait until this node has caught up with the log, and return the core. Raises Deposed."""
-        while self._core is None and not self._over.is_set():
+        while self._core is None and not self._deposed.is_set():
             await self._changed.wait(self._config.commit_timeout_s)
-        if self._core is None or self._over.is_set():
+        if self._core is None or self._deposed.is_set():
             raise Deposed
         return self._core
 
-    async def _committed(self) -> None:
+    async def _wait_for_commit(self) -> None:
         """Wake the main loop, and wait until its next turn has committed. Raises Deposed."""
         committed: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        self._commits.append(committed)
-        self._work.set()
+        self._commit_waiters.append(committed)
+        self._turn_requested.set()
         await committed
 
     async def _commit_now(self) -> None:
-        await self._ready()  # no turn would follow if this node was deposed meanwhile
-        await self._committed()
+        self._raise_if_deposed()  # Otherwise no turn would follow.
+        await self._wait_for_commit()
 
-    def _release(self) -> None:
+    def _raise_if_deposed(self) -> None:
+        if self._deposed.is_set():
+            raise Deposed
+
+    def _fail_waiters(self) -> None:
         """Raise Deposed in all handlers that are waiting for a commit or a heartbeat response."""
         self.depose()
-        for commit in self._commits:
-            if not commit.done():
-                commit.set_exception(Deposed())
-        for pending in self._pending.values():
-            if not pending.response.done():
-                pending.response.set_exception(Deposed())
-        self._commits.clear()
-        self._pending.clear()
+        for waiter in self._commit_waiters:
+            if not waiter.done():
+                waiter.set_exception(Deposed())
+        for heartbeat in self._waiting_heartbeats.values():
+            if not heartbeat.response.done():
+                heartbeat.response.set_exception(Deposed())
+        self._commit_waiters.clear()
+        self._waiting_heartbeats.clear()
 
-    # Inputs.
+    # Background tasks.
 
     async def _list_inputs(self, core: CoordinatorCore) -> None:
         """Wait for the job's specification, then resolve its inputs and record them in the log."""
-        while (spec := core.wants_inputs) is None:
-            if core.submitted:
+        while (spec := core.inputs.spec_to_list) is None:
+            if core.is_submitted:
                 return
             await self._changed.wait(self._config.upkeep_interval_s)
-        error = await self._lister.list_all(core, spec, self._committed)
+        error = await self._lister.list_all(core, spec, self._wait_for_commit)
         if error is not None:
-            self._dead(core, error)
+            self._fail_job(core, error)
 
-    async def _reuse(self, core: CoordinatorCore, stored: StoredOutputs, spawn: Spawn) -> None:
+    async def _start_services(
+        self, core: CoordinatorCore, stored_outputs: StoredOutputs, spawn: Spawn
+    ) -> None:
         """Wait for the job's specification, then start its call service and load reusable work."""
         while core.spec is None:
             await self._changed.wait(self._config.upkeep_interval_s)
-        if core.spec.calls and not core.ended:
-            leader = Leadership(
-                self._commit_now, self._confirm, self._work.set, partial(self._dead, core)
+        if core.spec.calls and not core.has_ended:
+            leadership = Leadership(
+                commit=self._commit_now,
+                confirm=self._confirm_leadership,
+                wake=self._turn_requested.set,
+                fail=partial(self._fail_job, core),
             )
             self._call_service = CallService(
-                core, self._ports, leader, is_successor=not self._is_new
+                core, self._ports, leadership, is_successor=not self._is_new_job
             )
             spawn(self._call_service.run(self._job, self._config))
-        if core.reusable.is_awaited and core.spec.reuse is not None and not core.ended:
-            is_open = self._replica.state.recipe_changes is not None
-            await stored.read(core.spec, core.spec.reuse, is_open=is_open)
-            self._work.set()
+        if core.reusable.is_awaited and core.spec.reuse is not None and not core.has_ended:
+            is_cache_open = self._replica.state.recipe_changes is not None
+            await stored_outputs.load(core.spec, core.spec.reuse, is_cache_open=is_cache_open)
+            self._turn_requested.set()
 
-    def _dead(self, core: CoordinatorCore, error: TaskError) -> None:
+    def _fail_job(self, core: CoordinatorCore, error: TaskError) -> None:
         core.end(JobPhase.DEAD, error, self._ports.wall_time())
-        self._work.set()
+        self._turn_requested.set()
 
-    async def _end_abandoned(self, core: CoordinatorCore) -> None:
+    async def _fail_if_abandoned(self, core: CoordinatorCore) -> None:
         """Fail the job if its specification never arrives, as when the submitting node died."""
         await asyncio.sleep(self._config.abandoned_s)
-        if not core.submitted:
-            self._dead(core, abandoned())
+        if not core.is_submitted:
+            self._fail_job(core, abandoned())
 
-    # Archiving.
-
-    async def _close(self, pins: InputPins, stored: StoredOutputs) -> None:
+    async def _archive(self, pins: InputPins, stored_outputs: StoredOutputs) -> None:
+        """Archive the ended job, and renew the cache entries that it has used."""
         async with background() as spawn:
-            renewal = spawn(stored.renew())
-            closed = await self._finalizer.close(
-                self._committed_status, pins, self.watch, is_new=self._is_new
+            renewal = spawn(stored_outputs.renew())
+            is_archived = await self._finalizer.archive(
+                self._view.build_committed_status, pins, self.progress, is_new=self._is_new_job
             )
             await renewal
-        self._closed = closed
-        if not self._closed:
+        self._is_archived = is_archived
+        if not is_archived:
             self.depose()
-        self._work.set()
+        self._turn_requested.set()
 
 
-def _logged_results(events: Sequence[LogEvent]) -> Iterator[bytes]:
+def _iterate_logged_results(events: Sequence[LogEvent]) -> Iterator[bytes]:
     for event in events:
         if isinstance(event, AttemptEnded) and isinstance(event.outcome, Finished):
             yield from event.outcome.logged_results
+
+
+def _now() -> float:
+    return asyncio.get_running_loop().time()

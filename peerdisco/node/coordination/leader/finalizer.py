@@ -8,7 +8,7 @@ If the results cannot be stored, the coordinator that ended the job commits `Res
 records that no client has seen the job ready. After that, any coordinator may kill the job.
 
 For a job that failed or was killed, the finished tasks are saved first (`finished_work.py`).
-Clients see the end of the job before that, so a job that resumes it must wait for `has_kept`.
+Clients see the end of the job before that, so a job that resumes it must wait until they are saved.
 """
 
 from __future__ import annotations
@@ -23,8 +23,8 @@ from msgspec.structs import replace
 
 from peerdisco.node.coordination.catalog.archive import Archive
 from peerdisco.node.coordination.catalog.job_records import JobRecords
-from peerdisco.node.coordination.details.live import archived_tasks
-from peerdisco.node.coordination.details.watch import Watch
+from peerdisco.node.coordination.details.live import encode_task_archive
+from peerdisco.node.coordination.details.progress import LiveProgress
 from peerdisco.node.coordination.finished_work import FinishedWork
 from peerdisco.node.coordination.inputs.pins import InputPins
 from peerdisco.node.coordination.leader.output_tag import replace_output_tag
@@ -43,7 +43,8 @@ from peerdisco.node.coordination.state.log_events import (
     ResultsWithheld,
 )
 from peerdisco.node.coordination.state.messages import ArchivedJob, Event, JobStatus, RecordState
-from peerdisco.node.coordination.state.view import before_ready
+from peerdisco.node.coordination.state.results import compute_resume_deadline, has_kept_stages
+from peerdisco.node.coordination.state.view import hide_readiness
 from peerdisco.spec.wire_versions import Feature, supports
 from peerdisco.spec.written_output import is_tag
 from peerdisco_common.background import Spawn, each
@@ -58,12 +59,12 @@ PERMANENT_ERRORS = (ValueError, PermissionError, OverQuota, StorageFull)
 class Finalizer:
     """Stores one job's results and archives the job.
 
-    `on_saved` is called whenever more results become readable, or `has_kept` becomes True.
+    `on_saved` is called whenever more results become readable, or `has_saved_tasks` becomes True.
 
     Attributes:
         released: Set when the job is killed or purged, so that retained outputs can be deleted.
         stall_reason: Why the results are not stored yet. It is empty until an attempt has failed.
-        has_kept: True once the job's finished tasks are saved, or saving them has been given up.
+        has_saved_tasks: True once the job's finished tasks are saved, or that has been given up.
     """
 
     def __init__(
@@ -83,23 +84,23 @@ class Finalizer:
         self._config = config
         self._on_saved = on_saved
         self._archive = Archive(ports.blobs, ports.tags, config.records_cached_max)
-        self._begun: dict[bytes, asyncio.Future[None]] = {}
+        self._uploads: dict[bytes, asyncio.Future[None]] = {}
         self._stored: dict[bytes, None] = {}
-        self._has_saved = False
+        self._has_saved_results = False
         self._was_ready = False
-        self._finished = FinishedWork(ports, job_records)
+        self._finished_work = FinishedWork(ports, job_records)
         self.stall_reason = ""
-        self.has_kept = False
+        self.has_saved_tasks = False
         self.released = asyncio.Event()
 
     @property
     def is_saving(self) -> bool:
         """True if the log says that the job is ready, but clients may not be told so yet."""
         state = self._replica.state
-        if state.phase is not JobPhase.READY or self._has_saved:
+        if state.phase is not JobPhase.READY or self._has_saved_results:
             return False
         has_tag = self._writes_tag or (state.spec is not None and state.spec.save_results)
-        return has_tag or state.is_withheld or self._may_be_killed or not self._has_stored()
+        return has_tag or state.is_withheld or self._may_be_killed or not self._are_blobs_stored()
 
     @property
     def _writes_tag(self) -> bool:
@@ -117,48 +118,64 @@ class Finalizer:
         return is_doubtful and not self._replica.state.temporary.ready_at
 
     @property
-    def is_unknown(self) -> bool:
+    def is_status_unknown(self) -> bool:
         """True if an earlier coordinator may have shown the job as ready, but this one cannot yet.
 
         No status can be reported then, because "active" could contradict what a client has seen.
         """
         return self._was_ready and self.is_saving
 
-    def shown(self, status: JobStatus) -> JobStatus:
+    def hide_unsaved_results(self, status: JobStatus) -> JobStatus:
         """Return the status for clients, in which the job stays active until it is saved."""
         if not self.is_saving or self._replica.state.is_withheld:
             return status
-        shown = before_ready(status)
-        warning = Event(status.ended, "", f"WARNING: {self.stall_reason}", status.events_total)
-        return replace(shown, events=(*shown.events, warning)) if self.stall_reason else shown
+        active = hide_readiness(status)
+        if not self.stall_reason:
+            return active
+        # The warning takes the place, and the number, of the READY event.
+        warning = Event(
+            at=status.ended,
+            node="",
+            message=f"WARNING: {self.stall_reason}",
+            number=status.events_total,
+        )
+        return replace(active, events=(*active.events, warning))
 
     def take_over(self, spawn: Spawn) -> None:
         """Resume storing the results that earlier coordinators left in the log."""
         state = self._replica.state
         self._was_ready = self.is_saving and not state.is_withheld
-        # An ended job may have been purged, so `close` checks its record before storing anything.
-        if state.keeps_stages or not state.ended:
-            self.begin_to_store(state.logged_results, spawn)
+        # An ended job may have been purged, so `archive` checks its record before storing.
+        if has_kept_stages(state) or not state.ended:
+            self.start_storing(state.logged_results, spawn)
 
-    def begin_to_store(self, results: Iterable[bytes], spawn: Spawn) -> None:
+    def start_storing(self, results: Iterable[bytes], spawn: Spawn) -> None:
         """Store results as blobs in the background, retrying until the job has ended."""
         for data in results:
-            if data not in self._begun:
-                self._begun[data] = spawn(self._keep_storing(data))
+            if data not in self._uploads:
+                self._uploads[data] = spawn(self._store_with_retries(data))
 
-    async def are_stored(self) -> bool:
+    async def wait_until_stored(self) -> bool:
         """Wait briefly for the results in the log to be stored, and return True if all are."""
-        if self._begun:
-            await asyncio.wait(self._begun.values(), timeout=self._config.settle_s)
-        return self._has_stored()
+        if self._uploads:
+            await asyncio.wait(self._uploads.values(), timeout=self._config.settle_s)
+        return self._are_blobs_stored()
 
     async def kill(self, cause: str) -> None:
         """Kill the job if its results are withheld. Raises Raft errors if the commit fails."""
         if self._replica.state.is_withheld:
-            await self._commit(JobEnded(JobPhase.KILLED, (), None, self._ports.wall_time(), cause))
+            wall = self._ports.wall_time()
+            await self._commit(
+                JobEnded(JobPhase.KILLED, results=(), error=None, at=wall, cause=cause)
+            )
 
-    async def close(
-        self, status: Callable[[], JobStatus], pins: InputPins, watch: Watch, *, is_new: bool
+    async def archive(
+        self,
+        build_status: Callable[[], JobStatus],
+        pins: InputPins,
+        progress: LiveProgress,
+        *,
+        is_new: bool,
     ) -> bool:
         """Archive the job and update its job record, retrying while DDFS is unavailable.
 
@@ -168,87 +185,91 @@ class Finalizer:
         this coordinator must stop reporting the job's status.
         """
         state = self._replica.state
-        tasks = await archived_tasks(state, watch)
+        task_details = await encode_task_archive(state, progress)
 
-        def record() -> ArchivedJob:
-            done = tuple(state.items.done) if state.items else ()
+        def build_record() -> ArchivedJob:
             return ArchivedJob(
-                status(),
-                state.spec,
-                state.pack,
-                tasks,
+                status=build_status(),
+                spec=state.spec,
+                pack=state.pack,
+                tasks=task_details,
                 logged_pack=state.logged_pack,
-                done=done,
+                done=tuple(state.items.done) if state.items else (),
                 errors=state.history.errors,
             )
 
         logger.info("event=job_ended job=%s phase=%s", self._job, state.phase)
-        kept_until = asyncio.get_running_loop().time() + (state.spec.keep_s if state.spec else 0)
-        await self._keep_finished()
+        keep_s = state.spec.keep_s if state.spec else 0
+        kept_until = asyncio.get_running_loop().time() + keep_s
+        await self._save_finished_tasks()
         # The finished stages of this failed job stay readable for `keep_s`, so archiving waits.
-        if state.keeps_stages:
+        if has_kept_stages(state):
             with suppress(TimeoutError):
                 async with asyncio.timeout_at(kept_until):
                     await self.released.wait()
-        if self._begun:
-            await asyncio.wait(self._begun.values())
+        if self._uploads:
+            await asyncio.wait(self._uploads.values())
         while True:
             try:
                 # If the record is no longer active, the job was already archived or purged. Writing
                 # it again could bring a purged job back.
-                if (is_new and not self._may_be_killed) or await self._is_active():
-                    await self._save(record())
-                    await self._keep_finished()  # saving may have made the job fail
-                    await self._leave(record(), pins)
+                is_known_active = is_new and not self._may_be_killed
+                if is_known_active or await self._is_record_active():
+                    await self._save_results(build_record())
+                    await self._save_finished_tasks()  # Saving the results may have failed the job.
+                    await self._write_archive(build_record(), pins)
                 return True
             except RAFT_OR_STORAGE_ERRORS as error:
                 logger.warning("event=archive_failed job=%s error=%s", self._job, error)
                 self.stall_reason = f"the results cannot be stored yet, retrying: {error}"
             is_new = False
-            if not await self._withhold():
+            if not await self._withhold_results():
                 return False
             await asyncio.sleep(self._config.archive_pause_s)
 
-    async def _keep_finished(self) -> None:
+    async def _save_finished_tasks(self) -> None:
         """Save the finished tasks of a resumable job. Transient errors are retried for a while."""
-        state, loop = self._replica.state, asyncio.get_running_loop()
+        state = self._replica.state
+        loop = asyncio.get_running_loop()
         deadline = loop.time() + self._config.give_up_s
-        while state.resumable_until and not self.has_kept:
+        while compute_resume_deadline(state) and not self.has_saved_tasks:
             try:
-                if await self._is_active():
+                if await self._is_record_active():
                     await each(state.logged_results, self._store)
-                    await self._finished.keep(state)
+                    await self._finished_work.keep(state)
             except STORAGE_ERRORS as error:
                 logger.warning("event=keeping_tasks_failed job=%s error=%s", self._job, error)
                 if not isinstance(error, PERMANENT_ERRORS) and loop.time() < deadline:
                     await asyncio.sleep(self._config.archive_pause_s)
                     continue
-            self.has_kept = True
+            self.has_saved_tasks = True
             self._on_saved()
 
-    async def _save(self, record: ArchivedJob) -> None:
+    async def _save_results(self, record: ArchivedJob) -> None:
         """Store the results and write their tags. A permanent output tag error fails the job."""
         state = self._replica.state
         if not self.is_saving:
             return
         await each(state.logged_results, self._store)
-        if self._writes_tag and (error := await replace_output_tag(state, self._ports)):
-            now = self._ports.wall_time()
+        error = await replace_output_tag(state, self._ports) if self._writes_tag else None
+        if error is not None:
+            wall = self._ports.wall_time()
             # The log already says READY. Only `ResultsWithheld` lets another end follow.
             await self._commit(
-                ResultsWithheld(error.message, now), JobEnded(JobPhase.DEAD, (), error, now)
+                ResultsWithheld(why=error.message, at=wall),
+                JobEnded(JobPhase.DEAD, results=(), error=error, at=wall),
             )
             return
         if record.status.saved:
             status = replace(record.status, results=state.results)
             await self._archive.save_results(replace(record, status=status))
         if state.is_withheld:
-            now = self._ports.wall_time()
-            await self._commit(JobEnded(JobPhase.READY, state.results, None, now))
-        self._has_saved = True
+            wall = self._ports.wall_time()
+            await self._commit(JobEnded(JobPhase.READY, results=state.results, error=None, at=wall))
+        self._has_saved_results = True
         self._on_saved()
 
-    async def _leave(self, record: ArchivedJob, pins: InputPins) -> None:
+    async def _write_archive(self, record: ArchivedJob, pins: InputPins) -> None:
         """Write the archive, unpin the job's inputs, and mark its job record as done."""
         status = record.status
         if status.saved and status.status is JobPhase.KILLED and self._replica.state.complete:
@@ -259,31 +280,33 @@ class Finalizer:
         await self._archive.write(record)
         await pins.release()
         if not await self._job_records.finish(self._job, RecordState.DONE):
-            await self._finished.drop(record.status)  # the job was purged meanwhile
+            await self._finished_work.drop(record.status)  # The job was purged meanwhile.
             await self._archive.delete(self._job)
 
-    async def _withhold(self) -> bool:
+    async def _withhold_results(self) -> bool:
         """Commit `ResultsWithheld` if no client can have seen the job ready.
 
         Returns False only if the commit failed.
         """
         state = self._replica.state
-        is_unseen = self.is_saving and not self.is_unknown and not state.temporary.ready_at
+        is_unseen = self.is_saving and not self.is_status_unknown and not state.temporary.ready_at
+        if not is_unseen or state.is_withheld or not supports(state.wire, Feature.WITHHELD_RESULTS):
+            return True
         # The job's output may be in place despite an error, so such a job must not be killed.
-        is_unseen = is_unseen and not (state.spec is not None and state.spec.output)
-        if is_unseen and not state.is_withheld and supports(state.wire, Feature.WITHHELD_RESULTS):
-            try:
-                await self._commit(ResultsWithheld(self.stall_reason, self._ports.wall_time()))
-            except RAFT_ERRORS as error:
-                logger.info("event=commit_failed job=%s error=%s", self._job, error)
-                return False
+        if state.spec is not None and state.spec.output:
+            return True
+        try:
+            await self._commit(ResultsWithheld(why=self.stall_reason, at=self._ports.wall_time()))
+        except RAFT_ERRORS as error:
+            logger.info("event=commit_failed job=%s error=%s", self._job, error)
+            return False
         return True
 
     async def _commit(self, *events: LogEvent) -> None:
         for entry in self._replica.entries(events):
             await self._group.propose(entry, timeout=self._config.commit_timeout_s)
 
-    async def _keep_storing(self, data: bytes) -> None:
+    async def _store_with_retries(self, data: bytes) -> None:
         while True:
             try:
                 await self._store(data)
@@ -301,10 +324,10 @@ class Finalizer:
             self._stored[data] = None
             self._on_saved()
 
-    def _has_stored(self) -> bool:
+    def _are_blobs_stored(self) -> bool:
         return all(data in self._stored for data in self._replica.state.logged_results)
 
-    async def _is_active(self) -> bool:
+    async def _is_record_active(self) -> bool:
         """Return True if the job record is active, or False if the job was archived or purged."""
         record = await self._job_records.read(self._job)
         return record is not None and record.state is RecordState.ACTIVE

@@ -7,7 +7,7 @@ from contextlib import suppress
 
 from peerdisco.messages import ErrorKind, JobSpec, TaskError
 from peerdisco.node.coordination.ports import Ports
-from peerdisco.node.coordination.state.parts.commit import stored_outputs
+from peerdisco.node.coordination.state.parts.commit import list_written_blobs
 from peerdisco.node.coordination.state.state import JobState
 from peerdisco.spec.table_changes import REPLACE, Misfit, Write
 from peerdisco.spec.written_output import PATHS, final_parts, part_names
@@ -37,39 +37,44 @@ async def replace_output_tag(state: JobState, ports: Ports) -> TaskError | None:
     """
     spec = state.spec
     assert spec is not None
-    written, committed = map(stored_outputs, state.stages[-2:])
+    written = list_written_blobs(state.stages[-2])
+    committed = list_written_blobs(state.stages[-1])
     urls = [part.urls[0] for part in final_parts(written, committed)]
 
-    def entries(names: Sequence[str]) -> Entries:
+    def make_entries(names: Sequence[str]) -> Entries:
         pairs = zip(urls, names, strict=True)
         return [(url, file_url(blob_id(url), name, state.submitted_at)) for url, name in pairs]
 
     try:
         if spec.output_change is None:
             names = part_names(spec.name, spec.output_format, len(urls))
-            await _replace(ports.tags, spec, entries(names), None, spec.name)
+            await _replace_entries(
+                ports.tags, spec, make_entries(names), version=None, session=spec.name
+            )
             return None
-        (listing,) = (blob_id(one.urls[0]) for one in committed if one.label == PATHS)
+        (listing,) = (blob_id(blob.urls[0]) for blob in committed if blob.label == PATHS)
         paths = decode(await ports.blobs.read(listing, limit_bytes=PATHS_BYTES_MAX), list[str])
         write = Write(spec.name, spec.output_change)
         if write.applies_once and write.change.earlier:
             # The tag may only be repeating the refusal that it remembers for the earlier job's id.
             # In that case, try again below with this job's own id.
             with suppress(Denied, Limit):
-                await _change(ports.tags, spec, write, paths, entries, write.first_job)
+                await _compare_and_swap(
+                    ports.tags, spec, write, paths, make_entries, write.first_job
+                )
                 return None
-        await _change(ports.tags, spec, write, paths, entries, spec.name)
+        await _compare_and_swap(ports.tags, spec, write, paths, make_entries, spec.name)
     except (BadName, Denied, Limit, NoSuchBlob, Misfit) as error:
         return TaskError(ErrorKind.USER, f"cannot write the output {spec.output}: {error}")
     return None
 
 
-async def _change(
+async def _compare_and_swap(
     tags: Tags,
     spec: JobSpec,
     write: Write,
     paths: Sequence[str],
-    entries: Callable[[Sequence[str]], Entries],
+    make_entries: Callable[[Sequence[str]], Entries],
     session: str,
 ) -> None:
     """Apply `write` to the tag by compare-and-swap, and retry if the tag changes meanwhile.
@@ -77,27 +82,27 @@ async def _change(
     The version check ensures that no concurrent write is lost, and that the write was validated
     against the entries that it actually replaces.
     """
-    name = tag_name(spec.output)
+    tag = tag_name(spec.output)
     for _ in range(RACES_MAX):
-        version, present = await tags.entries(name)
-        names = [file.name if (file := file_name(one)) else "" for one in present]
+        version, entries = await tags.entries(tag)
+        names = [file.name if file else "" for file in map(file_name, entries)]
         try:
             removed, added = write.in_tag(names, paths)
         except Misfit:
-            if await _has_written(tags, name, spec.name):
-                return  # an earlier coordinator has written it, before another job replaced it
+            if await _has_written(tags, tag, spec.name):
+                return  # An earlier coordinator wrote the tag, and another job has replaced it.
             raise
         # Create the tag first. If a write that expects version 0 lost a race, the tag would
         # remember that refusal permanently.
         if not version:
-            await tags.append(name, (), caller=Caller(name=spec.owner))
+            await tags.append(tag, (), caller=Caller(name=spec.owner))
             continue
-        kept = [one for one, path in zip(present, names, strict=True) if path not in removed]
-        new = entries(added) if added else ()
+        kept = [entry for entry, name in zip(entries, names, strict=True) if name not in removed]
+        new = make_entries(added) if added else ()
         with suppress(Conflict):
-            await _replace(tags, spec, [*kept, *new], version, session)
+            await _replace_entries(tags, spec, [*kept, *new], version=version, session=session)
             return
-    raise Conflict(f"tag {name}: other writes keep changing it")
+    raise Conflict(f"tag {tag}: other writes keep changing it")
 
 
 async def _has_written(tags: Tags, name: str, job: str) -> bool:
@@ -108,7 +113,7 @@ async def _has_written(tags: Tags, name: str, job: str) -> bool:
     return any(event.detail == job for event in history.events)
 
 
-async def _replace(
+async def _replace_entries(
     tags: Tags, spec: JobSpec, entries: Entries, version: int | None, session: str
 ) -> None:
     await tags.replace(

@@ -39,12 +39,13 @@ class StoredOutputs:
         self._config = config
         self._entries = ports.entries
 
-    async def read(self, spec: JobSpec, reuse: Reuse, *, is_open: bool) -> None:
+    async def load(self, spec: JobSpec, reuse: Reuse, *, is_cache_open: bool) -> None:
         """Load the reusable entries and pass them to the core.
 
-        Pass `is_open=True` if an earlier coordinator has already opened the cache for this job.
+        Pass `is_cache_open=True` if an earlier coordinator has opened the cache for this job.
         """
-        core, stages = self._core, range(reuse.resumed_stages if reuse.resumes else 0)
+        core = self._core
+        stages = range(reuse.resumed_stages if reuse.resumes else 0)
         try:
             resumed = [await self._read(resume_tag(reuse.resumes, stage)) for stage in stages]
         except STORAGE_ERRORS as error:
@@ -55,35 +56,37 @@ class StoredOutputs:
             core.end(JobPhase.DEAD, TaskError(ErrorKind.NODE, message), self._ports.wall_time())
             return
         for stage, entries in enumerate(resumed):
-            core.reusable.partitioned_into[stage] = await _partitioned_into(entries.values())
+            core.reusable.partitioned_into[stage] = await _find_partition_count(entries.values())
         cached: list[dict[bytes, StoredTask]] = []
         changes: list[str] = []
         try:
             for stage in range(len(reuse.recipes)):
-                if not is_open:
-                    changes.append(await self._retrying(partial(self._entries.open, spec, stage)))
+                if not is_cache_open:
+                    changes.append(await self._retry(partial(self._entries.open, spec, stage)))
                 cached.append(await self._read(cache_tag(spec, stage)))
         except STORAGE_ERRORS as error:
             changes.append(f"The cache could not be used: {error}")
         if changes:
-            core.cache_opened([*dict.fromkeys(filter(None, changes))], self._ports.wall_time())
-        core.reusable.found(cached, resumed)
+            distinct_changes = list(dict.fromkeys(filter(None, changes)))
+            core.record_cache_opened(distinct_changes, self._ports.wall_time())
+        core.reusable.set_entries(cached, resumed)
 
     async def renew(self) -> None:
         """Postpone the expiry of the entries that were used. Storage errors are ignored."""
 
-        async def renew(tag: str) -> None:
+        async def renew_tag(tag: str) -> None:
             with suppress(*STORAGE_ERRORS):
                 await self._entries.used(tag, list(self._core.reusable.used[tag]))
 
-        await each(list(self._core.reusable.used), renew)
+        await each(list(self._core.reusable.used), renew_tag)
 
     async def _read(self, tag: str) -> dict[bytes, StoredTask]:
-        return await self._retrying(partial(self._entries.read, tag))
+        return await self._retry(partial(self._entries.read, tag))
 
-    async def _retrying(self, operation: Callable[[], Awaitable[T]]) -> T:
+    async def _retry(self, operation: Callable[[], Awaitable[T]]) -> T:
         """Retry a storage operation for up to `resolve_timeout_s`, then raise its last error."""
-        loop, backoff = asyncio.get_running_loop(), self._config.backoff()
+        loop = asyncio.get_running_loop()
+        backoff = self._config.backoff()
         deadline = loop.time() + self._config.resolve_timeout_s
         while True:
             try:
@@ -95,14 +98,14 @@ class StoredOutputs:
             await asyncio.sleep(backoff.next())
 
 
-async def _partitioned_into(entries: Iterable[StoredTask]) -> int:
+async def _find_partition_count(entries: Iterable[StoredTask]) -> int:
     """Return the count that these tasks passed to `partitioned_output`.
 
     Returns 0 if none of them called it, or if they disagree.
     """
-    found = 0
-    async for one in in_steps(entries):
-        with suppress(BadMessage):  # the node that gets a bad stamp treats it as a miss
-            if number := Stamp.decoded(one.outcome.stamp).partitioned_into:
-                found = number if found in (0, number) else -1
-    return max(0, found)
+    counts: set[int] = set()
+    async for entry in in_steps(entries):
+        with suppress(BadMessage):  # The node that receives a bad stamp treats it as a miss.
+            counts.add(Stamp.decoded(entry.outcome.stamp).partitioned_into)
+    counts.discard(0)
+    return max(counts) if len(counts) == 1 else 0

@@ -1,4 +1,4 @@
-"""`Summing`: collects from the nodes how much a stage has written under each label.
+"""`StageSummer`: collects from the nodes how much a stage has written under each label.
 
 The log does not list the individual outputs of a large stage. The next stage's tasks are derived
 from these totals instead, which are committed as `OutputsSummed`. Each node sums its own outputs.
@@ -8,20 +8,67 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Sequence
+from collections.abc import Callable
 from operator import add
+
+from msgspec.structs import replace
 
 from peerdisco.node.coordination.ports import Ports
 from peerdisco.node.coordination.scheduling.config import CoordinationConfig
-from peerdisco.node.coordination.state.bundles import Holding, Placed, group_by_holder, members_of
+from peerdisco.node.coordination.scheduling.core import CoordinatorCore
+from peerdisco.node.coordination.state.bundles import (
+    BundleKey,
+    Producer,
+    group_by_holder,
+    list_members,
+)
 from peerdisco.node.coordination.state.tasks import StageState
 from peerdisco.node.runner.shuffle.client import decode_summed
 from peerdisco.spec.bundle_messages import Sums
+from peerdisco_common.background import Spawn
 
 logger = logging.getLogger(__name__)
 
 
-class Summing:
+class StageSummer:
+    """Sums the outputs of one job's stages in the background, one stage at a time.
+
+    `on_recorded` is called after the sums, or the loss of outputs, have been passed to the core.
+    """
+
+    def __init__(
+        self, ports: Ports, config: CoordinationConfig, on_recorded: Callable[[], None]
+    ) -> None:
+        self._ports = ports
+        self._config = config
+        self._on_recorded = on_recorded
+        self._task: asyncio.Future[None] | None = None
+        self._current: tuple[int, int] | None = None
+        """The number and the `changes` counter of the stage that is being summed."""
+
+    def update(self, core: CoordinatorCore, spawn: Spawn) -> None:
+        """Start summing a stage's outputs if the core needs that, and cancel a stale round."""
+        number = core.outputs.find_stage_to_sum()
+        wanted = None if number is None else (number, core.draft.stages[number].changes)
+        if wanted == self._current:
+            return
+        if self._task is not None:
+            self._task.cancel()
+        self._current = wanted
+        if number is not None:
+            stage = core.draft.stages[number]
+            frozen_stage = replace(stage, tasks=list(stage.tasks))  # The draft keeps changing.
+            self._task = spawn(self._sum_stage(core, number, frozen_stage))
+
+    async def _sum_stage(self, core: CoordinatorCore, number: int, stage: StageState) -> None:
+        summing = _SummingRound(self._ports, self._config)
+        sums = await summing.run(stage)
+        core.outputs.record_sums(number, stage.changes, sums, summing.lost)
+        self._current = None
+        self._on_recorded()
+
+
+class _SummingRound:
     """One round of collecting the output sizes of a stage from the nodes that hold its outputs.
 
     Attributes:
@@ -31,37 +78,40 @@ class Summing:
     def __init__(self, ports: Ports, config: CoordinationConfig) -> None:
         self._ports = ports
         self._config = config
-        self._turn = asyncio.Lock()
+        self._cpu_lock = asyncio.Lock()
         """Serializes the CPU work, so that hundreds of responses cannot block the event loop."""
-        self._common = Sums()
+        self._common_sums = Sums()
         """The totals of the nodes with the same labels as the first, which is the common case."""
-        self._others: dict[int, list[int]] = {}
+        self._totals_by_label: dict[int, list[int]] = {}
+        """The [bytes, records] of each label, for all other nodes."""
         self.lost: list[int] = []
 
     async def run(self, stage: StageState) -> Sums:
         """Return the totals of a finished stage. They are incomplete unless `lost` is empty."""
-        held: dict[Holding, list[Placed]] = {}
-        for _ in group_by_holder(stage, held):
+        by_holder: dict[BundleKey, list[Producer]] = {}
+        for _ in group_by_holder(stage, by_holder):
             await asyncio.sleep(0)
         async with asyncio.TaskGroup() as group:
-            for (node, _), tasks in held.items():
-                group.create_task(self._ask(node, tasks))
-        self._add_to_others(self._common)
-        return Sums.of(self._others)
+            for (node, _), producers in by_holder.items():
+                group.create_task(self._ask_node(node, producers))
+        self._add_by_label(self._common_sums)
+        return Sums.of(self._totals_by_label)
 
-    async def _ask(self, node: str, tasks: list[Placed]) -> None:
-        async with self._turn:
-            members = members_of(tasks)
+    async def _ask_node(self, node: str, producers: list[Producer]) -> None:
+        async with self._cpu_lock:
+            members = list_members(producers)
             await asyncio.sleep(0)
-        loop, backoff = asyncio.get_running_loop(), self._config.backoff()
+        loop = asyncio.get_running_loop()
+        backoff = self._config.backoff()
         deadline = loop.time() + self._config.sum_timeout_s
         # Once any task is lost, the totals will be discarded, so there is no point in retrying.
         while loop.time() < deadline and not self.lost:
             try:
                 response = await self._ports.execution.shuffle.sum(node, members)
-                async with self._turn:
+                async with self._cpu_lock:
                     summed = decode_summed(response)
-                    self._add(summed.sums, summed.lost)
+                    self.lost += summed.lost
+                    self._add(summed.sums)
                     await asyncio.sleep(0)
             except OSError as error:
                 logger.info("event=sum_failed node=%s error=%s", node, error)
@@ -71,23 +121,22 @@ class Summing:
         if loop.time() >= deadline:
             self.lost += (member.task for member in members)
 
-    def _add(self, sums: Sums, lost: Sequence[int]) -> None:
-        self.lost += lost
-        common = self._common
+    def _add(self, sums: Sums) -> None:
+        common = self._common_sums
         if not common.labels:
-            self._common = sums
+            self._common_sums = sums
         elif sums.labels == common.labels:
             # With identical labels, the columns can be added without a dictionary lookup per label.
-            sizes, records = (
-                map(add, common.sizes, sums.sizes),
-                map(add, common.records, sums.records),
+            self._common_sums = Sums(
+                labels=common.labels,
+                sizes=tuple(map(add, common.sizes, sums.sizes)),
+                records=tuple(map(add, common.records, sums.records)),
             )
-            self._common = Sums(common.labels, tuple(sizes), tuple(records))
         else:
-            self._add_to_others(sums)
+            self._add_by_label(sums)
 
-    def _add_to_others(self, sums: Sums) -> None:
+    def _add_by_label(self, sums: Sums) -> None:
         for label, size, records in zip(sums.labels, sums.sizes, sums.records, strict=True):
-            total = self._others.setdefault(label, [0, 0])
-            total[0] += size
-            total[1] += records
+            totals = self._totals_by_label.setdefault(label, [0, 0])
+            totals[0] += size
+            totals[1] += records

@@ -76,7 +76,7 @@ class CallService:
         self._gates: dict[int, Gate] = {}
         self._results: dict[str, RememberedResults] = {}
         for step, limits in core.spec.calls.items():
-            counted = core.calls.get(step, CallCounts(step))
+            counted = core.draft.calls.get(step, CallCounts(step))
             self._gates[step] = Gate(limits, counted, self._clock(), is_successor=is_successor)
             name = limits.remember
             if name:
@@ -95,7 +95,7 @@ class CallService:
         assert core.spec is not None
         with ExitStack() as locks:
             # If tasks are running, the job already got its turn before a failover.
-            if self._results and not core.attempts:
+            if self._results and not core.draft.attempts:
                 queue = JobQueue(job, self._ports, config, self._show_wait)
                 overtaken = await queue.wait(core.spec, locks)
                 if overtaken:
@@ -123,7 +123,7 @@ class CallService:
         except (Unusable, *STORAGE_ERRORS) as error:
             self._storage_failed(gate.limits.remember, error)
             return None
-        counted = self._core.calls.get(request.step)
+        counted = self._core.draft.calls.get(request.step)
         if request.host_pauses and not (counted and counted.has_paused_hosts):
             self._count(gate)  # Record the pause before the scheduler forms more batches.
         if request.warning:
@@ -157,7 +157,7 @@ class CallService:
         while (now := self._clock()) >= self._confirmed_at + CONFIRMED_S:
             await self._leader.confirm()
             self._confirmed_at = max(self._confirmed_at, now)
-        if attempt not in self._core.attempts or self._core.ended:
+        if attempt not in self._core.draft.attempts or self._core.has_ended:
             return CallGrant(is_lost=True), now
         if gate.is_outdated(attempt, request):
             return None, now
@@ -195,7 +195,7 @@ class CallService:
 
         Returns the number of calls that the log now counts against `max_calls`.
         """
-        known = self._core.calls.get(gate.limits.step)
+        known = self._core.draft.calls.get(gate.limits.step)
         counts = gate.counts(max(spent, known.spent if known else 0), self._clock())
         if counts != known:
             self._core.count_calls(counts, self._ports.wall_time())
@@ -203,7 +203,7 @@ class CallService:
         return counts.spent
 
     def _close_ended(self, gate: Gate) -> None:
-        for attempt in gate.close_ended(self._core.attempts, self._clock()):
+        for attempt in gate.close_ended(self._core.draft.attempts, self._clock()):
             results = self._results.get(gate.limits.remember)
             if results is not None:
                 results.release((gate.limits.step, attempt))
@@ -266,22 +266,22 @@ class CallService:
         if text not in self._warned:
             self._warned[text] = None
             step = next(iter(self._gates))
-            counts = self._core.calls.get(step, CallCounts(step))
+            counts = self._core.draft.calls.get(step, CallCounts(step))
             warning = f"{text}: {error}"
             self._core.count_calls(counts, self._ports.wall_time(), warning if error else text)
             self._leader.wake()
 
     async def _count_all(self) -> None:
-        while not self._core.ended:
+        while not self._core.has_ended:
             await asyncio.sleep(COUNT_S)
             for gate in self._gates.values():
                 self._close_ended(gate)
-                if gate.accounts or gate.limits.step in self._core.calls:
+                if gate.accounts or gate.limits.step in self._core.draft.calls:
                     self._count(gate)
                 gate.sample(self._clock())
 
     async def _refresh_all(self) -> None:
-        while self._results and not self._core.ended:
+        while self._results and not self._core.has_ended:
             for name, results in self._results.items():
                 try:
                     await results.refresh()

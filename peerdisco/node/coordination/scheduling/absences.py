@@ -17,7 +17,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator
 
 from peerdisco.messages import Finished
-from peerdisco.node.coordination.scheduling.batching import CommitBatcher
+from peerdisco.node.coordination.scheduling.commit_batcher import CommitBatcher
 from peerdisco.node.coordination.scheduling.config import CoordinationConfig
 from peerdisco.node.coordination.state.log_events import Assigned, AttemptEnded, LogEvent
 from peerdisco.node.coordination.state.state import JobState
@@ -28,59 +28,65 @@ class Absences:
     """Tracks how long each node that holds a job's outputs has been absent."""
 
     def __init__(self, draft: JobState, batcher: CommitBatcher, config: CoordinationConfig) -> None:
-        self._draft, self._batcher, self._config = draft, batcher, config
-        self._since: dict[str, float] = {}
+        self._draft = draft
+        self._batcher = batcher
+        self._config = config
+        self._absent_since: dict[str, float] = {}
 
-    def note(self, present: Collection[str], now: float) -> None:
+    def update(self, alive: Collection[str], now: float) -> None:
         """Start timing the holders that are newly absent, and forget those that are back."""
-        draft = self._draft
-        holders = (*draft.holders(), *(task.holder for task in self._left_behind().values()))
-        absent = (node for node in holders if node not in present and draft.keeps_results)
-        self._since = {node: self._since.get(node, now) for node in absent}
+        if not self._draft.keeps_results:
+            self._absent_since = {}
+            return
+        lost_holders = (task.holder for task in self._find_left_behind().values())
+        absent = (node for node in (*self._draft.holders(), *lost_holders) if node not in alive)
+        self._absent_since = {node: self._absent_since.get(node, now) for node in absent}
 
-    def may_return(self, now: float) -> bool:
+    def should_wait(self, now: float) -> bool:
         """Return True if waiting for the absent nodes would make the results complete again.
 
         Returns False once any of them has been absent for `holder_missing_s`.
         """
-        is_late = any(now >= at + self._config.holder_missing_s for at in self._since.values())
-        if is_late or not (self._since and self._draft.keeps_results):
+        if not self._absent_since or not self._draft.keeps_results:
             return False
-        last, left = len(self._draft.stages) - 1, self._left_behind()
-        tasks = self._draft.stages[last].tasks
-        return all(task.done or (last, number) in left for number, task in enumerate(tasks))
+        if now >= min(self._absent_since.values()) + self._config.holder_missing_s:
+            return False
+        last_stage = len(self._draft.stages) - 1
+        left_behind = self._find_left_behind()
+        tasks = enumerate(self._draft.stages[last_stage].tasks)
+        return all(task.done or (last_stage, number) in left_behind for number, task in tasks)
 
-    def take_back(self, present: Collection[str], wall: float) -> Iterator[LogEvent]:
+    def restore_tasks(self, alive: Collection[str], wall: float) -> Iterator[LogEvent]:
         """Yield the events that restore the finished tasks of nodes that have returned.
 
         The caller must record each event before taking the next, so that every attempt receives a
         new number. The files are not checked here. If they are gone, their first reader reports it.
         """
-        for key, task in sorted(self._left_behind().items()):
-            if task.holder in present:
+        for (stage, number), task in sorted(self._find_left_behind().items()):
+            if task.holder in alive:
                 attempt = self._batcher.next_attempt
-                yield Assigned(*key, attempt, task.holder, wall)
-                yield AttemptEnded(attempt, _outcome_of(task), wall)
+                yield Assigned(stage=stage, task=number, attempt=attempt, node=task.holder, at=wall)
+                yield AttemptEnded(attempt=attempt, outcome=_rebuild_outcome(task), at=wall)
 
-    def _left_behind(self) -> dict[TaskKey, JobTask]:
+    def _find_left_behind(self) -> dict[TaskKey, JobTask]:
         """Return the earlier state of tasks that must rerun only because their node was lost."""
         draft = self._draft
         if not draft.keeps_results or draft.wire >= self._config.wire:
             return {}
-        return {
-            key: before
-            for key, before in draft.temporary.left_behind.items()
-            if not (task := draft.task(key)).done
-            and task.finished_version == before.finished_version
-        }
+        left_behind = {}
+        for key, earlier in draft.temporary.left_behind.items():
+            task = draft.task(key)
+            if not task.done and task.finished_version == earlier.finished_version:
+                left_behind[key] = earlier
+        return left_behind
 
 
-def _outcome_of(task: JobTask) -> Finished:
+def _rebuild_outcome(task: JobTask) -> Finished:
     return Finished(
-        task.outputs,
-        task.records_in,
-        task.records_out,
-        task.cpu_s,
+        outputs=task.outputs,
+        records_in=task.records_in,
+        records_out=task.records_out,
+        cpu_s=task.cpu_s,
         side_results=task.side_results,
         bytes_in=task.bytes_in,
     )

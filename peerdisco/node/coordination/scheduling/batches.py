@@ -19,11 +19,12 @@ There are three special cases:
   inefficient.
 
 Only the batches are recorded in the log. A new coordinator works out which items remain, and
-measures their duration again. This module is pure, and is used by `core.py`.
+measures their duration again. This module is pure.
 """
 
 from __future__ import annotations
 
+import math
 from collections.abc import Collection
 from heapq import heappop, heappush
 from typing import NamedTuple
@@ -35,10 +36,10 @@ from peerdisco.messages import (
     Input,
     ItemBatch,
     Outcome,
-    Resources,
     TaskError,
 )
 from peerdisco.node.coordination.state.log_events import InputsListed
+from peerdisco.node.coordination.state.messages import Heartbeat
 from peerdisco.node.coordination.state.state import JobState
 from peerdisco_common.codec import encode
 
@@ -93,35 +94,38 @@ class BatchCutter:
     """
 
     def __init__(self, draft: JobState) -> None:
+        assert draft.spec is not None
         assert draft.items is not None
-        self._draft, self._items = draft, draft.items
-        limits = draft.spec.calls.get(0) if draft.spec else None
+        self._draft = draft
+        self._spec = draft.spec
+        self._items = draft.items
+        limits = draft.spec.calls.get(0)
         self._concurrency = limits.concurrency if limits else 0
         self._items_per_call = max(1, limits.batch_size) if limits else 1
         self._gaps: list[_Gap] = []
-        """The items that are in no batch yet. This is a heap, so results arrive roughly in order.
-        """
-        self._uncut = 0
+        """A heap of the items that are in no batch yet, so that results arrive roughly in order."""
+        self._unbatched_items = 0
+        """The number of items in `_gaps`, not counting those whose results are reused."""
         self._blocks_seen = 0
         self._backlog = 0
         """The number of unbatched items at the time when the latest block was added."""
-        self._item_s: float | None = None
-        self.trial_until: float | None = None
+        self._seconds_per_item: float | None = None
         self._slots: dict[str, int] = {}
         self._idle_since: float | None = None
-        self._take_blocks(self._covered())
+        self.trial_until: float | None = None
+        self._queue_new_blocks(self._list_covered_ranges())
 
-    def _covered(self) -> list[tuple[int, int]]:
+    def _list_covered_ranges(self) -> list[tuple[int, int]]:
         """Return the (first, count) ranges that existing tasks cover, in descending order."""
         tasks = self._draft.stages[0].tasks if self._draft.stages else []
-        ranges = [
-            (first, task.records_in if task.done else count)
-            for number, task in enumerate(tasks)
-            for first, count in (self._draft.item_range(number),)
-        ]
+        ranges = []
+        for number, task in enumerate(tasks):
+            first, count = self._draft.item_range(number)
+            # A finished task may have stopped before the end of its batch.
+            ranges.append((first, task.records_in if task.done else count))
         return sorted(ranges, reverse=True)
 
-    def _take_blocks(self, covered: list[tuple[int, int]]) -> None:
+    def _queue_new_blocks(self, covered: list[tuple[int, int]]) -> None:
         """Queue the items of blocks not seen before, except for the `covered` ranges."""
         items = self._items
         for number in range(self._blocks_seen, len(items.blocks)):
@@ -130,153 +134,179 @@ class BatchCutter:
             while covered and covered[-1][0] < end:
                 first, count = covered.pop()
                 if count:
-                    self._add(_Gap(start, first - start))
+                    self._add_gap(_Gap(start, first - start))
                     start = first + count
-            self._add(_Gap(start, end - start))
-            self._backlog = self._uncut
+            self._add_gap(_Gap(start, end - start))
+            self._backlog = self._unbatched_items
         self._blocks_seen = len(items.blocks)
 
-    def _add(self, gap: _Gap) -> None:
+    def _add_gap(self, gap: _Gap) -> None:
         if gap.items:
             heappush(self._gaps, gap)
-            self._uncut += self._work(gap)
+            self._unbatched_items += self._count_items_to_run(gap)
 
-    def _work(self, gap: _Gap) -> int:
+    def _count_items_to_run(self, gap: _Gap) -> int:
         """Return the number of items to compute in a gap, which is 0 if its values are reused."""
-        return 0 if self._items.is_taken(gap.first) else gap.items
+        return 0 if self._items.is_reused(gap.first) else gap.items
 
-    def has_slots(self, node: str, slots: int, need: Resources) -> None:
+    def on_heartbeat(self, node: str, heartbeat: Heartbeat) -> None:
         """Record the largest number of attempts that a node has run and requested at once.
 
         Requests for tasks with other resource needs are ignored.
         """
-        if need == self._draft.need(0):
+        if heartbeat.need == self._draft.resources(0):
+            slots = heartbeat.slots + len(heartbeat.running)
             self._slots[node] = max(slots, self._slots.get(node, 0))
 
-    def done(self, task: int, outcome: Outcome, able: Collection[str]) -> None:
-        """Measure a task that has succeeded or was given up, and requeue its unfinished items."""
+    def on_task_done(self, task: int, outcome: Outcome, nodes: Collection[str]) -> None:
+        """Measure a task that has succeeded or was given up, and requeue its unfinished items.
+
+        `nodes` contains the nodes that can run the job.
+        """
         first, count = self._draft.item_range(task)
-        done = self._draft.task((0, task)).records_in
-        is_measured = not self._items.is_taken(first)
+        finished = self._draft.task((0, task)).records_in
+        unfinished = count - finished
+        is_measurable = not self._items.is_reused(first)
         may_stop_early = self._concurrency or self._items_per_call > 1 or self._is_trial(task)
-        # These batches are expected to stop early, so their remainder is not split up.
-        if may_stop_early and isinstance(outcome, Finished):
-            self._add(_Gap(first + done, count - done))
-            count = done
-        if done < count:
+        is_expected_stop = may_stop_early and isinstance(outcome, Finished)
+        if unfinished > 0 and not is_expected_stop:
             # The batch ran out of time or was given up. Spread its remainder over many tasks, and
             # discard the estimate that produced it.
-            pieces = max(PIECES_MIN, self._width(able))
-            self._add(_Gap(first + done, count - done, -(-(count - done) // pieces)))
-            self._item_s = None if is_measured else self._item_s
-        elif is_measured and isinstance(outcome, Finished):
-            self._item_s = max(outcome.work_s / count, ITEM_MIN_S)
+            pieces = max(PIECES_MIN, self._estimate_parallelism(nodes))
+            self._add_gap(_Gap(first + finished, unfinished, math.ceil(unfinished / pieces)))
+            if is_measurable:
+                self._seconds_per_item = None
+            return
+        self._add_gap(_Gap(first + finished, unfinished))
+        if is_measurable and isinstance(outcome, Finished):
+            self._seconds_per_item = max(outcome.work_s / finished, ITEM_MIN_S)
 
-    def next_event(self, able: Collection[str], now: float, wall: float) -> InputsListed | None:
-        """Return the event that begins, extends or ends the list of batches, or None."""
+    def next_event(self, nodes: Collection[str], now: float, wall: float) -> InputsListed | None:
+        """Return the event that begins, extends or ends the list of batches, or None.
+
+        `nodes` contains the nodes that can run the job.
+        """
         draft = self._draft
         if draft.inputs is None:
-            return _listed((), wall, is_first=True)
+            return _make_event((), wall, is_first=True)
         if not draft.stages or not draft.lacks_inputs:
             return None
-        self._take_blocks([])
+        self._queue_new_blocks([])
         stage = draft.stages[0]
-        are_many = self._uncut >= MANY_ITEMS * self._width(able)
-        if are_many and not (stage.tasks or self._concurrency):
+        has_many_items = self._unbatched_items >= MANY_ITEMS * self._estimate_parallelism(nodes)
+        if has_many_items and not (stage.tasks or self._concurrency):
             self.trial_until = now + TRIAL_S
-            return _listed((self._cut(TRIAL_ITEMS),), wall)
+            return _make_event((self._cut(TRIAL_ITEMS),), wall)
         if self.trial_until is not None and now < self.trial_until and not stage.done:
             return None
         self.trial_until = None
         if self._gaps or stage.done < len(stage.tasks):
             self._idle_since = None
-            batches: list[Input] = []
-            wanted = min(1 + len(able) // NODES_PER_READY, READY_MAX) - len(draft.idle[0].untried)
-            while self._gaps and len(batches) < wanted:
-                batches.append(self._cut(self._size(self._width(able))))
-            return _listed(tuple(batches), wall) if batches else None
-        self._idle_since = now if self._idle_since is None else self._idle_since
+            batches = self._cut_ahead(nodes)
+            return _make_event(batches, wall) if batches else None
+        if self._idle_since is None:
+            self._idle_since = now
         is_over = not self._items.is_open or now >= self._idle_since + IDLE_S
-        return _listed((), wall, is_last=True) if is_over else None
+        return _make_event((), wall, is_last=True) if is_over else None
 
-    def batch(self, task: int) -> ItemBatch:
+    def _cut_ahead(self, nodes: Collection[str]) -> tuple[Input, ...]:
+        """Cut new batches until enough of them wait for a slot. See READY_MAX."""
+        waiting = len(self._draft.idle[0].untried)
+        wanted = min(1 + len(nodes) // NODES_PER_READY, READY_MAX) - waiting
+        batches: list[Input] = []
+        while self._gaps and len(batches) < wanted:
+            size = self._choose_size(self._estimate_parallelism(nodes))
+            batches.append(self._cut(size))
+        return tuple(batches)
+
+    def make_batch(self, task: int) -> ItemBatch:
         """Return the items and the time limit for an attempt of a task."""
-        assert self._draft.spec is not None
         slice_s = TRIAL_S if self._is_trial(task) else SLICE_FACTOR * self._batch_s
-        if not self._concurrency and (timeout_s := self._draft.spec.options.timeout_s):
+        timeout_s = self._spec.options.timeout_s
+        if timeout_s and not self._concurrency:
             slice_s = min(slice_s, timeout_s / 2)
-        return self._items.batch(*self._draft.item_range(task), slice_s)
+        first, count = self._draft.item_range(task)
+        return self._items.make_batch(first, count, slice_s)
 
     def _is_trial(self, task: int) -> bool:
         first, count = self._draft.item_range(task)
-        return task == 0 and count > 1 and not (self._concurrency or self._items.is_taken(first))
+        return task == 0 and count > 1 and not (self._concurrency or self._items.is_reused(first))
 
     def _cut(self, wanted: int) -> Input:
         """Remove a batch of about `wanted` items from the start of the earliest gap."""
         gap = heappop(self._gaps)
-        size = min(wanted if self._work(gap) else gap.items, gap.items, gap.size_max or gap.items)
-        # Round up to whole calls, unless the gap is being split to isolate a slow or crashing item.
-        if not gap.size_max:
-            size = min(size + -size % self._items_per_call, gap.items)
-        self._uncut -= self._work(gap)
-        self._add(gap._replace(first=gap.first + size, items=gap.items - size))
+        size = gap.items if self._items.is_reused(gap.first) else wanted
+        if gap.size_max:  # The gap is being split to isolate a slow or crashing item.
+            size = min(size, gap.size_max)
+        else:  # Round up to whole calls.
+            size += -size % self._items_per_call
+        size = min(size, gap.items)
+        self._unbatched_items -= self._count_items_to_run(gap)
+        self._add_gap(gap._replace(first=gap.first + size, items=gap.items - size))
         return Input((), items=(gap.first, size))
 
-    def _size(self, width: int) -> int:
-        """Return the number of items for the next batch, if `width` tasks can run at once."""
+    def _choose_size(self, parallelism: int) -> int:
+        """Return the number of items for the next batch, if `parallelism` tasks can run at once."""
+        items_per_slot = math.ceil(self._backlog / parallelism)
         counts = self._draft.calls.get(0)
         if counts is not None and counts.has_paused_hosts:
             # A task cannot end while it has an item for a paused host. With small batches, such
             # tasks would soon occupy every process. A large batch can continue with the items for
             # other hosts.
-            return max(1, -(-self._backlog // width))
+            return max(1, items_per_slot)
         if self._concurrency:
-            return self._overlapping_size(width)
-        if self._item_s is None:
+            return max(1, min(self._choose_overlapping_size(parallelism), items_per_slot))
+        if self._seconds_per_item is None:
             return 1
-        assert self._draft.spec is not None
         batch_s = self._batch_s
-        if timeout_s := self._draft.spec.options.timeout_s:
+        if timeout_s := self._spec.options.timeout_s:
             batch_s = min(batch_s, timeout_s / 2 / SLICE_FACTOR)
-        guided = max(self._uncut / (2 * width), BATCH_MIN_S / self._item_s)
+        timed_size = batch_s / self._seconds_per_item
+        smallest_size = BATCH_MIN_S / self._seconds_per_item
+        guided_size = max(self._unbatched_items / (2 * parallelism), smallest_size)
         # Leave some items for every slot, because new items may take much longer than the measured
         # ones.
-        share = -(-self._backlog // width)
-        return max(1, int(min(batch_s / self._item_s, guided, share)))
+        return max(1, int(min(timed_size, guided_size, items_per_slot)))
 
-    def _overlapping_size(self, width: int) -> int:
+    def _choose_overlapping_size(self, parallelism: int) -> int:
         """Return the batch size for calls with a `concurrency`."""
-        in_flight = -(-self._concurrency // width) * self._items_per_call
-        timed = self._batch_s / self._item_s if self._item_s else 0
-        wanted = max(ROUNDS_MIN * in_flight, min(timed, self._uncut / width))
-        return max(1, min(int(wanted), -(-self._backlog // width)))
+        in_flight = math.ceil(self._concurrency / parallelism) * self._items_per_call
+        timed_size = self._batch_s / self._seconds_per_item if self._seconds_per_item else 0
+        even_size = self._unbatched_items / parallelism
+        return int(max(ROUNDS_MIN * in_flight, min(timed_size, even_size)))
 
     @property
     def _batch_s(self) -> float:
         """The target duration of a batch, which doubles after every DOUBLING_TASKS tasks."""
-        # No batch spans two blocks, so one task per block is unavoidable and is not counted. An
-        # open job has few tasks, and its batches do not grow.
-        tasks = len(self._draft.stages[0].tasks) - len(self._items.blocks)
-        is_open = self._draft.spec is not None and self._draft.spec.is_open
         first_s = OVERLAPPING_S if self._concurrency else BATCH_S
-        return first_s * 2.0 ** (0 if is_open else min(max(0, tasks) // DOUBLING_TASKS, 32))
+        if self._spec.is_open:  # An open job has few tasks, so its batches need not grow.
+            return first_s
+        # No batch spans two blocks, so one task per block is unavoidable and is not counted.
+        tasks = max(0, len(self._draft.stages[0].tasks) - len(self._items.blocks))
+        return first_s * 2.0 ** min(tasks // DOUBLING_TASKS, 32)
 
-    def _width(self, able: Collection[str]) -> int:
+    def _estimate_parallelism(self, nodes: Collection[str]) -> int:
         """Estimate how many of the job's tasks can run at the same time."""
-        assert self._draft.spec is not None
-        slots = max(1, sum(self._slots.get(node) or 1 for node in able))
-        return min(slots, self._draft.spec.options.max_cores or slots)
+        slots = max(1, sum(self._slots.get(node) or 1 for node in nodes))
+        return min(slots, self._spec.options.max_cores or slots)
 
 
-def checked_batch(outcome: Finished, count: int) -> Outcome:
+def validate_batch(outcome: Finished, count: int) -> Outcome:
     """Return a batch's outcome, or a failure if it is impossible for `count` items."""
     if len(outcome.outputs) == 1 and 0 < outcome.records_in <= count:
         return outcome
-    found = f"{outcome.records_in} of {count} items in {len(outcome.outputs)} outputs"
-    return Failed(TaskError(ErrorKind.NODE, f"the worker has reported {found}"))
+    reported = f"{outcome.records_in} of {count} items in {len(outcome.outputs)} outputs"
+    return Failed(TaskError(ErrorKind.NODE, f"the worker has reported {reported}"))
 
 
-def _listed(
+def _make_event(
     batches: tuple[Input, ...], wall: float, *, is_first: bool = False, is_last: bool = False
 ) -> InputsListed:
-    return InputsListed(encode(batches), len(batches), (), is_first, is_last, wall)
+    return InputsListed(
+        data=encode(batches),
+        count=len(batches),
+        nodes=(),
+        is_first=is_first,
+        is_last=is_last,
+        at=wall,
+    )

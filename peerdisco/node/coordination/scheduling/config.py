@@ -8,7 +8,6 @@ from dataclasses import dataclass, field, fields
 from msgspec.structs import replace
 
 from peerdisco.messages import WIRE, RunOptions
-from peerdisco.node.coordination.scheduling.scheduler import SchedulerConfig
 from peerdisco.node.coordination.state.forecasts import SizeConfig
 from peerdisco.node.coordination.state.giving_up import RETRIES
 from peerdisco_common.backoff import Backoff
@@ -57,6 +56,58 @@ class JobDefaults:
         missing = {name: value for name, value in values.items() if getattr(options, name) is None}
         is_default = bool(missing.get("memory_bytes"))
         return replace(options, **missing, has_default_memory=is_default)
+
+
+@dataclass(frozen=True, slots=True)
+class SchedulerConfig:
+    """Times in seconds.
+
+    Attributes:
+        locality_delay_s: How long a task may wait for a node that has its inputs.
+        retry_elsewhere_s: How long a failed task waits for a different node. The wait grows
+            eightfold with each further failure on a node, so that one node with a full disk cannot
+            fail a job while the other nodes are busy.
+        retry_elsewhere_max_s: Longest wait of a failed task for another node.
+        user_pause_s: Pause before the first retry after the user's code failed; it triples with
+            each retry.
+        user_pause_max_s: Longest pause before a retry of a failure of the user's code.
+        retry_pause_s: The delay before retrying a task after a system failure, or after its inputs
+            were unreachable twice. The delay doubles with each retry.
+        retry_pause_max_s: The maximum retry delay after a system failure.
+        starved_pause_max_s: The maximum retry delay after a task's inputs were unreachable. The
+            delay is short, because inputs may be reachable only briefly while nodes keep failing.
+        made_again_pause_max_s: The maximum retry delay while another job recomputes a task's lost
+            inputs, which may take hours.
+        backup_after_s: How long a task must have run before a speculative copy is started.
+        backup_factor: A speculative copy is started once a task has run this many times the stage's
+            median duration. The threshold is scaled up for larger inputs.
+        backup_lag_s: Extra time before a speculative copy of a task that reads the job's inputs.
+            The time allows for the delay with which heartbeats report the task's progress.
+        backup_blind_s: How long a task must have run before a speculative copy is started, if the
+            current coordinator has not yet seen any task of the stage finish.
+        hung_factor: When a task is already running on every node, an attempt counts as hung after
+            this many times the median duration, but not before `backup_blind_s`. The same node may
+            then start another attempt.
+        copies_max: How many attempts of a task may run at a time, including the first one.
+        scan_max: The maximum number of tasks or attempts that one scheduling decision examines.
+    """
+
+    locality_delay_s: float = 0.2
+    retry_elsewhere_s: float = 5.0
+    retry_elsewhere_max_s: float = 3600.0
+    user_pause_s: float = 1.0
+    user_pause_max_s: float = 300.0
+    retry_pause_s: float = 0.1
+    retry_pause_max_s: float = 8.0
+    starved_pause_max_s: float = 1.0
+    made_again_pause_max_s: float = 60.0
+    backup_after_s: float = 2.0
+    backup_factor: float = 2.0
+    backup_lag_s: float = 2.5
+    backup_blind_s: float = 30.0
+    hung_factor: float = 100.0
+    copies_max: int = 4
+    scan_max: int = 128
 
 
 @dataclass(frozen=True, slots=True)

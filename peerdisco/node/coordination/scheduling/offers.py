@@ -1,7 +1,7 @@
 """`Offers`: chooses the nodes that a coordinator notifies of work or asks for a heartbeat.
 
 Nodes pull their work. An offer assigns nothing, and only prompts a node to send a heartbeat. This
-module is pure, and is used by `core.py`, with which it shares the `peers` dictionary.
+module is pure.
 """
 
 from __future__ import annotations
@@ -12,7 +12,9 @@ from zlib import crc32
 
 from peerdisco.messages import Resources
 from peerdisco.node.coordination.scheduling.config import CoordinationConfig
+from peerdisco.node.coordination.scheduling.decisions import Choice
 from peerdisco.node.coordination.scheduling.scheduler import Scheduler
+from peerdisco.node.coordination.state.dependencies import can_gain_inputs
 from peerdisco.node.coordination.state.state import JobState
 
 SPARE_OFFERS = 1
@@ -59,46 +61,55 @@ class Offers:
         self._draft = draft
         self._peers = peers
         self._scheduler = scheduler
+        self._placement = scheduler.placement
         self._config = config
-        self._reclaimed, self._reclaimed_until = 0, float("-inf")
-        """How many attempts were told to yield their slots in this interval, and its end."""
+        self._slots_claimed = 0
+        """How many attempts were told to yield their slots in the current interval."""
+        self._interval_ends_at = float("-inf")
 
     def choose(
-        self, alive: Sequence[str], able: Collection[str], now: float
+        self, alive: Sequence[str], eligible_nodes: Collection[str], now: float
     ) -> tuple[tuple[str, ...], float | None]:
         """Return the nodes to send an offer to now, and the time at which to check again."""
         if self._draft.ended or self._draft.spec is None:
             return (), None
         offers: dict[str, None] = {}
-        again: list[float] = []
-        self._to_unserved(able, now, offers, again)
-        self._to_silent(alive, able, now, offers, again)
+        due_times: list[float] = []
+        self._add_unserved(eligible_nodes, now, offers, due_times)
+        self._add_silent(alive, eligible_nodes, now, offers, due_times)
         chosen = list(offers)[: self._config.offers_max]
         for node in chosen:
             peer = self._peers.setdefault(node, Peer())
-            peer.offered_at, peer.unserved = now, 0
+            peer.offered_at = now
+            peer.unserved = 0
         if len(offers) > len(chosen):
-            again.append(now)
-        return tuple(chosen), min(again, default=None)
+            due_times.append(now)
+        return tuple(chosen), min(due_times, default=None)
 
-    def needs_slot(self, node: str, stage: int, alive: Collection[str], now: float) -> bool:
+    def claim_slot(self, node: str, stage: int, alive: Collection[str], now: float) -> bool:
         """Return True if an attempt that waits for inputs must yield its slot to other work.
 
         Waiting attempts could otherwise occupy the slots that their own producers need. There may
         be a thousand of them, so each interval evicts only as many as there are tasks to run.
         """
-        if now >= self._reclaimed_until:
-            self._reclaimed, self._reclaimed_until = 0, now + self._config.inputs_wait_s
-        admits, before = self._scheduler.placement.admits, enumerate(self._draft.idle[:stage])
-        needed = sum(len(idle) - len(idle.pausing) for n, idle in before if admits(n, node))
-        if not needed:
-            needed = self._scheduler.backup(self._draft, node, alive, now).task is not None
-        is_one = self._reclaimed < needed
-        self._reclaimed += is_one
-        return is_one
+        if now >= self._interval_ends_at:
+            self._slots_claimed = 0
+            self._interval_ends_at = now + self._config.inputs_wait_s
+        slots_needed = sum(
+            len(idle) - len(idle.delayed)
+            for earlier, idle in enumerate(self._draft.idle[:stage])
+            if self._placement.admits(earlier, node)
+        )
+        if not slots_needed:
+            speculative = self._scheduler.speculator.choose(self._draft, node, alive, now)
+            slots_needed = 0 if speculative.task is None else 1
+        if self._slots_claimed >= slots_needed:
+            return False
+        self._slots_claimed += 1
+        return True
 
-    def next_needs(
-        self, node: str, refused: Resources | None, able: Collection[str], now: float
+    def list_next_needs(
+        self, node: str, refused: Resources | None, eligible_nodes: Collection[str], now: float
     ) -> tuple[Resources, ...]:
         """Return the resource needs of the tasks that a node could run now, except for `refused`.
 
@@ -107,93 +118,116 @@ class Offers:
         """
         needs = tuple(
             need
-            for need in self._scheduler.placement.needs(node)
-            if need != refused
-            and self._scheduler.choose(self._draft, node, alive=able, now=now, need=need).task
+            for need in self._placement.list_needs(node)
+            if need != refused and self._preview(node, eligible_nodes, now, need).task
         )
         self._peers[node].unserved = 0 if needs else 1
         return needs
 
-    def _to_unserved(
-        self, alive: Collection[str], now: float, offers: dict[str, None], again: list[float]
+    def _preview(
+        self, node: str, eligible_nodes: Collection[str], now: float, need: Resources | None = None
+    ) -> Choice:
+        """Return what the node would receive if it sent a heartbeat now."""
+        return self._scheduler.choose(
+            self._draft, node, eligible_nodes=eligible_nodes, now=now, need=need
+        )
+
+    def _add_unserved(
+        self,
+        eligible_nodes: Collection[str],
+        now: float,
+        offers: dict[str, None],
+        due_times: list[float],
     ) -> None:
         """Add offers for nodes that received fewer tasks than requested and could run one now.
 
-        When only backups remain, this also includes nodes that were never needed before. After an
-        interval it includes nodes that did not respond to the last offer, which may have been lost.
+        When only speculative attempts remain, this also includes nodes that were never needed
+        before. After an interval it includes nodes that did not respond to the last offer, which
+        may have been lost.
         """
-        waiting = sum(map(len, self._draft.idle))
-        if not waiting:
-            backups_at = self._scheduler.backups_at(self._draft)
-            if backups_at is None or backups_at > now:
-                again += () if backups_at is None else (backups_at,)
+        idle_tasks = sum(map(len, self._draft.idle))
+        if not idle_tasks:
+            speculation_due = self._scheduler.speculator.compute_earliest_due(self._draft)
+            if speculation_due is None:
                 return
-        peers = {node: self._peers.get(node) or Peer() for node in alive}
+            if speculation_due > now:
+                due_times.append(speculation_due)
+                return
+        peers = {node: self._peers.get(node) or Peer() for node in eligible_nodes}
         for node, peer in sorted(peers.items(), key=lambda item: item[1].offered_at):
             is_silent = peer.offered_at >= peer.heard_at
-            is_unserved = peer.unserved > 0 or (waiting == 0 and is_silent)
-            if not is_unserved or waiting + SPARE_OFFERS <= len(offers):
+            is_unserved = peer.unserved > 0 or (idle_tasks == 0 and is_silent)
+            if not is_unserved or idle_tasks + SPARE_OFFERS <= len(offers):
                 continue
-            choice = self._scheduler.choose(self._draft, node, alive=alive, now=now)
+            choice = self._preview(node, eligible_nodes, now)
+            if choice.task is None:
+                if choice.again_at is not None:
+                    due_times.append(choice.again_at)
+                continue
             # Rate-limit offers of a task that would wait for inputs, because the node may still be
             # full.
-            would_wait = choice.task is not None and self._draft.gains_inputs(choice.task[0])
-            due = now
-            if is_silent or would_wait:
-                due = peer.offered_at + self._config.offer_interval_s
-            if choice.task is not None and due > now:
-                again.append(due)
-            elif choice.task is not None:
+            is_rate_limited = is_silent or can_gain_inputs(self._draft, choice.task[0])
+            due = peer.offered_at + self._config.offer_interval_s
+            if is_rate_limited and due > now:
+                due_times.append(due)
+            else:
                 offers[node] = None
-            elif choice.again_at is not None:
-                again.append(choice.again_at)
 
-    def _to_silent(
+    def _add_silent(
         self,
         alive: Sequence[str],
-        able: Collection[str],
+        eligible_nodes: Collection[str],
         now: float,
         offers: dict[str, None],
-        again: list[float],
+        due_times: list[float],
     ) -> None:
         """Add offers for nodes that may not know of the work, and for silent nodes with attempts.
 
         The first group is limited by the number of waiting tasks, and its best nodes are chosen
         first. For the second group, the offer is a request for a heartbeat.
         """
-        work = sum(map(len, self._draft.idle))
-        holders = self._draft.attempts_on
-        interval = self._config.offer_interval_s
-        offers_left = work + SPARE_OFFERS - len(offers)
-        useful: list[str] = []
+        idle_tasks = sum(map(len, self._draft.idle))
+        interval_s = self._config.offer_interval_s
+        offers_left = idle_tasks + SPARE_OFFERS - len(offers)
+        candidates: list[str] = []
         for node in alive:
             peer = self._peers.get(node) or Peer()
-            if node in holders:
-                due = max(peer.heard_at + self._config.silence_s, peer.offered_at + interval)
-            elif work and peer.unserved == 0 and node in able and self._fits_work(node):
-                knows = peer.heard_at > peer.offered_at > float("-inf")
-                wait_s = interval * (KNOWN_OFFER_INTERVALS if knows else 1)
-                due = max(peer.heard_at, peer.offered_at) + wait_s
-            else:
+            if node in self._draft.attempts_on:
+                due = max(peer.heard_at + self._config.silence_s, peer.offered_at + interval_s)
+                if due > now:
+                    due_times.append(due)
+                else:
+                    offers[node] = None
                 continue
-            if due > now:
-                again.append(due)
-                # An unanswered offer may still be taken up, so it counts against the limit.
-                offers_left -= node not in holders and peer.offered_at > peer.heard_at
-            elif node in holders:
-                offers[node] = None
-            else:
-                useful.append(node)
-        if len(useful) > offers_left:
-            useful = self._best_first(useful, able, now)[:offers_left] if offers_left > 0 else []
-        offers.update(dict.fromkeys(useful))
+            could_work = idle_tasks and peer.unserved == 0 and node in eligible_nodes
+            if not could_work or not self._fits_idle_task(node):
+                continue
+            has_responded = peer.heard_at > peer.offered_at > float("-inf")
+            wait_s = interval_s * (KNOWN_OFFER_INTERVALS if has_responded else 1)
+            due = max(peer.heard_at, peer.offered_at) + wait_s
+            if due <= now:
+                candidates.append(node)
+                continue
+            due_times.append(due)
+            # An unanswered offer may still be taken up, so it counts against the limit.
+            if peer.offered_at > peer.heard_at:
+                offers_left -= 1
+        if offers_left <= 0:
+            return
+        if len(candidates) > offers_left:
+            candidates = self._sort_by_preference(candidates, eligible_nodes, now)[:offers_left]
+        offers.update(dict.fromkeys(candidates))
 
-    def _fits_work(self, node: str) -> bool:
+    def _fits_idle_task(self, node: str) -> bool:
         """Return True if the node fits a stage that has tasks waiting."""
-        placement, stages = self._scheduler.placement, enumerate(self._draft.idle)
-        return not placement.stages or any(idle and placement.admits(n, node) for n, idle in stages)
+        if not self._placement.stages:
+            return True
+        stages = enumerate(self._draft.idle)
+        return any(idle and self._placement.admits(stage, node) for stage, idle in stages)
 
-    def _best_first(self, nodes: Sequence[str], alive: Collection[str], now: float) -> list[str]:
+    def _sort_by_preference(
+        self, nodes: Sequence[str], eligible_nodes: Collection[str], now: float
+    ) -> list[str]:
         """Sort nodes by preference for an offer.
 
         The least recently offered come first. Ties go to nodes that could start a task now, such as
@@ -203,13 +237,8 @@ class Offers:
 
         def rank(node: str) -> tuple[float, bool, bool, int]:
             peer = self._peers.get(node) or Peer()
-            choice = self._scheduler.choose(self._draft, node, alive=alive, now=now)
-            is_far = node != self._draft.coordinator
-            return (
-                peer.offered_at,
-                choice.task is None,
-                is_far,
-                crc32(f"{self._job} {node}".encode()),
-            )
+            must_wait = self._preview(node, eligible_nodes, now).task is None
+            is_remote = node != self._draft.coordinator
+            return peer.offered_at, must_wait, is_remote, crc32(f"{self._job} {node}".encode())
 
         return sorted(nodes, key=rank)

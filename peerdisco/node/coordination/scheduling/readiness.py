@@ -4,18 +4,19 @@ Offers carry the job's requirements, and each node's heartbeats report whether i
 preparing or unable to run the job (`coordination/agent/preparation.py`). This knowledge is not
 replicated, so a new coordinator asks the nodes again.
 
-`fitness.py` uses it to exclude nodes from the job, and `core.py` records the events that it
-returns. This module is pure.
+`eligibility.py` uses the reports to exclude nodes from the job, and `checks.py` fails a job that no
+node can run. `readiness_events.py` describes the reports to the user. This module is pure.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 
-from peerdisco.messages import ErrorKind, Finished, Library, TaskError
+from peerdisco.messages import ErrorKind, Finished, TaskError
 from peerdisco.node.coordination.scheduling.config import CoordinationConfig
 from peerdisco.node.coordination.scheduling.offers import Peer
+from peerdisco.node.coordination.scheduling.readiness_events import ReadinessEvents
 from peerdisco.node.coordination.state.log_events import NodeChecked
 from peerdisco.node.coordination.state.messages import (
     Heartbeat,
@@ -24,20 +25,8 @@ from peerdisco.node.coordination.state.messages import (
     Requirements,
 )
 from peerdisco.node.coordination.state.state import JobState
-from peerdisco.spec.library_notes import (
-    PREPARING,
-    Difference,
-    described,
-    differences_in,
-    listed,
-    remedy,
-    versions_warning,
-)
 from peerdisco.spec.wire_versions import Feature, supports
 
-NOTES_MAX = 100
-"""The maximum number of events about individual nodes. More would crowd out all other events."""
-REASONS_SHOWN_MAX = 3
 GONE_WAIT_S = 600.0
 """How long a started job waits for a ready node when no node is known to be down.
 
@@ -62,8 +51,8 @@ class NodeReadiness:
     """Tracks the readiness that nodes report for one job. `peers` is shared with the core.
 
     Attributes:
-        is_changed: Whether the nodes' fitness must be evaluated again. The caller that evaluates it
-            resets this flag.
+        is_changed: Whether the nodes' eligibility must be evaluated again. The caller that
+            evaluates it resets this flag.
     """
 
     def __init__(
@@ -76,25 +65,18 @@ class NodeReadiness:
         self._draft = draft
         self._peers = peers
         self._config = config
-        self._name_of = name_of
-        self._reported: dict[str, Readiness] = {}
+        self._events = ReadinessEvents(draft, name_of)
+        self._reports: dict[str, Readiness] = {}
         self._unready: dict[str, Readiness] = {}
         """The nodes that have reported that they are not ready, or that modules are missing."""
         self._asked_since: dict[str, float] = {}
         """When each node that has not responded was first asked."""
-        self._notes: list[tuple[str, str]] = []
-        self._notes_left = NOTES_MAX
-        self._building: dict[str, bool] = {}
-        self._differences: dict[Difference, list[str]] = {}
-        """The version mismatches not yet reported in an event, with the affected nodes' names."""
-        self._differs_since = 0.0
         self._gone_since: float | None = None
-        warnings = draft.history.warnings
-        self._named = dict.fromkeys(row for one in warnings for row in differences_in(one.message))
+        """Since when some stage has had no ready node, although no node is known to be down."""
         self.is_changed = False
 
     @property
-    def applies(self) -> bool:
+    def has_requirements(self) -> bool:
         """Whether the job requires libraries or an environment, and its nodes can check them."""
         spec = self._draft.spec
         if spec is None or not supports(self._draft.wire, Feature.ENVIRONMENTS):
@@ -107,50 +89,46 @@ class NodeReadiness:
         They are sent only until the node reports its readiness, because a lock file may be large.
         """
         spec = self._draft.spec
-        if spec is None or not self.applies or node in self._reported or self._draft.ended:
+        if spec is None or not self.has_requirements or node in self._reports or self._draft.ended:
             return None
-        return Requirements(spec.libraries, spec.environment)
+        return Requirements(libraries=spec.libraries, environment=spec.environment)
 
-    def allows(self, heartbeat: Heartbeat) -> bool:
+    def is_ready(self, heartbeat: Heartbeat) -> bool:
         """Return True if the sender of this heartbeat is ready to receive tasks."""
-        reported = heartbeat.readiness
-        return not self.applies or (reported is not None and reported.state is ReadyState.READY)
+        if not self.has_requirements:
+            return True
+        return heartbeat.readiness is not None and heartbeat.readiness.state is ReadyState.READY
 
-    def heard(self, node: str, reported: Readiness | None, now: float) -> None:
+    def on_heartbeat(self, node: str, report: Readiness | None, now: float) -> None:
         """Record a node's readiness. None means it lacks the requirements, as after a restart."""
-        before = self._reported.get(node)
-        if reported == before or not self.applies:
+        previous = self._reports.get(node)
+        if report == previous or not self.has_requirements:
             return
-        self.is_changed |= bool(self._unready)
+        if self._unready:
+            self.is_changed = True
         self._unready.pop(node, None)
         self._asked_since.pop(node, None)
-        if reported is None:
-            del self._reported[node]
+        if report is None:
+            del self._reports[node]
             return
-        self._reported[node] = reported
-        if reported.state is not ReadyState.READY or reported.missing:
-            self._unready[node], self.is_changed = reported, True
-        is_preparing = reported.state is ReadyState.PREPARING
-        # The end of a build is recorded even beyond NOTES_MAX, because the job's timeline needs it.
-        ends_build = not is_preparing and self._building.pop(node, False)
-        if (text := self._note(reported, before)) and (self._notes_left > 0 or ends_build):
-            self._building[node] = is_preparing
-            self._notes.append((node, text))
-            self._notes_left -= 1
-        if reported.versions and (before is None or reported.versions != before.versions):
-            self._compare(node, dict(reported.versions), now)
+        self._reports[node] = report
+        if report.state is not ReadyState.READY or report.missing:
+            self._unready[node] = report
+            self.is_changed = True
+        self._events.on_change(node, report, previous, now)
 
-    # Fitness.
+    # Eligibility.
 
     def is_unable(self, node: str) -> bool:
-        return self._state(node) is ReadyState.UNABLE
+        """Return True if the node has reported that it cannot meet the job's requirements."""
+        return self._get_state(node) is ReadyState.UNABLE
 
     def is_preparing(self, node: str) -> bool:
         """Return True if the node has reported that it is still preparing for the job."""
-        return self._state(node) is ReadyState.PREPARING
+        return self._get_state(node) is ReadyState.PREPARING
 
-    def held_back(self, able: Sequence[str]) -> list[str]:
-        """Return the nodes that should receive no tasks for now.
+    def list_nodes_to_skip(self, nodes: Sequence[str]) -> list[str]:
+        """Return the nodes among `nodes` that should receive no tasks for now.
 
         These are the nodes that are still preparing, and those that lack more of the modules that
         items need than the best node does. If no node is best, because they lack different modules,
@@ -158,30 +136,30 @@ class NodeReadiness:
         """
         if not self._unready:
             return []
-        preparing = list(filter(self.is_preparing, able))
-        lacks = {
+        preparing = list(filter(self.is_preparing, nodes))
+        missing_by_node = {
             node: self._unready[node].missing if node in self._unready else ()
-            for node in able
+            for node in nodes
             if not self._is_silent(node)
         }
-        best = min(lacks.values(), key=len, default=())
-        if not all(module in missing for missing in lacks.values() for module in best):
+        fewest = min(missing_by_node.values(), key=len, default=())
+        if not all(module in missing for missing in missing_by_node.values() for module in fewest):
             return preparing
-        return preparing + [node for node, missing in lacks.items() if missing != best]
+        return preparing + [node for node, missing in missing_by_node.items() if missing != fewest]
 
-    def _state(self, node: str) -> ReadyState | None:
-        return self._reported[node].state if node in self._reported else None
+    def _get_state(self, node: str) -> ReadyState | None:
+        return self._reports[node].state if node in self._reports else None
 
     def _is_silent(self, node: str) -> bool:
         """Return True if the node has ignored requests for so long that it is no longer awaited."""
-        since = self._asked_since.get(node)
-        return (
-            since is not None and self._peers[node].offered_at - since >= self._config.all_failing_s
-        )
+        if node not in self._asked_since:
+            return False
+        asked_for_s = self._peers[node].offered_at - self._asked_since[node]
+        return asked_for_s >= self._config.all_failing_s
 
     # The turn.
 
-    def to_ask(self, stages: Sequence[Candidates], now: float) -> tuple[str, ...]:
+    def choose_nodes_to_ask(self, stages: Sequence[Candidates], now: float) -> tuple[str, ...]:
         """Return the nodes to ask for their readiness, in addition to those offered work.
 
         Once any node lacks something, all nodes that have not reported are asked. Until then, one
@@ -189,38 +167,44 @@ class NodeReadiness:
         Nodes that are not ready are asked again periodically, because they may have restarted or
         obtained what they lacked.
         """
-        if not self._unready and all(one is stages[0] for one in stages):
+        if not self._unready and all(stage is stages[0] for stage in stages):
             return ()
-        is_lacking = any(one.state is not ReadyState.PREPARING for one in self._unready.values())
+        reports = self._unready.values()
+        is_anything_missing = any(report.state is not ReadyState.PREPARING for report in reports)
         nodes: list[str] = []
-        for stage in self._ahead(stages):
-            unknown = [node for node in stage.living if node not in self._reported]
-            if is_lacking:
-                nodes += unknown
-            elif len(unknown) == len(stage.living) and stage != stages[0]:
-                nodes += unknown[:1]
+        for stage in self._list_unfinished(stages):
+            unreported = [node for node in stage.living if node not in self._reports]
+            if is_anything_missing:
+                nodes += unreported
+            elif len(unreported) == len(stage.living) and stage != stages[0]:
+                nodes += unreported[:1]
             nodes += (node for node in stage.living if node in self._unready)
         due = [node for node in dict.fromkeys(nodes) if self._is_due(node, now)]
-        for node in due[: self._config.offers_max]:
+        chosen = tuple(due[: self._config.offers_max])
+        for node in chosen:
             self._peers.setdefault(node, Peer()).offered_at = now
-        asked = (node for node in nodes if node in self._peers and node not in self._reported)
-        self._asked_since = {node: self._asked_since.get(node, now) for node in asked}
-        return tuple(due[: self._config.offers_max])
+        awaited = (node for node in nodes if node in self._peers and node not in self._reports)
+        self._asked_since = {node: self._asked_since.get(node, now) for node in awaited}
+        return chosen
 
     def _is_due(self, node: str, now: float) -> bool:
         peer = self._peers.get(node) or Peer()
-        if node in self._reported:
+        if node in self._reports:
             return now >= max(peer.heard_at, peer.offered_at) + self._config.unseen_grace_s
         return now >= peer.offered_at + self._config.offer_interval_s
 
-    def _ahead(self, stages: Sequence[Candidates]) -> list[Candidates]:
+    def _list_unfinished(self, stages: Sequence[Candidates]) -> list[Candidates]:
         """Return the candidates of the stages that have not finished, including unopened stages."""
-        opened = self._draft.stages
         if self._draft.ended or self._draft.complete:
             return []
-        return [one for n, one in enumerate(stages) if n >= len(opened) or not opened[n].is_done]
+        opened = self._draft.stages
+        return [
+            candidates
+            for number, candidates in enumerate(stages)
+            if number >= len(opened) or not opened[number].is_done
+        ]
 
-    def verdict(
+    def check_stages(
         self, stages: Sequence[Candidates], now: float
     ) -> tuple[TaskError | None, tuple[str, ...]]:
         """Return an error if no node can run some stage, or a warning if the job should wait.
@@ -228,103 +212,51 @@ class NodeReadiness:
         The result is an (error, warnings) pair. A job that has already started waits instead of
         failing if the nodes that were able to run it may be temporarily away.
         """
-        since, self._gone_since = self._gone_since, None
-        for stage in self._ahead(stages) if self._unready else ():
-            unable = [node for node in stage.living if self.is_unable(node)]
+        gone_since = self._gone_since
+        self._gone_since = None
+        if not self._unready:
+            return None, ()
+        for stage in self._list_unfinished(stages):
+            unable = {node: self._reports[node] for node in stage.living if self.is_unable(node)}
             silent = [node for node in stage.living if self._is_silent(node)]
             if not unable or len(unable) + len(silent) < len(stage.living):
                 continue
             away = [node for node in (*stage.absent, *silent) if not self.is_unable(node)]
-            why = self._reasons(unable)
-            self._gone_since = now if away or since is None else since
+            reason = self._events.explain_inability(unable)
+            self._gone_since = now if away or gone_since is None else gone_since
             may_return = not stage.is_narrowed and now < self._gone_since + GONE_WAIT_S
             if self._draft.attempts_given and (away or may_return):
-                return None, (f"the job waits for a node that is down or gone, since {why}",)
+                return None, (f"the job waits for a node that is down or gone, since {reason}",)
             if away:
-                why += f"\n(Not asked, since down or unreachable: {self._names(away)})"
+                names = self._events.format_names(away)
+                reason += f"\n(Not asked, since down or unreachable: {names})"
             which = "node that has the resources it asks for" if stage.is_narrowed else "node"
-            message = f"the job can run on no {which}: {why}"
+            message = f"the job can run on no {which}: {reason}"
             return TaskError(ErrorKind.WORKER_LOST, message, is_unloadable=True), ()
         return None, ()
 
-    def events(self, heartbeats: Iterable[Heartbeat], now: float, wall: float) -> list[NodeChecked]:
+    def take_events(
+        self, heartbeats: Iterable[Heartbeat], now: float, wall: float
+    ) -> list[NodeChecked]:
         """Return the readiness events to show the user. Call this before recording the reports."""
-        events = [NodeChecked(node, text, False, wall) for node, text in self._notes]
-        self._notes.clear()
-        if self._differences and self._is_table_due(heartbeats, now):
-            spec = self._draft.spec
-            is_own = spec is not None and spec.environment is not None
-            text = versions_warning(self._differences, has_environment=is_own)
-            # Only the first report of version mismatches is flagged as a warning.
-            events.append(NodeChecked("", text, not self._named, wall))
-            self._named.update(dict.fromkeys(self._differences))
-            self._differences = {}
+        events = self._events.take_node_events(wall)
+        if self._events.has_mismatches and self._are_mismatches_due(heartbeats, now):
+            events.append(self._events.take_mismatch_event(wall))
         return [] if self._draft.ended else events
 
-    def _is_table_due(self, heartbeats: Iterable[Heartbeat], now: float) -> bool:
+    def _are_mismatches_due(self, heartbeats: Iterable[Heartbeat], now: float) -> bool:
         """Return True if the collected version mismatches should be reported now.
 
         They are held briefly, so that one event covers several nodes, but not if the job may end.
         """
-        if now >= self._differs_since + self._config.offer_interval_s:
+        if now >= self._events.mismatches_since + self._config.offer_interval_s:
             return True
-        outcomes = [report.outcome for one in heartbeats for report in one.reports]
-        if outcomes and not any(map(len, self._draft.idle)):
-            return True
-        if not all(isinstance(one, Finished) for one in outcomes):
+        outcomes = [report.outcome for heartbeat in heartbeats for report in heartbeat.reports]
+        may_complete = outcomes and not any(map(len, self._draft.idle))
+        may_fail = not all(isinstance(outcome, Finished) for outcome in outcomes)
+        if may_complete or may_fail:
             return True
         has_offered = len(self._peers) > 1
         return has_offered and all(
-            self._state(node) not in (None, ReadyState.PREPARING) for node in self._peers
+            self._get_state(node) not in (None, ReadyState.PREPARING) for node in self._peers
         )
-
-    def _compare(self, node: str, versions: dict[str, str], now: float) -> None:
-        """Collect the version mismatches that a node reports, except those already announced."""
-        if not self._differences:
-            self._differs_since = now
-        rows = ((one.name, one.version, versions[one.module]) for one in self._libraries(versions))
-        for row in dict.fromkeys(rows):
-            if row not in self._named:
-                self._differences.setdefault(row, []).append(self._name_of(node))
-
-    # Messages for the user.
-
-    def _note(self, reported: Readiness, before: Readiness | None) -> str:
-        """Return the event text for a change in a node's readiness, or "" if it needs no event."""
-        if reported.state is ReadyState.PREPARING:
-            return f"{PREPARING}{reported.text}" if reported.text else ""
-        if reported.state is ReadyState.UNABLE:
-            reason = reported.text or f"it lacks {described(self._libraries(reported.missing))}"
-            return f"This node gets no tasks: {reason}"
-        if reported.missing:
-            return (
-                f"This node lacks {described(self._libraries(reported.missing))}, which items need"
-            )
-        had_note = before is not None and bool(before.text or before.missing)
-        return "This node is ready for the job's tasks" if had_note else ""
-
-    def _reasons(self, unable: Sequence[str]) -> str:
-        """Explain why these nodes cannot run the job, grouped by reason, and suggest a remedy."""
-        groups: dict[Readiness, list[str]] = {}
-        for node in unable:
-            one = self._reported[node]
-            groups.setdefault(Readiness(one.state, one.text, one.missing), []).append(node)
-        parts = [
-            f"on {self._names(nodes)}: {one.text}"
-            if one.text
-            else f"{self._names(nodes)} cannot import {described(self._libraries(one.missing))}"
-            for one, nodes in list(groups.items())[:REASONS_SHOWN_MAX]
-        ]
-        if len(groups) > REASONS_SHOWN_MAX:
-            parts.append("the job's events have the reasons of the other nodes")
-        if missing := self._libraries([module for one in groups for module in one.missing]):
-            installers = [self._reported[node].installer for node in unable]
-            return f"{'; '.join(parts)}. {remedy(missing, installers)}"
-        return "\n".join(["its environment cannot be built", *parts])
-
-    def _libraries(self, modules: Collection[str]) -> list[Library]:
-        spec = self._draft.spec
-        return [one for one in spec.libraries if one.module in modules] if spec else []
-
-    def _names(self, nodes: Iterable[str]) -> str:
-        return listed(sorted(map(self._name_of, nodes)))

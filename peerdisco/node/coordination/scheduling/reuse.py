@@ -4,7 +4,7 @@ The entries are only hints. A node restores the outputs if it can, and otherwise
 (`runner/restoring.py`). The entries are therefore not replicated in the log, and a new coordinator
 reads them again (`leader/stored_outputs.py`).
 
-This module is pure, and is used by `core.py`.
+This module is pure.
 """
 
 from __future__ import annotations
@@ -12,8 +12,10 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 
 from peerdisco.messages import CachePlace, Input, StoredTask
+from peerdisco.node.coordination.state.dependencies import is_task_ready
 from peerdisco.node.coordination.state.state import JobState
-from peerdisco.node.coordination.state.task_keys import has_keys, key_of
+from peerdisco.node.coordination.state.task_inputs import list_inputs
+from peerdisco.node.coordination.state.task_keys import compute_cache_key, has_cache_keys
 from peerdisco.node.coordination.state.tasks import TaskKey
 from peerdisco.node.output_cache.names import cache_tag
 from peerdisco.spec.bad_records import bad_records_in
@@ -58,53 +60,67 @@ class Reusable:
         """Whether tasks must wait, because the stored entries are still being read."""
         return self._cached is None and self._draft.reuse is not None and self._draft.items is None
 
-    def found(self, cached: ByStage, resumed: ByStage) -> None:
+    def set_entries(self, cached: ByStage, resumed: ByStage) -> None:
         """Store the entries that were read from the cache and from the resumed job."""
-        self._cached, self._resumed = cached, resumed
+        self._cached = cached
+        self._resumed = resumed
 
-    def for_attempt(self, task: TaskKey) -> tuple[StoredTask | None, CachePlace | None]:
-        """Return the values for the `stored` and `cache` fields of a task's `Assignment`."""
-        if (key := self._key(task)) is None:
+    def prepare_attempt(self, task: TaskKey) -> tuple[StoredTask | None, CachePlace | None]:
+        """Return the values for the `stored` and `cache` fields of a task's `Assignment`.
+
+        If the task has a cache entry, the entry is added to `used`.
+        """
+        key = self._compute_key(task)
+        if key is None:
             return None, None
-        stage, spec = task[0], self._draft.spec
+        stage = task[0]
+        spec = self._draft.spec
         assert spec is not None
-        stored = self._stored(stage, key)
-        if stage >= len(self._cached or ()):
+        stored = self._find_stored(stage, key)
+        cached = self._cached or ()
+        if stage >= len(cached):
             return stored, None
         tag = cache_tag(spec, stage)
-        if _entry(self._cached or (), stage, key) is not None:
+        if key in cached[stage]:
             self.used.setdefault(tag, {})[key] = None
         # A node caches only outputs that it computes. Outputs restored from a resumed job, which
         # that job's code produced, never enter the cache.
         return stored, CachePlace(tag, key, spec.libraries)
 
-    def nodes(self, task: TaskKey) -> Sequence[str] | None:
+    def find_nodes(self, task: TaskKey) -> Sequence[str] | None:
         """Return the best nodes for restoring a task's stored outputs, or None if it has none.
 
         An empty sequence means that any node will do.
         """
-        if (key := self._key(task)) is None or (stored := self._stored(task[0], key)) is None:
+        stage = task[0]
+        key = self._compute_key(task)
+        stored = None if key is None else self._find_stored(stage, key)
+        if stored is None:
             return None
-        inputs = self._draft.inputs_of(task) if self._draft.reads_job_inputs(task) else ()
-        if any(url.startswith(FILE) for one in inputs for url in one.urls):
-            return (stored.node,)  # no other node has the same file
+        inputs = list_inputs(self._draft, task) if self._draft.reads_job_inputs(task) else ()
+        if any(url.startswith(FILE) for task_input in inputs for url in task_input.urls):
+            return (stored.node,)  # No other node has the same file.
         if stored.blob:
             return self._locate(Input((stored.blob,)))
-        return () if self._draft.is_final(task[0]) else (stored.node,)
+        return () if self._draft.is_final(stage) else (stored.node,)
 
-    def _key(self, task: TaskKey) -> bytes | None:
-        stages = max(len(self._cached or ()), len(self._resumed))
-        is_known = task[0] < stages and has_keys(self._draft, task[0]) and self._draft.ready(task)
-        return key_of(self._draft, task) if is_known else None
+    def _compute_key(self, task: TaskKey) -> bytes | None:
+        """Return a task's cache key, or None if its stage has no entries or it is not ready."""
+        stage = task[0]
+        stages_with_entries = max(len(self._cached or ()), len(self._resumed))
+        if stage >= stages_with_entries or not has_cache_keys(self._draft, stage):
+            return None
+        return compute_cache_key(self._draft, task) if is_task_ready(self._draft, task) else None
 
-    def _stored(self, stage: int, key: bytes) -> StoredTask | None:
+    def _find_stored(self, stage: int, key: bytes) -> StoredTask | None:
         """Return a task's stored entry, unless it has bad records and this job allows none."""
-        stored = _entry(self._cached or (), stage, key) or _entry(self._resumed, stage, key)
+        cached = _get_entry(self._cached or (), stage, key)
+        stored = cached or _get_entry(self._resumed, stage, key)
         assert self._draft.spec is not None
         if stored is None or self._draft.spec.options.max_bad_records:
             return stored
         return None if bad_records_in(stored.outcome.counters) else stored
 
 
-def _entry(entries: ByStage, stage: int, key: bytes) -> StoredTask | None:
+def _get_entry(entries: ByStage, stage: int, key: bytes) -> StoredTask | None:
     return entries[stage].get(key) if stage < len(entries) else None

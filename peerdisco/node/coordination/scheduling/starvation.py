@@ -6,7 +6,7 @@ leave too little room for a job on every node, the job tells the nodes that its 
 fails.
 
 The waiting time is not replicated, so a new coordinator starts counting from zero. This module is
-pure, and is used by `core.py`.
+pure.
 """
 
 from __future__ import annotations
@@ -36,14 +36,14 @@ class Starvation:
         self._is_deadlocked: dict[str, bool] = {}
         self._draft = draft
         self._name_of = name_of
-        self._holders: dict[str, str] = {}
+        self._occupants: dict[str, str] = {}
         self._since: float | None = None
         self._warnings: tuple[str, ...] = ()
         """The warning is not updated during a wait, because each change would be a log event."""
 
-    def heard(self, node: str, heartbeat: Heartbeat) -> None:
+    def on_heartbeat(self, node: str, heartbeat: Heartbeat) -> None:
         """Record what a node's heartbeat reports about the occupants of its slots."""
-        self._holders[node] = heartbeat.holders
+        self._occupants[node] = heartbeat.holders
         self._waits_for_runs[node] = heartbeat.waits_for_runs
         self._is_deadlocked[node] = heartbeat.is_deadlocked
 
@@ -58,42 +58,49 @@ class Starvation:
         """Return an error message if the job waits for runs that cannot end, or else ""."""
         if not self.blocked_run or not self._is_true_of_all_nodes(self._is_deadlocked):
             return ""
-        nodes = self._fitting_nodes()[:NODES_SHOWN_MAX]
-        held = "; ".join(f"on {self._name_of(node)} by {self._holders[node]}" for node in nodes)
+        nodes = self._list_fitting_nodes()[:NODES_SHOWN_MAX]
+        occupants = "; ".join(
+            f"on {self._name_of(node)} by {self._occupants[node]}" for node in nodes
+        )
         return (
             "the job can never start, because runs reserve the memory or GPUs that it needs while "
-            f"they wait for their own jobs. These are held {held}. Ask for less for the runs or "
-            "for the job, start the runs at different times, or add a node"
+            f"they wait for their own jobs. These are held {occupants}. Ask for less for the runs "
+            "or for the job, start the runs at different times, or add a node"
         )
 
-    def _fitting_nodes(self) -> list[str]:
+    def _list_fitting_nodes(self) -> list[str]:
         """Return the nodes that fit any stage that has tasks waiting."""
         stages = zip(self._placement.stages, self._draft.idle, strict=False)
         return list(dict.fromkeys(node for fit, idle in stages if idle for node in fit.nodes))
 
     def _is_true_of_all_nodes(self, reports: dict[str, bool]) -> bool:
-        nodes = self._fitting_nodes()
+        nodes = self._list_fitting_nodes()
         return bool(nodes) and all(map(reports.get, nodes))
 
-    def warnings(self, able: Collection[str], now: float) -> tuple[str, ...]:
+    def check(self, eligible_nodes: Collection[str], now: float) -> tuple[str, ...]:
         """Return the warning if the job has waited too long. Call this in every turn."""
         draft = self._draft
-        starved_s = RUN_STARVED_S if draft.spec and draft.spec.run else STARVED_S
-        if draft.attempts or not any(len(idle) > len(idle.pausing) for idle in draft.idle):
-            self._since, self._warnings = None, ()
+        limit_s = RUN_STARVED_S if draft.spec and draft.spec.run else STARVED_S
+        if draft.attempts or not any(len(idle) > len(idle.delayed) for idle in draft.idle):
+            self._since = None
+            self._warnings = ()
         elif self._since is None:
             self._since = now
-        elif now >= self._since + starved_s and supports(draft.wire, Feature.HOLDERS):
-            self._warnings = self._warnings or self._describe(able)
+        elif now >= self._since + limit_s and supports(draft.wire, Feature.HOLDERS):
+            self._warnings = self._warnings or self._build_warning(eligible_nodes)
         return self._warnings
 
-    def _describe(self, able: Collection[str]) -> tuple[str, ...]:
-        full = [(node, text) for node, text in self._holders.items() if text and node in able]
-        if not full:
+    def _build_warning(self, eligible_nodes: Collection[str]) -> tuple[str, ...]:
+        occupied = [
+            (node, text)
+            for node, text in self._occupants.items()
+            if text and node in eligible_nodes
+        ]
+        if not occupied:
             return ()
-        parts = [f"on {self._name_of(node)} by {text}" for node, text in full[:NODES_SHOWN_MAX]]
-        if len(full) > len(parts):
-            parts.append(f"and on {len(full) - len(parts)} more")
+        parts = [f"on {self._name_of(node)} by {text}" for node, text in occupied[:NODES_SHOWN_MAX]]
+        if len(occupied) > len(parts):
+            parts.append(f"and on {len(occupied) - len(parts)} more")
         spec = self._draft.spec
         assert spec is not None
         if spec.run is not None:

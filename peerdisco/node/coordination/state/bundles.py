@@ -32,42 +32,46 @@ ID_BYTES = 12
 STEP_TASKS = 8192
 """The number of tasks that are grouped or hashed before the event loop may run again."""
 
-_version, _digest = attrgetter("finished_version"), attrgetter("digest")
+_get_version = attrgetter("finished_version")
+_get_digest = attrgetter("digest")
 
-Placed = tuple[int, int, JobTask]
+Producer = tuple[int, int, JobTask]
 """A task's position in its stage's output order, its number, and the task itself."""
-Holding = tuple[str, bool]
-"""A bundle's key: the node that holds the outputs, and whether they come from a later rerun."""
+BundleKey = tuple[str, bool]
+"""The node that holds a bundle's outputs, and whether the outputs come from a later rerun."""
 
 
-def _holding(task: JobTask, since: int) -> Holding:
-    return task.holder, task.finished_version > since
+def _make_key(task: JobTask, opened_version: int) -> BundleKey:
+    return task.holder, task.finished_version > opened_version
 
 
 def group_by_holder(
-    stage: StageState, into: dict[Holding, list[Placed]], since: int = 0
+    stage: StageState, groups: dict[BundleKey, list[Producer]], opened_version: int = 0
 ) -> Iterator[None]:
-    """Add the tasks that have outputs to `into`, grouped by `Holding` and in the stage's order.
+    """Add the tasks that have outputs to `groups`, in the stage's order.
 
-    This generator yields at intervals, so that the caller can let the event loop run.
+    `opened_version` is the job's version when the next stage was opened. This generator yields at
+    intervals, so that the caller can let the event loop run.
     """
     tasks = stage.tasks
-    for place, number in enumerate(stage.numbers):
-        if place and not place % STEP_TASKS:
+    for position, number in enumerate(stage.numbers):
+        if position and not position % STEP_TASKS:
             yield
-        if (task := tasks[number]).outputs:
-            into.setdefault(_holding(task, since), []).append((place, number, task))
+        task = tasks[number]
+        if task.outputs:
+            groups.setdefault(_make_key(task, opened_version), []).append((position, number, task))
 
 
-def members_of(tasks: list[Placed]) -> tuple[Member, ...]:
+def list_members(producers: list[Producer]) -> tuple[Member, ...]:
     """Convert tasks to the `Member` records with which their node locates their outputs."""
     return tuple(
-        Member.of(place, number, task.outputs[0].url, task.digest) for place, number, task in tasks
+        Member.of(position, number, task.outputs[0].url, task.digest)
+        for position, number, task in producers
     )
 
 
 class Bundles:
-    """The bundles through which `stage` reads the outputs of `before`.
+    """The bundles through which `stage` reads the outputs of the `previous` stage.
 
     Call `build` until it returns False before using anything else.
 
@@ -75,68 +79,84 @@ class Bundles:
         encoded: The encoded list of bundles, as it is sent in an `Assignment`.
     """
 
-    def __init__(self, before: StageState, stage: StageState) -> None:
+    def __init__(self, previous: StageState, stage: StageState) -> None:
         readers = (stage.tasks[number] for number in stage.numbers)
-        self._starts = tuple(dict.fromkeys(one.label for one in readers if not one.is_scan))
-        self._readers = blake3(encode(self._starts)).digest()
-        self._since = stage.opened_version
-        self._known = list(before.tasks)
-        self._ids: dict[Holding, str] = {}
-        self._tasks: dict[str, list[Placed]] = {}
-        self._steps = self._building(replace(before, tasks=self._known))
+        self._first_labels = tuple(
+            dict.fromkeys(reader.label for reader in readers if not reader.is_scan)
+        )
+        self._labels_hash = blake3(encode(self._first_labels)).digest()
+        self._opened_version = stage.opened_version
+        self._tasks = list(previous.tasks)
+        """The previous stage's tasks as they were at the latest update."""
+        self._ids: dict[BundleKey, str] = {}
+        self._producers: dict[str, list[Producer]] = {}
+        self._steps = self._build_in_steps(replace(previous, tasks=self._tasks))
 
     def build(self) -> bool:
         """Do one step of building the bundles, and return True if more steps remain."""
         return next(self._steps, False) is None
 
-    def _building(self, before: StageState) -> Iterator[None]:
-        held: dict[Holding, list[Placed]] = {}
-        yield from group_by_holder(before, held, self._since)
-        hashed = 0
-        for key, tasks in held.items():
-            self._put(key, tasks)
-            if (hashed := hashed + len(tasks)) >= STEP_TASKS:
-                hashed = 0
+    def _build_in_steps(self, previous: StageState) -> Iterator[None]:
+        groups: dict[BundleKey, list[Producer]] = {}
+        yield from group_by_holder(previous, groups, self._opened_version)
+        tasks_hashed = 0
+        for key, producers in groups.items():
+            self._set_bundle(key, producers)
+            tasks_hashed += len(producers)
+            if tasks_hashed >= STEP_TASKS:
+                tasks_hashed = 0
                 yield
         self._encode()
 
-    def renew(self, before: StageState, finished: Collection[int]) -> None:
+    def update(self, previous: StageState, finished: Collection[int]) -> None:
         """Update the bundles that lose or gain outputs because the `finished` tasks ran again."""
-        changed: dict[Holding, list[Placed]] = {}
-        for task in (one for n in finished for one in (self._known[n], before.tasks[n])):
-            if (key := _holding(task, self._since)) not in changed:
-                held = self._tasks.get(self._ids.get(key, ""), ())
-                changed[key] = [one for one in held if one[1] not in finished]
-        places = {number: place for place, number in enumerate(before.order)}
+        # Remove the finished tasks from their old and new bundles, then insert their new outputs.
+        changed: dict[BundleKey, list[Producer]] = {}
         for number in finished:
-            if (task := before.tasks[number]).outputs:
-                placed = places.get(number, number), number, task
-                insort(changed[_holding(task, self._since)], placed, key=itemgetter(0))
-        self._known = list(before.tasks)
-        for key, tasks in changed.items():
-            self._put(key, tasks)
+            for task in (self._tasks[number], previous.tasks[number]):
+                key = _make_key(task, self._opened_version)
+                if key not in changed:
+                    members = self._producers.get(self._ids.get(key, ""), ())
+                    changed[key] = [member for member in members if member[1] not in finished]
+        positions = {number: position for position, number in enumerate(previous.order)}
+        for number in finished:
+            task = previous.tasks[number]
+            if task.outputs:
+                producer = (positions.get(number, number), number, task)
+                insort(changed[_make_key(task, self._opened_version)], producer, key=itemgetter(0))
+        self._tasks = list(previous.tasks)
+        for key, producers in changed.items():
+            self._set_bundle(key, producers)
         self._encode()
 
-    def _put(self, key: Holding, tasks: list[Placed]) -> None:
-        self._tasks.pop(self._ids.pop(key, ""), None)
-        if tasks:
-            places, _, held = zip(*tasks, strict=True)
-            numbers = array("q", (*places, *map(_version, held))).tobytes()
-            names = key[0] + "".join(map(_digest, held))
-            bundle = blake3(self._readers + numbers + names.encode()).hexdigest(ID_BYTES)
-            self._ids[key], self._tasks[bundle] = bundle, tasks
+    def _set_bundle(self, key: BundleKey, producers: list[Producer]) -> None:
+        """Replace the bundle under `key`, or remove it if `producers` is empty."""
+        old_id = self._ids.pop(key, "")
+        self._producers.pop(old_id, None)
+        if not producers:
+            return
+        positions, _, tasks = zip(*producers, strict=True)
+        numbers = array("q", (*positions, *map(_get_version, tasks))).tobytes()
+        names = key[0] + "".join(map(_get_digest, tasks))
+        bundle_id = blake3(self._labels_hash + numbers + names.encode()).hexdigest(ID_BYTES)
+        self._ids[key] = bundle_id
+        self._producers[bundle_id] = producers
 
     def _encode(self) -> None:
-        self.encoded = encode([Bundle(key[0], bundle) for key, bundle in self._ids.items()])
+        bundles = [Bundle(node, bundle_id) for (node, _), bundle_id in self._ids.items()]
+        self.encoded = encode(bundles)
 
-    def contents(self, bundle: str) -> BundleContents:
+    def contents(self, bundle_id: str) -> BundleContents:
         """Return the contents of a bundle. They are empty if the id is unknown."""
-        return BundleContents(members_of(self._tasks.get(bundle, [])), self._starts)
+        return BundleContents(list_members(self._producers.get(bundle_id, [])), self._first_labels)
 
-    def held(self, bundle: str, tasks: Sequence[JobTask]) -> list[int]:
-        """Return the numbers of a bundle's tasks that have not been rerun or lost since."""
+    def list_unchanged(self, bundle_id: str, tasks: Sequence[JobTask]) -> list[int]:
+        """Return the numbers of a bundle's tasks that have been neither rerun nor lost.
+
+        `tasks` contains the current state of the previous stage's tasks.
+        """
         return [
             number
-            for _, number, task in self._tasks.get(bundle, ())
+            for _, number, task in self._producers.get(bundle_id, ())
             if tasks[number].finished_version == task.finished_version and tasks[number].available
         ]

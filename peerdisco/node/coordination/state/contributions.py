@@ -19,39 +19,46 @@ from peerdisco.spec.file_groups import group_files
 from peerdisco.spec.stage_inputs import decided, scanned_by
 
 
-def contributions_before(state: JobState, stage: int) -> dict[str, Gathered]:
+def collect_contributions(state: JobState, stage: int) -> dict[str, Gathered]:
     """Return the contributions of all stages before `stage`, by name."""
     if not state.with_side_results:
         return {}
     if stage not in state.cached.contributions:
-        state.cached.contributions[stage] = gathered(
-            (name, size, put.url)
+        side_results = (
+            earlier.tasks[number].side_results
             for earlier in state.stages[:stage]
             for number in earlier.numbers
-            if (put := earlier.tasks[number].side_results)
-            for name, size in put.contributed
+        )
+        state.cached.contributions[stage] = gathered(
+            (name, size, stored.url)
+            for stored in filter(None, side_results)
+            for name, size in stored.contributed
         )
     return state.cached.contributions[stage]
 
 
-def contributed_for(state: JobState, stage: int) -> tuple[Contributed, ...]:
+def describe_contributions(state: JobState, stage: int) -> tuple[Contributed, ...]:
     """Return the information about contributions to include in a stage's next assignment."""
     if not state.with_side_results:
         return ()
-    return told(contributions_before(state, stage), state.totals(stage).contributed)
+    return told(collect_contributions(state, stage), state.totals(stage).contributed)
 
 
-def scan_groups(state: JobState, stage: int) -> list[InputGroup]:
+def list_scan_groups(state: JobState, stage: int) -> list[InputGroup]:
     """Return the input groups of a stage's scan tasks. The previous stage must be complete."""
-    before = partial(contributions_before, state)
-    numbers = scanned_by(state.steps, stage, state.inputs or (), before)
-    ranges = group_files(numbers, state.inputs or (), state.file_groups)
-    return [InputGroup(0, "", (), scanned=part.start, scanned_count=len(part)) for part in ranges]
+    inputs = state.inputs or ()
+    numbers = scanned_by(state.stage_specs, stage, inputs, partial(collect_contributions, state))
+    return [
+        InputGroup(label=0, node="", sources=(), scanned=files.start, scanned_count=len(files))
+        for files in group_files(numbers, inputs, state.file_groups)
+    ]
 
 
-def decisions_of(state: JobState, stage: int) -> tuple[str, ...]:
+def describe_decisions(state: JobState, stage: int) -> tuple[str, ...]:
     """Return descriptions of an open stage's decisions, or nothing if they are not made yet."""
-    is_followed = any(not one.is_outdated for one in state.stages[stage + 1 : stage + 2])
-    if not (is_followed or state.stages[stage].is_done):
+    has_current_successor = (
+        stage + 1 < len(state.stages) and not state.stages[stage + 1].is_outdated
+    )
+    if not (has_current_successor or state.stages[stage].is_done):
         return ()
-    return decided(state.steps, stage, partial(contributions_before, state))
+    return decided(state.stage_specs, stage, partial(collect_contributions, state))

@@ -1,12 +1,11 @@
-"""`Disks`: tracks the free space on a job's nodes, and chooses outputs to delete if it is low.
+"""`DiskSpace`: tracks the free space on a job's nodes, and chooses outputs to delete if it is low.
 
 The outputs of stages before the last complete stage are only needed if later outputs are lost. They
 can be *released*: they are marked as lost, so that they are recomputed on demand, and their nodes
 delete them once that is committed.
 
 A stage that a reader outside the job has asked for is never released. Otherwise, its outputs might
-be deleted again each time before they are read. `scheduling/core.py` uses this module, which is
-pure.
+be deleted again each time before they are read. The coordinator uses this module, which is pure.
 """
 
 from __future__ import annotations
@@ -14,7 +13,7 @@ from __future__ import annotations
 from collections.abc import Collection
 
 from peerdisco.messages import Failed, Finished, Outcome
-from peerdisco.node.coordination.state.forecasts import SizeConfig, bytes_to_come
+from peerdisco.node.coordination.state.forecasts import SizeConfig, estimate_remaining_bytes
 from peerdisco.node.coordination.state.log_events import OutputsReleased
 from peerdisco.node.coordination.state.state import JobState
 from peerdisco.spec.disk_space import says_no_space
@@ -25,93 +24,107 @@ DELETING_S = 10.0
 """The time that nodes are given to delete released outputs and measure their free space again."""
 
 
-class Disks:
+class DiskSpace:
     """One coordinator's view of disk space. It is not replicated, so releases may be repeated."""
 
     def __init__(self, draft: JobState, config: SizeConfig) -> None:
         self._draft = draft
         self._config = config
-        self._usable: dict[str, int] = {}
-        self._wanted: dict[int, None] = {}
-        self._begun: dict[int, OutputsReleased] = {}
+        self._usable_bytes: dict[str, int] = {}
+        self._protected_stages: dict[int, None] = {}
+        self._releases: dict[int, OutputsReleased] = {}
         """The latest release of each stage, unless one of its tasks has finished since."""
         self._released_at = float("-inf")
         self._was_full = False
         """True if an attempt has failed for lack of space since the last success."""
 
     @property
-    def may_matter(self) -> bool:
+    def has_large_stage(self) -> bool:
         """True if some stage is expected to write at least `disk_bytes_min` bytes."""
-        draft, least = self._draft, self._config.disk_bytes_min
+        draft = self._draft
+        bytes_min = self._config.disk_bytes_min
         return any(
-            draft.totals(number).bytes_out * len(stage.tasks) >= least * max(1, stage.done)
+            draft.totals(number).bytes_out * len(stage.tasks) >= bytes_min * max(1, stage.done)
             for number, stage in enumerate(draft.stages)
         )
 
-    def reported(self, node: str, usable_bytes: int) -> None:
+    def on_heartbeat(self, node: str, usable_bytes: int) -> None:
         """Record a node's free space. A negative value means that it is unknown, and is ignored."""
         if usable_bytes >= 0:
-            self._usable[node] = usable_bytes
+            self._usable_bytes[node] = usable_bytes
 
-    def ended(self, stage: int, outcome: Outcome) -> None:
+    def on_attempt_ended(self, stage: int, outcome: Outcome) -> None:
         if isinstance(outcome, Finished):
-            self._begun.pop(stage, None)
+            self._releases.pop(stage, None)
             self._was_full = False
         elif isinstance(outcome, Failed):
             self._was_full |= says_no_space(outcome.error.message)
 
-    def wanted(self, stage: int) -> None:
+    def protect_stage(self, stage: int) -> None:
         """Protect a stage's outputs from release, since a reader outside the job wants them."""
         if 0 <= stage < len(self._draft.stages):
-            self._wanted[stage] = None
+            self._protected_stages[stage] = None
 
-    def usable_bytes(self, able: Collection[str], now: float) -> int | None:
-        """Return the total free space of the `able` nodes, or None if it is unknown.
+    def estimate_usable_bytes(self, nodes: Collection[str], now: float) -> int | None:
+        """Return the total free space of `nodes`, or None if it is unknown.
 
         Nodes that have not reported are assumed to have the average of the others. Reports are not
         trusted shortly after a release, because the nodes may still be deleting.
         """
-        known = [self._usable[node] for node in able if node in self._usable]
-        if not known or now < self._released_at + DELETING_S:
+        reported = [self._usable_bytes[node] for node in nodes if node in self._usable_bytes]
+        if not reported or now < self._released_at + DELETING_S:
             return None
-        return sum(known) * len(able) // len(known)
+        return sum(reported) * len(nodes) // len(reported)
 
-    def release(
-        self, able: Collection[str], replicas: int, now: float, wall: float
+    def plan_release(
+        self, nodes: Collection[str], replicas: int, now: float, wall: float
     ) -> OutputsReleased | None:
         """Return an event that releases the next outputs, or None if none need to be released."""
         draft = self._draft
         # The first incomplete stage needs the outputs of the stage before it, even if it is only
         # recomputing lost outputs. Only stages before those two can be released.
-        unfinished = (number for number, stage in enumerate(draft.stages) if not stage.complete)
-        running = next(unfinished, len(draft.stages))
-        stage = next(filter(self._has_outputs, range(running - 1)), None)
+        incomplete = (number for number, stage in enumerate(draft.stages) if not stage.complete)
+        current_stage = next(incomplete, len(draft.stages))
+        stage = next(filter(self._is_releasable, range(current_stage - 1)), None)
         if stage is None:
             return None
-        begun = self._begun.get(stage)
-        if begun is None and not self._is_short(running, able, replicas):
+        previous = self._releases.get(stage)
+        if previous is None and not self._is_space_short(current_stage, nodes, replicas):
             return None
-        start, attempts = (begun.stop, begun.attempts) if begun else (0, draft.attempts_given)
-        self._begun[stage] = OutputsReleased(
-            stage, start, start + RELEASED_TASKS_MAX, attempts, wall
+        start = previous.stop if previous else 0
+        self._releases[stage] = OutputsReleased(
+            stage=stage,
+            start=start,
+            stop=start + RELEASED_TASKS_MAX,
+            attempts=previous.attempts if previous else draft.attempts_given,
+            at=wall,
         )
         self._released_at = now
-        return self._begun[stage]
+        return self._releases[stage]
 
-    def _has_outputs(self, stage: int) -> bool:
+    def _is_releasable(self, stage: int) -> bool:
         """Return True if a stage has outputs that are worth releasing and that no reader wants."""
-        begun, size = self._begun.get(stage), self._draft.totals(stage).bytes_out
-        if begun is not None and begun.stop >= len(self._draft.stages[stage].tasks):
+        size = self._draft.totals(stage).bytes_out
+        release = self._releases.get(stage)
+        if release is not None and release.stop >= len(self._draft.stages[stage].tasks):
             return False
-        return stage not in self._wanted and size >= max(1, self._config.disk_bytes_min)
+        return stage not in self._protected_stages and size >= max(1, self._config.disk_bytes_min)
 
-    def _is_short(self, stage: int, able: Collection[str], replicas: int) -> bool:
+    def _is_space_short(self, stage: int, nodes: Collection[str], replicas: int) -> bool:
         """Return True if a disk was full, or a node lacks room for its part of a stage's output."""
-        draft, share = self._draft, 0
-        if stage < len(draft.stages):
-            known, copies = draft.stages[stage], replicas if draft.is_final(stage) else 1
-            needed = bytes_to_come(draft, stage, replicas)
-            if not known.done:  # Assume that the stage writes as much as it reads.
-                needed = draft.totals(stage - 1).bytes_out * copies
-            share = needed // max(1, min(len(able), (len(known.tasks) - known.done) * copies))
-        return self._was_full or any(self._usable.get(node, share + 1) <= share for node in able)
+        needed = self._estimate_bytes_per_node(stage, len(nodes), replicas)
+        reported = (self._usable_bytes[node] for node in nodes if node in self._usable_bytes)
+        return self._was_full or any(usable <= needed for usable in reported)
+
+    def _estimate_bytes_per_node(self, stage: int, nodes: int, replicas: int) -> int:
+        """Estimate how much more a stage will write on each node that receives its outputs."""
+        draft = self._draft
+        if stage >= len(draft.stages):
+            return 0
+        stage_state = draft.stages[stage]
+        copies = replicas if draft.is_final(stage) else 1
+        needed = estimate_remaining_bytes(draft, stage, replicas)
+        if not stage_state.done:  # Assume that the stage writes as much as it reads.
+            needed = draft.totals(stage - 1).bytes_out * copies
+        unfinished = len(stage_state.tasks) - stage_state.done
+        return needed // max(1, min(nodes, unfinished * copies))

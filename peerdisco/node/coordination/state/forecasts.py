@@ -2,7 +2,7 @@
 
 Forecasts extrapolate from a stage's finished tasks. Those may not be typical, so a forecast is only
 a warning. Each is issued once, and a new coordinator finds the earlier ones in the job's history.
-`scheduling/core.py` uses this module, which is pure.
+The coordinator uses this module, which is pure.
 """
 
 from __future__ import annotations
@@ -45,18 +45,20 @@ class SizeConfig:
     disk_bytes_min: int = 16 << 20
 
 
-def expected(state: JobState, stage: int) -> tuple[int, int]:
+def estimate_total_output(state: JobState, stage: int) -> tuple[int, int]:
     """Estimate the total bytes and records that a stage will have written when it is done."""
-    known, totals = state.stages[stage], state.totals(stage)
-    scale = len(known.tasks) / totals.tasks if totals.tasks >= TASKS_MIN else 1
+    totals = state.totals(stage)
+    scale = len(state.stages[stage].tasks) / totals.tasks if totals.tasks >= TASKS_MIN else 1
     return int(totals.bytes_out * scale), int(totals.records_out * scale)
 
 
-def bytes_to_come(state: JobState, stage: int, replicas: int) -> int:
+def estimate_remaining_bytes(state: JobState, stage: int, replicas: int) -> int:
     """Estimate the disk space that a stage's unfinished tasks will need, including replicas."""
-    known, totals = state.stages[stage], state.totals(stage)
-    each = totals.bytes_out // max(1, totals.tasks)
-    return each * (len(known.tasks) - known.done) * (replicas if state.is_final(stage) else 1)
+    totals = state.totals(stage)
+    bytes_per_task = totals.bytes_out // max(1, totals.tasks)
+    unfinished = len(state.stages[stage].tasks) - state.stages[stage].done
+    copies = replicas if state.is_final(stage) else 1
+    return bytes_per_task * unfinished * copies
 
 
 class Forecasts:
@@ -68,101 +70,120 @@ class Forecasts:
     def __init__(self, draft: JobState, config: SizeConfig) -> None:
         self._draft = draft
         self._config = config
-        given = (text.removeprefix(FORECAST) for text in forecasts_in(draft.history.warnings))
-        self._subjects = dict.fromkeys(text.partition(":")[0] for text in given)
-        self._keys = Counter[str]()
-        self._stage = self._sampled = 0
-        """The stage whose keys are being counted, and the number of records it has written."""
+        issued = (text.removeprefix(FORECAST) for text in forecasts_in(draft.history.warnings))
+        self._issued_subjects = dict.fromkeys(map(_get_subject, issued))
+        self._stage = 0
+        """The stage whose keys are being counted."""
+        self._key_counts = Counter[str]()
+        self._sampled_records = 0
 
-    def task_finished(self, stage: int, outcome: Finished) -> list[str]:
+    def on_task_finished(self, stage: int, outcome: Finished) -> list[str]:
         """Update the statistics with a finished task, and return any new warnings."""
         if stage > self._stage and outcome.heavy_keys:
-            self._stage, self._keys = stage, Counter()
-            self._sampled = self._draft.totals(stage).records_out - outcome.records_out
+            self._stage = stage
+            self._key_counts = Counter()
+            self._sampled_records = self._draft.totals(stage).records_out - outcome.records_out
         if stage != self._stage:
             return []
-        self._sampled += outcome.records_out
-        self._keys.update(dict(outcome.heavy_keys))
-        if len(self._keys) > 2 * KEYS_COUNTED_MAX:
-            self._keys = Counter(dict(self._keys.most_common(KEYS_COUNTED_MAX)))
-        size, records = expected(self._draft, stage)
-        if not self._is_too_much(size, records):
+        self._sampled_records += outcome.records_out
+        self._key_counts.update(dict(outcome.heavy_keys))
+        if len(self._key_counts) > 2 * KEYS_COUNTED_MAX:
+            self._key_counts = Counter(dict(self._key_counts.most_common(KEYS_COUNTED_MAX)))
+        size, records = estimate_total_output(self._draft, stage)
+        if not self._is_too_large(size, records):
             return []
-        return self._new((*self._single_reduce(size, records), *self._heavy_keys(size, records)))
+        warnings = (*self._check_single_reduce(size, records), *self._check_skew(size, records))
+        return self._filter_new(warnings)
 
-    def disks(self, usable_bytes: int, replicas: int) -> list[str]:
+    def check_disk_space(self, usable_bytes: int, replicas: int) -> list[str]:
         """Return new warnings for stages whose remaining output exceeds the nodes' free space."""
-        stages = range(len(self._draft.stages))
-        return self._new(
-            text for one in stages for text in self._disks(one, usable_bytes, replicas)
+        return self._filter_new(
+            warning
+            for stage in range(len(self._draft.stages))
+            for warning in self._check_stage_fits(stage, usable_bytes, replicas)
         )
 
-    def _disks(self, stage: int, usable_bytes: int, replicas: int) -> Iterator[str]:
-        draft, known = self._draft, self._draft.stages[stage]
-        needed = bytes_to_come(draft, stage, replicas)
+    def _check_stage_fits(self, stage: int, usable_bytes: int, replicas: int) -> Iterator[str]:
+        draft = self._draft
+        needed = estimate_remaining_bytes(draft, stage, replicas)
         # Normally, wait for several tasks, because one may be untypical. Warn earlier if the disks
         # would be full by then.
-        is_known = (
-            known.done >= TASKS_MIN or TASKS_MIN * draft.totals(stage).bytes_out > usable_bytes
-        )
-        if not is_known or needed <= usable_bytes or needed < self._config.disk_bytes_min:
+        is_urgent = TASKS_MIN * draft.totals(stage).bytes_out > usable_bytes
+        if draft.stages[stage].done < TASKS_MIN and not is_urgent:
+            return
+        if needed <= usable_bytes or needed < self._config.disk_bytes_min:
             return
         copies = f" with {replicas} replicas" if draft.is_final(stage) and replicas > 1 else ""
         yield (
             f"the outputs of {draft.stage_name(stage)} may not fit the disks: "
-            f"{self._basis(stage)}, the others will write about {format_size(needed)}{copies}, "
-            f"and the nodes have room for {format_size(usable_bytes)}. Purge old jobs, delete tags "
-            "or add nodes; or stop this job and let it write less"
+            f"{self._describe_sample(stage)}, the others will write about "
+            f"{format_size(needed)}{copies}, and the nodes have room for "
+            f"{format_size(usable_bytes)}. Purge old jobs, delete tags or add nodes; or stop this "
+            "job and let it write less"
         )
 
-    def _single_reduce(self, size: int, records: int) -> Iterator[str]:
+    def _check_single_reduce(self, size: int, records: int) -> Iterator[str]:
         spec = self._draft.spec
         if spec is None or spec.worker:
             return
-        if [one.name for one in spec.stages if one.name != COMMIT] != ["map", "reduce"]:
+        if [stage.name for stage in spec.stages if stage.name != COMMIT] != ["map", "reduce"]:
             return
         if spec.stages[1].grouping is Grouping.GROUP_ALL:
             yield (
-                f"the only reduce task will get too much: {self._basis(0)}, about "
-                f"{_count(records)} records, stored in {format_size(size)}. It uses one core, and "
-                'may run out of memory. Run the job with partitions="auto", unless its reduce must '
-                "see all keys"
+                f"the only reduce task will get too much: {self._describe_sample(0)}, about "
+                f"{_format_count(records)} records, stored in {format_size(size)}. It uses one "
+                'core, and may run out of memory. Run the job with partitions="auto", unless its '
+                "reduce must see all keys"
             )
 
-    def _heavy_keys(self, size: int, records: int) -> Iterator[str]:
-        if any(one.divides for one in self._draft.steps[self._stage + 1 : self._stage + 2]):
+    def _check_skew(self, size: int, records: int) -> Iterator[str]:
+        stage_specs = self._draft.stage_specs
+        next_stage = self._stage + 1
+        # A stage with `divides` splits a heavy key among several tasks by itself.
+        if next_stage < len(stage_specs) and stage_specs[next_stage].divides:
             return
-        if self._sampled < max(1, min(SAMPLED_RECORDS_MIN, records // 10)):
+        if self._sampled_records < max(1, min(SAMPLED_RECORDS_MIN, records // 10)):
             return
-        common = self._keys.most_common(KEYS_NAMED_MAX)
-        shares = [(key, min(1.0, count / self._sampled)) for key, count in common]
-        heavy = [(key, share) for key, share in shares if share >= KEY_SHARE_MIN]
-        if heavy and self._is_too_much(size * heavy[0][1], records * heavy[0][1]):
-            named = (f"{key} ({_count(records * share)}, {share:.0%})" for key, share in heavy)
+        most_common = self._key_counts.most_common(KEYS_NAMED_MAX)
+        fractions = [(key, min(1.0, count / self._sampled_records)) for key, count in most_common]
+        heavy = [(key, fraction) for key, fraction in fractions if fraction >= KEY_SHARE_MIN]
+        if not heavy:
+            return
+        _, top_fraction = heavy[0]
+        if self._is_too_large(size * top_fraction, records * top_fraction):
+            keys = ", ".join(
+                f"{key} ({_format_count(records * fraction)}, {fraction:.0%})"
+                for key, fraction in heavy
+            )
             yield (
-                f"the keys are skewed: {self._basis(self._stage)}, the heaviest and their records "
-                f"are {', '.join(named)}. All records of a key go to one reduce task, with any "
+                f"the keys are skewed: {self._describe_sample(self._stage)}, the heaviest and "
+                f"their records are {keys}. All records of a key go to one reduce task, with any "
                 "partitions. If that is too much for it, aggregate them in the map or with a "
                 "combiner, leave the key out, or split it into several"
             )
 
-    def _is_too_much(self, size: float, records: float) -> bool:
+    def _is_too_large(self, size: float, records: float) -> bool:
         return size > self._config.task_bytes or records > self._config.task_records
 
-    def _basis(self, stage: int) -> str:
-        known = self._draft.stages[stage]
-        return (
-            f"judging by {known.done} of {len(known.tasks)} {self._draft.stage_name(stage)} tasks"
-        )
+    def _describe_sample(self, number: int) -> str:
+        stage = self._draft.stages[number]
+        name = self._draft.stage_name(number)
+        return f"judging by {stage.done} of {len(stage.tasks)} {name} tasks"
 
-    def _new(self, warnings: Iterable[str]) -> list[str]:
-        new = [text for text in warnings if text.partition(":")[0] not in self._subjects]
-        self._subjects.update((text.partition(":")[0], None) for text in new)
+    def _filter_new(self, warnings: Iterable[str]) -> list[str]:
+        """Return the warnings whose subjects are new, and remember those subjects."""
+        new = [text for text in warnings if _get_subject(text) not in self._issued_subjects]
+        self._issued_subjects.update(dict.fromkeys(map(_get_subject, new)))
         return new
 
 
-def _count(records: float) -> str:
+def _get_subject(warning: str) -> str:
+    return warning.partition(":")[0]
+
+
+def _format_count(count: float) -> str:
     for unit, name in ((1e9, "billion"), (1e6, "million")):
-        if records >= unit:
-            return f"{records / unit:,.{0 if records >= 10 * unit else 1}f} {name}"
-    return f"{records:,.0f}"
+        if count >= unit:
+            decimals = 0 if count >= 10 * unit else 1
+            return f"{count / unit:,.{decimals}f} {name}"
+    return f"{count:,.0f}"

@@ -43,37 +43,48 @@ class NodeFaults:
     """
 
     def __init__(self) -> None:
-        self._by_node = Counter[str]()
-        self._first_at = self._last_at = 0.0
-        self._last: TaskError | None = None
+        self._failures_by_node = Counter[str]()
+        self._first_at = 0.0
+        self._last_at = 0.0
+        self._last_error: TaskError | None = None
         self.stage = 0
 
-    def note(self, node: str, outcome: Outcome, now: float, stage: int = 0) -> None:
-        if outcome == RETURNED:
+    def on_attempt_ended(self, node: str, outcome: Outcome, now: float, stage: int = 0) -> None:
+        """Extend the run of node faults, or end it if the attempt had any other outcome."""
+        if outcome == RETURNED:  # The attempt never started.
             return
         self.stage = stage
         if not isinstance(outcome, Failed) or not is_fault_of_node(outcome.error):
-            self._by_node.clear()
-            self._last = None
+            self._failures_by_node.clear()
+            self._last_error = None
             return
-        if self._last is None:
+        if self._last_error is None:
             self._first_at = now
-        self._by_node[node] += 1
-        self._last, self._last_at = outcome.error, now
+        self._failures_by_node[node] += 1
+        self._last_error = outcome.error
+        self._last_at = now
 
-    def verdict(self, able: Collection[str], now: float, limit_s: float) -> TaskError | None:
-        """Return the job's error if all `able` nodes have been failing for `limit_s`, or None."""
-        lasted_s, failed = self._last_at - self._first_at, self._by_node
-        if self._last is None or self._last_at < now or lasted_s < limit_s:
+    def find_error(self, nodes: Collection[str], now: float, limit_s: float) -> TaskError | None:
+        """Return the job's error if all `nodes` have been failing for `limit_s`, or else None.
+
+        An error is only returned if the latest failure was reported at the time `now`.
+        """
+        lasted_s = self._last_at - self._first_at
+        if self._last_error is None or self._last_at < now or lasted_s < limit_s:
             return None
-        if not able or failed.total() < FAULTS_MIN or any(node not in failed for node in able):
+        failures = self._failures_by_node
+        if (
+            not nodes
+            or failures.total() < FAULTS_MIN
+            or any(node not in failures for node in nodes)
+        ):
             return None
-        nodes = "its only node" if len(able) == 1 else f"all of its {len(able)} nodes"
+        where = "its only node" if len(nodes) == 1 else f"all of its {len(nodes)} nodes"
         message = (
-            f"no node can run this job: for {lasted_s:.0f} s each attempt has failed, on {nodes}. "
-            f"The last error: {self._last.message}"
+            f"no node can run this job: for {lasted_s:.0f} s each attempt has failed, on {where}. "
+            f"The last error: {self._last_error.message}"
         )
-        return msgspec.structs.replace(self._last, message=message)
+        return msgspec.structs.replace(self._last_error, message=message)
 
 
 def is_fault_of_node(error: TaskError) -> bool:
@@ -81,7 +92,7 @@ def is_fault_of_node(error: TaskError) -> bool:
     return error.kind is ErrorKind.NODE and not (error.is_transient or error.out_of_memory)
 
 
-def may_fail_all(outcome: Outcome) -> bool:
+def can_affect_all_tasks(outcome: Outcome) -> bool:
     """Return True if a failure may affect all tasks, so that one task should be retried first.
 
     This excludes node faults, which `NodeFaults` handles, and errors in user code, which may go
@@ -98,8 +109,8 @@ def is_permanent(task: JobTask, error: TaskError, spec: JobSpec, wire: int) -> b
     if error.kind is ErrorKind.NODE:
         return count >= NODE_FAILURES_MAX
     if not supports(wire, Feature.RETRIES):  # In older jobs, a repeated error is permanent.
-        is_known = error.kind is ErrorKind.USER and error.message in task.user_errors
-        return is_known or count >= spec.attempts_max
+        is_repeated = error.kind is ErrorKind.USER and error.message in task.user_errors
+        return is_repeated or count >= spec.attempts_max
     if error.kind is ErrorKind.USER and not error.is_transient:
         return True
     retries = RETRIES if spec.options.retries is None else spec.options.retries
@@ -107,58 +118,61 @@ def is_permanent(task: JobTask, error: TaskError, spec: JobSpec, wire: int) -> b
     return sum(task.failures.values()) - task.failures.get(ErrorKind.NODE, 0) > retries
 
 
-def is_unloadable_everywhere(task: JobTask, error: TaskError, able: Collection[str]) -> bool:
+def is_unloadable_everywhere(task: JobTask, error: TaskError, nodes: Collection[str]) -> bool:
     """Return True if no node can load a task's functions, so that more retries are futile."""
     if not error.is_unloadable or task.done or task.failures.get(error.kind, 0) <= RETRIES:
         return False
-    return all(node in task.failed_on for node in able)
+    return all(node in task.failed_on for node in nodes)
 
 
-def lacks_too_many(failed: int, inputs: int, allowed: float, last: TaskError) -> TaskError | None:
+def explain_failed_inputs(
+    failed: int, inputs: int, allowed: float, last_error: TaskError
+) -> TaskError | None:
     """Return the job's error if the fraction of failed inputs exceeds `allowed`, or else None."""
     # Divide instead of multiplying, because 0.29 * 100 is less than 29 in floating point.
     if failed / inputs <= allowed:
         return None
     message = (
         f"{failed} of {inputs} inputs failed, and max_failed_inputs is {allowed:g}. "
-        f"The last error: {last.message}"
+        f"The last error: {last_error.message}"
     )
-    return msgspec.structs.replace(last, message=message)
+    return msgspec.structs.replace(last_error, message=message)
 
 
-def out_of_memory(
-    name: str, task: JobTask, error: TaskError, nodes: int, allowed: int
+def explain_out_of_memory(
+    task_name: str, task: JobTask, error: TaskError, nodes: int, limit_bytes: int
 ) -> TaskError | None:
     """Return the error for a task that has run out of memory on enough of the cluster's nodes.
 
-    Returns None while it is worth trying again, since another node may have more memory. `allowed`
-    is the job's own memory limit in bytes, or 0.
+    Returns None while it is worth trying again, since another node may have more memory. `nodes` is
+    the number of nodes that can run the task, and `limit_bytes` the job's own memory limit, or 0.
     """
-    times, tried = len(task.out_of_memory), len(dict(task.out_of_memory))
-    is_tried = tried >= min(MEMORY_FAILURES, nodes) or times >= NODE_FAILURES_MAX
-    if times < MEMORY_FAILURES or not is_tried:
+    times = len(task.out_of_memory)
+    nodes_tried = len({node for node, _ in task.out_of_memory})
+    has_tried_enough = nodes_tried >= min(MEMORY_FAILURES, nodes) or times >= NODE_FAILURES_MAX
+    if times < MEMORY_FAILURES or not has_tried_enough:
         return None
-    counted = Counter(node for _, node in task.out_of_memory)
-    places = ", ".join(f"{node} ({n} times)" if n > 1 else node for node, n in counted.items())
-    limit = f" (memory={allowed >> 20}M)" if allowed else ""
+    counts = Counter(name for _, name in task.out_of_memory)
+    where = ", ".join(
+        f"{name} ({count} times)" if count > 1 else name for name, count in counts.items()
+    )
     if error.reserve_bytes:
         message = (
-            f"{name} fits on no node, even alone: it ran out of memory {times} times, on {places}. "
-            f"The last time, {error.message}. Use smaller inputs (split files with `ddfs chunk`), "
-            "more partitions, or functions that hold less in memory; or add a larger node"
+            f"{task_name} fits on no node, even alone: it ran out of memory {times} times, on "
+            f"{where}. The last time, {error.message}. Use smaller inputs (split files with `ddfs "
+            "chunk`), more partitions, or functions that hold less in memory; or add a larger node"
         )
-        return msgspec.structs.replace(error, message=message)
-    return msgspec.structs.replace(
-        error,
-        message=(
-            f"{name} ran out of memory{limit} {times} times, on {places}. Use smaller inputs "
+    else:
+        limit = f" (memory={limit_bytes >> 20}M)" if limit_bytes else ""
+        message = (
+            f"{task_name} ran out of memory{limit} {times} times, on {where}. Use smaller inputs "
             "(split files with `ddfs chunk`), more partitions, or functions that hold less in "
             "memory; or run fewer tasks per node (--slots), or add memory"
-        ),
-    )
+        )
+    return msgspec.structs.replace(error, message=message)
 
 
-def on_newer_release() -> TaskError:
+def make_newer_release_error() -> TaskError:
     """Return the error for a restarted job that a node of an older release has taken over."""
     return TaskError(
         ErrorKind.NODE,

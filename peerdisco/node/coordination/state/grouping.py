@@ -15,7 +15,7 @@ import msgspec
 from msgspec.structs import replace
 
 from peerdisco.messages import WHOLE, FileGroups, Grouping, Input, StageSpec
-from peerdisco.node.coordination.state.partitions import label_ranges
+from peerdisco.node.coordination.state.partitions import plan_label_ranges
 from peerdisco.node.coordination.state.tasks import BY_NODE, JobTask, StageState
 from peerdisco.spec.file_groups import group_files
 
@@ -55,11 +55,11 @@ class InputGroup:
     share: tuple[int, int] = WHOLE
     scanned_count: int = 1
 
-    def task(self) -> JobTask:
+    def make_task(self) -> JobTask:
         return JobTask(
-            self.label,
-            self.node,
-            self.sources,
+            label=self.label,
+            node=self.node,
+            sources=self.sources,
             last_label=self.last_label,
             scanned=self.scanned,
             share=self.share,
@@ -106,44 +106,47 @@ def group_inputs(
     return [InputGroup(0, "", tuple((number, 0) for number in numbers)) for numbers in ranges]
 
 
-def group_bundles(step: StageSpec, before: StageState, *, auto: bool) -> list[InputGroup]:
+def group_bundles(spec: StageSpec, previous: StageState, *, auto: bool) -> list[InputGroup]:
     """Return the input groups of a stage that reads bundles. `auto` merges adjacent labels."""
-    if step.grouping is Grouping.GROUP_ALL:
-        return group_all((), predecessors=sum(not task.is_void for task in before.tasks))
+    if spec.grouping is Grouping.GROUP_ALL:
+        return group_all((), predecessors=sum(not task.is_void for task in previous.tasks))
     if auto:
-        ranges = label_ranges(before.sums, len(before.tasks), step)
-        return [InputGroup(first, "", (), last, share=share) for first, last, share in ranges]
-    return [InputGroup(label, "", ()) for label in before.sums.labels]
+        ranges = plan_label_ranges(previous.sums, len(previous.tasks), spec)
+        return [
+            InputGroup(label=first, node="", sources=(), last_label=last, share=share)
+            for first, last, share in ranges
+        ]
+    return [InputGroup(label=label, node="", sources=()) for label in previous.sums.labels]
 
 
-def grow(
+def add_to_tasks(
     grouping: Grouping,
     parts: Sequence[TaskOutput],
     tasks: list[JobTask],
-    known: dict[tuple[int, str], int],
+    tasks_by_group: dict[tuple[int, str], int],
 ) -> list[int]:
     """Group the parts of one more producer into the tasks of a concurrent stage.
 
     Args:
         grouping: The stage's grouping.
         parts: All outputs of the producer.
-        tasks: The stage's tasks; new ones are appended.
-        known: The numbers of the tasks by label and node; it is updated.
+        tasks: The stage's tasks. New tasks are appended to this list.
+        tasks_by_group: The task numbers by (label, node). New tasks are added to this index.
 
     Returns: The numbers of the tasks that are new or have changed.
     """
     changed = []
-    for found in group(grouping, parts, predecessors=1):
-        place, number = (found.label, found.node), len(tasks)
+    for input_group in group(grouping, parts, predecessors=1):
+        number = len(tasks)
         if grouping is not Grouping.SPLIT:
-            number = known.setdefault(place, number)
+            number = tasks_by_group.setdefault((input_group.label, input_group.node), number)
         if number == len(tasks):
-            tasks.append(JobTask(*place, found.sources))
+            tasks.append(input_group.make_task())
         elif grouping in BY_NODE:
-            sources = (*tasks[number].sources, *found.sources)
+            sources = (*tasks[number].sources, *input_group.sources)
             tasks[number] = replace(tasks[number], sources=sources)
         else:
-            continue
+            continue  # The task reads from all producers, so it needs no list of sources.
         changed.append(number)
     return changed
 

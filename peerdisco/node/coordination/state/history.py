@@ -31,7 +31,7 @@ WARNINGS_MAX = 100
 CALL_WARNINGS_MAX = 50
 """The maximum number of warnings from user calls, so that they cannot crowd out other warnings."""
 MORE_CALL_WARNINGS = f"{CALL_WARNING}too many different warnings; the others are omitted"
-LINE = re.compile(r"\bline \d+")
+LINE_NUMBER = re.compile(r"\bline \d+")
 MORE_WARNINGS = "WARNING: too many different warnings; the others are omitted"
 FORECAST = "WARNING: forecast: "
 """The prefix of the warnings from `forecasts.py`, which a waiting client shows immediately."""
@@ -65,36 +65,40 @@ class JobHistory:
     builds: dict[str, tuple[float, float]] = field(default_factory=dict)
     heavy_keys: dict[int, Counters] = field(default_factory=dict)
 
-    def muted(self) -> JobHistory:
+    def copy_muted(self) -> JobHistory:
         """Return a copy that ignores new events."""
-        kinds = [*self.events], [*self.printed], [*self.warnings]
-        orders, errors = {**self.column_orders}, self.errors
         return JobHistory(
-            *kinds,
-            self.events_total,
+            events=list(self.events),
+            printed=list(self.printed),
+            warnings=list(self.warnings),
+            events_total=self.events_total,
             is_muted=True,
-            column_orders=orders,
-            errors=errors,
-            builds={**self.builds},
-            heavy_keys={**self.heavy_keys},
+            column_orders=dict(self.column_orders),
+            errors=self.errors,
+            builds=dict(self.builds),
+            heavy_keys=dict(self.heavy_keys),
         )
 
-    def merged(self) -> tuple[Event, ...]:
+    def list_all(self) -> tuple[Event, ...]:
+        """Return the events, printed lines and warnings together, in the order of their numbers."""
         return tuple(merge(self.events, self.printed, self.warnings, key=attrgetter("number")))
 
     def add_event(self, at: float, node: str, message: str, *values: object) -> None:
         """Record an event. If `values` are given, `message` is a %-format string for them."""
         if not self.is_muted:
-            self._keep(self.events, at, node, message % values if values else message, EVENTS_MAX)
+            text = message % values if values else message
+            self._append(self.events, at, node, text, EVENTS_MAX)
 
     def add_printed(self, at: float, task: str, lines: Iterable[str], node: str) -> None:
         """Record lines that a task has printed, formatted as in Disco."""
-        for line in () if self.is_muted else lines:
-            self._keep(self.printed, at, node, f"MSG: [{task}] {line}", PRINTED_MAX)
+        if not self.is_muted:
+            for line in lines:
+                self._append(self.printed, at, node, f"MSG: [{task}] {line}", PRINTED_MAX)
 
     def add_errors(self, at: float, node: str, stage: str, groups: Iterable[ErrorGroup]) -> None:
-        for group in () if self.is_muted else groups:
-            self.errors = with_group(self.errors, placed(group, stage, node, at))
+        if not self.is_muted:
+            for group in groups:
+                self.errors = with_group(self.errors, placed(group, stage, node, at))
 
     def withdraw_event(self) -> None:
         """Remove the last event, which no client has seen."""
@@ -110,33 +114,35 @@ class JobHistory:
         """Record warnings. Duplicates are dropped, even if they name a different line number."""
         if self.is_muted or not warnings:
             return
-        known = {LINE.sub("", event.message) for event in self.warnings}
+        seen = {_strip_line_numbers(event.message) for event in self.warnings}
         for warning in warnings:
             message = f"WARNING: {warning}"
-            if message.startswith(CALL_WARNING) and LINE.sub("", message) not in known:
-                is_over = sum(one.startswith(CALL_WARNING) for one in known) >= CALL_WARNINGS_MAX
-                message = MORE_CALL_WARNINGS if is_over else message
-            if len(self.warnings) > WARNINGS_MAX or LINE.sub("", message) in known:
+            if message.startswith(CALL_WARNING) and _strip_line_numbers(message) not in seen:
+                call_warnings = sum(text.startswith(CALL_WARNING) for text in seen)
+                if call_warnings >= CALL_WARNINGS_MAX:
+                    message = MORE_CALL_WARNINGS
+            if len(self.warnings) > WARNINGS_MAX or _strip_line_numbers(message) in seen:
                 continue
-            known.add(LINE.sub("", message))
-            is_full = len(self.warnings) == WARNINGS_MAX
-            origin, text = ("", MORE_WARNINGS) if is_full else (node, message)
-            self._keep(self.warnings, at, origin, text, WARNINGS_MAX + 1)
+            seen.add(_strip_line_numbers(message))
+            if len(self.warnings) == WARNINGS_MAX:
+                self._append_warning(at, "", MORE_WARNINGS)
+            else:
+                self._append_warning(at, node, message)
 
     def add_forecast(self, at: float, text: str) -> None:
         """Record a forecast. Forecasts are rare, so this works even if the warnings are full."""
         if not self.is_muted:
-            self._keep(self.warnings, at, "", FORECAST + text, WARNINGS_MAX + 1)
+            self._append_warning(at, "", FORECAST + text)
 
     def add_check(self, event: NodeChecked) -> None:
         """Record the result of a node's check. A warning is kept even if the warnings are full."""
         if not event.is_warning:
             self.add_event(event.at, event.node, event.text)
-            self._note_build(event)
+            self._record_build(event)
         elif not self.is_muted:
-            self._keep(self.warnings, event.at, "", f"WARNING: {event.text}", WARNINGS_MAX + 1)
+            self._append_warning(event.at, "", f"WARNING: {event.text}")
 
-    def _note_build(self, event: NodeChecked) -> None:
+    def _record_build(self, event: NodeChecked) -> None:
         since, until = self.builds.get(event.node, (event.at, 0.0))
         if self.is_muted or until:
             return
@@ -156,29 +162,40 @@ class JobHistory:
         if not self.is_muted:
             self.warn(at, order_warnings(self.column_orders, orders), node)
 
-    def _keep(self, kind: list[Event], at: float, node: str, message: str, most: int) -> None:
+    def _append_warning(self, at: float, node: str, message: str) -> None:
+        # The list has one extra place for MORE_WARNINGS.
+        self._append(self.warnings, at, node, message, WARNINGS_MAX + 1)
+
+    def _append(self, events: list[Event], at: float, node: str, message: str, limit: int) -> None:
+        """Append an event with the next number, and drop the oldest event beyond `limit`."""
         self.events_total += 1
-        kind.append(Event(at, node, message, self.events_total))
-        if len(kind) > most:
-            del kind[0]
+        events.append(Event(at=at, node=node, message=message, number=self.events_total))
+        if len(events) > limit:
+            del events[0]
+
+
+def _strip_line_numbers(message: str) -> str:
+    return LINE_NUMBER.sub("", message)
 
 
 def urgent_in(events: Sequence[Event], *, is_active: bool) -> tuple[str, ...]:
     """Return the warnings among `events` that clients always show."""
-    texts = [one.message for one in events]
-    beginnings = (*VERSIONS_WARNINGS, *ALWAYS_SHOWN, f"WARNING: {SERVER_WARNING}")
-    doubts = [text for text in texts if text.startswith(beginnings)]
-    left = [text for text in texts if text.startswith(f"WARNING: {FILES_LEFT}")]
-    starved = [job for text in texts if is_active and NO_SLOT in text for job in _starved_in(text)]
-    waits = [
-        f"WARNING: a task has waited for job {job}, which {NO_SLOT}. If that lasts, "
-        f"`peerdisco job events {job}` says why"
-        for job in starved[-1:]
-    ]
-    return (*doubts, *left[:1], *waits)
+    messages = [event.message for event in events]
+    prefixes = (*VERSIONS_WARNINGS, *ALWAYS_SHOWN, f"WARNING: {SERVER_WARNING}")
+    urgent = [message for message in messages if message.startswith(prefixes)]
+    files_left = [message for message in messages if message.startswith(f"WARNING: {FILES_LEFT}")]
+    urgent += files_left[:1]
+    if is_active:
+        starved = [job for text in messages if NO_SLOT in text for job in _find_starved_jobs(text)]
+        if starved:
+            urgent.append(
+                f"WARNING: a task has waited for job {starved[-1]}, which {NO_SLOT}. If that "
+                f"lasts, `peerdisco job events {starved[-1]}` says why"
+            )
+    return tuple(urgent)
 
 
-def _starved_in(text: str) -> list[str]:
+def _find_starved_jobs(text: str) -> list[str]:
     """Return the names of the jobs that, according to a warning in `text`, cannot get a slot."""
     return re.findall(rf"job (\S+)(?:: WARNING: the job|, which) {NO_SLOT}", text)
 
@@ -188,21 +205,26 @@ def preparing_in(job: JobStatus) -> str:
 
     Otherwise, return an empty string.
     """
-    last: dict[str, str] = {}
-    for event in () if job.running or job.ended else reversed(job.events):
-        last.setdefault(event.node, event.message)
-    return next((text for text in last.values() if text.startswith(PREPARING)), "")
+    if job.running or job.ended:
+        return ""
+    latest_by_node: dict[str, str] = {}
+    for event in reversed(job.events):
+        latest_by_node.setdefault(event.node, event.message)
+    return next((text for text in latest_by_node.values() if text.startswith(PREPARING)), "")
 
 
 def forecasts_in(events: Iterable[Event]) -> tuple[str, ...]:
     """Return the messages of the forecasts among `events`."""
-    return tuple(one.message for one in events if not one.node and one.message.startswith(FORECAST))
+    return tuple(
+        event.message for event in events if not event.node and event.message.startswith(FORECAST)
+    )
 
 
 def numbered(status: JobStatus) -> list[tuple[int, Event]]:
     """Return (number, event) for each event, inferring numbers that the first release omitted."""
-    following, found = status.events_total + 1, []
+    pairs = []
+    number = status.events_total + 1
     for event in reversed(status.events):
-        following = event.number or following - 1
-        found.append((following, event))
-    return found[::-1]
+        number = event.number or number - 1
+        pairs.append((number, event))
+    return pairs[::-1]

@@ -61,5 +61,7 @@ class InputList(Sequence[Input]):
         piece = bisect_right(self._starts, index) - 1
         inputs = self._decoded.get(piece)
         if inputs is None:
-            inputs = self._decoded[piece] = decode(self.pieces[piece][0], tuple[Input, ...])
+            data, _ = self.pieces[piece]
+            inputs = decode(data, tuple[Input, ...])
+            self._decoded[piece] = inputs
         return inputs[index - self._starts[piece]]

@@ -74,7 +74,7 @@ class OutputAddress(NamedTuple):
     file: int = 0
 
 
-def ended_by(error: TaskError | None) -> str:
+def explain_end(error: TaskError | None) -> str:
     """Return the explanation for readers of why an ended job does not recompute its outputs."""
     return f"it has failed: {error.message}" if error else "it has ended"
 
@@ -82,22 +82,25 @@ def ended_by(error: TaskError | None) -> str:
 def addresses_of(job: str, stage: int, outputs: Iterable[KeptOutput]) -> Iterator[OutputAddress]:
     """Yield the address of each output. Without digests, the files of a label share one address."""
     files = Counter[tuple[int, int]]()
-    for one in outputs:
-        place = one.task, one.output.label
-        yield OutputAddress(job, stage, *place, one.digest, files[place])
-        files[place] += bool(one.digest)
+    for kept in outputs:
+        label = kept.output.label
+        file = files[kept.task, label]
+        yield OutputAddress(job, stage, kept.task, label, digest=kept.digest, file=file)
+        if kept.digest:
+            files[kept.task, label] += 1
 
 
 def output_urls(job: str, stage: int, outputs: tuple[KeptOutput, ...]) -> Iterator[str]:
     """Return the `job://` URL of each of a stage's outputs."""
-    return map(output_url, (one.node for one in outputs), addresses_of(job, stage, outputs))
+    return map(output_url, (kept.node for kept in outputs), addresses_of(job, stage, outputs))
 
 
 def output_url(node: str, address: OutputAddress) -> str:
     """Return the `job://` URL of an output that `node` currently holds."""
     job, stage, task, label, digest, file = address
-    version = f"{digest}.{file}@" if file else f"{digest}@" if digest else ""
-    return f"{JOB}{version}{node}/{job}/{stage}/{task}/{label}"
+    version = f"{digest}.{file}" if file else digest
+    authority = f"{version}@{node}" if version else node
+    return f"{JOB}{authority}/{job}/{stage}/{task}/{label}"
 
 
 def output_address(url: str) -> OutputAddress:
@@ -105,8 +108,8 @@ def output_address(url: str) -> OutputAddress:
     parts = url.removeprefix(JOB).split("/")
     if not url.startswith(JOB) or len(parts) != 5:
         raise ValueError(f"{url} does not name an output of a job")
-    place, job, stage, task, label = parts
-    digest, _, file = place.rpartition("@")[0].partition(".")
+    authority, job, stage, task, label = parts
+    digest, _, file = authority.rpartition("@")[0].partition(".")
     return OutputAddress(job, int(stage), int(task), int(label), digest, int(file or 0))
 
 

@@ -639,7 +639,8 @@ class HeartbeatResponse(Message, frozen=True, array_like=True):
     """The coordinator's response to a heartbeat.
 
     Attributes:
-        assignments: New attempts. They are committed, unless the job runs ahead (`batching.py`).
+        assignments: New attempts. They are committed, unless the job runs ahead of its log
+            (`scheduling/commit_batcher.py`).
         unwanted: The node's attempts that it should stop, because they are no longer needed.
         over: True if the job has ended and the node can delete its data.
         keep: True if the reports and lines are not committed yet, so the node must send them again.

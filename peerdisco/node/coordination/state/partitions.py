@@ -19,8 +19,9 @@ from collections.abc import Iterator, Sequence
 from peerdisco.messages import StageSpec
 from peerdisco.spec.bundle_messages import Sums
 
-TASK_BYTES, TASK_RECORDS = 64 << 20, 4_000_000
-"""The target size of a task. A single label may exceed it."""
+TASK_BYTES = 64 << 20
+TASK_RECORDS = 4_000_000
+"""The target size of a task, in bytes and in records. A single label may exceed it."""
 SMALLEST_SHARE = 1 / 16
 """The lower bound for a task's target size, as a fraction of the normal target.
 
@@ -33,67 +34,88 @@ SHARES_MAX = 16
 """The maximum number of tasks for one label. It is limited because each reads the whole label."""
 
 
-def label_ranges(
-    sums: Sums, maps: int, step: StageSpec
+def plan_label_ranges(
+    sums: Sums, map_tasks: int, spec: StageSpec
 ) -> Iterator[tuple[int, int, tuple[int, int]]]:
-    """Yield (first label, last label, share) for each task of the stage `step`."""
-    weights = _weights(sums)
-    target = _target(weights, maps)
-    parts = list(_by_target(weights, target))
+    """Yield (first label, last label, share) for each task of the stage that `spec` describes."""
+    weights = _weigh_labels(sums)
+    target = max(SMALLEST_SHARE, min(1.0, sum(weights) / max(1, map_tasks)))
+    ranges = list(_split_by_target(weights, target))
     # An empty table still takes bytes, but a task with only empty tables would have nothing to do.
-    filled = [one if count else 0.0 for one, count in zip(weights, sums.records, strict=True)]
-    wanted = min(step.tasks_min, sum(map(bool, filled)))
-    if sum(any(filled[place] for place in part) for part in parts) < wanted:
-        parts = list(_evenly(filled, wanted))
-    if wanted:
-        target = min(target, sum(weights) / step.tasks_min)
-    for part in parts:
-        heaviest = max(weights[place] for place in part) / target
-        is_divided = step.divides and heaviest > HEAVY_FACTOR
-        shares = min(SHARES_MAX, math.ceil(heaviest)) if is_divided else 1
+    useful_weights = [
+        weight if records else 0.0 for weight, records in zip(weights, sums.records, strict=True)
+    ]
+    tasks_wanted = min(spec.tasks_min, sum(map(bool, useful_weights)))
+    useful_tasks = sum(any(useful_weights[index] for index in indexes) for indexes in ranges)
+    if useful_tasks < tasks_wanted:
+        ranges = list(_split_evenly(useful_weights, tasks_wanted))
+    if tasks_wanted:
+        target = min(target, sum(weights) / spec.tasks_min)
+    for indexes in ranges:
+        skew = max(weights[index] for index in indexes) / target
+        is_divided = spec.divides and skew > HEAVY_FACTOR
+        shares = min(SHARES_MAX, math.ceil(skew)) if is_divided else 1
         for share in range(shares):
-            yield sums.labels[part[0]], sums.labels[part[-1]], (share, shares)
+            yield sums.labels[indexes[0]], sums.labels[indexes[-1]], (share, shares)
 
 
-def _weights(sums: Sums) -> list[float]:
+def _weigh_labels(sums: Sums) -> list[float]:
+    """Return the size of each label, as a fraction of a task's normal target size."""
     return [
         max(size / TASK_BYTES, records / TASK_RECORDS)
         for size, records in zip(sums.sizes, sums.records, strict=True)
     ]
 
 
-def _target(weights: Sequence[float], maps: int) -> float:
-    return max(SMALLEST_SHARE, min(1.0, sum(weights) / max(1, maps)))
-
-
-def _by_target(weights: Sequence[float], target: float) -> Iterator[range]:
-    first, held = 0, 0.0
-    for position, weight in enumerate(weights):
+def _split_by_target(weights: Sequence[float], target: float) -> Iterator[range]:
+    """Split the indexes of `weights` into ranges that each weigh about `target`."""
+    first = 0
+    range_weight = 0.0
+    for index, weight in enumerate(weights):
         # Cut at the label that is nearest to the target.
-        if position > first and held + weight / 2 > target:
-            yield range(first, position)
-            first, held = position, 0.0
-        held += weight
+        if index > first and range_weight + weight / 2 > target:
+            yield range(first, index)
+            first = index
+            range_weight = 0.0
+        range_weight += weight
     if weights:
         yield range(first, len(weights))
 
 
-def _evenly(weights: Sequence[float], count: int) -> Iterator[range]:
-    """Split the positions into `count` ranges of similar, nonzero weight.
+def _split_evenly(weights: Sequence[float], count: int) -> Iterator[range]:
+    """Split the indexes of `weights` into `count` ranges of similar, nonzero weight.
 
     At least `count` of the weights must be nonzero.
     """
-    # A label that fills a task alone must not raise the target of the others.
-    rest, tasks = sum(weights), count
-    for weight in sorted(weights, reverse=True)[: count - 1]:
-        if weight > rest / tasks:
-            rest, tasks = rest - weight, tasks - 1
-    capped = [(place, min(one, rest / tasks)) for place, one in enumerate(weights) if one]
-    first, held, left = 0, 0.0, sum(weight for _, weight in capped)
-    for passed, (place, weight) in enumerate(capped):
-        is_due = held + weight / 2 > left / count or len(capped) - passed < count
-        if held and count > 1 and is_due:
-            yield range(first, place)
-            first, held, left, count = place, 0.0, left - held, count - 1
-        held += weight
+    cap = _compute_weight_cap(weights, count)
+    capped = [(index, min(weight, cap)) for index, weight in enumerate(weights) if weight]
+    first = 0
+    range_weight = 0.0
+    weight_left = sum(weight for _, weight in capped)
+    ranges_left = count
+    for labels_passed, (index, weight) in enumerate(capped):
+        is_full = range_weight + weight / 2 > weight_left / ranges_left
+        # Each remaining range needs at least one label.
+        is_forced = len(capped) - labels_passed < ranges_left
+        if range_weight and ranges_left > 1 and (is_full or is_forced):
+            yield range(first, index)
+            first = index
+            weight_left -= range_weight
+            range_weight = 0.0
+            ranges_left -= 1
+        range_weight += weight
     yield range(first, len(weights))
+
+
+def _compute_weight_cap(weights: Sequence[float], count: int) -> float:
+    """Return the mean weight of `count` ranges, leaving out the labels that fill a range alone.
+
+    Without this cap, one huge label would raise the target size of all other ranges.
+    """
+    weight_left = sum(weights)
+    ranges_left = count
+    for weight in sorted(weights, reverse=True)[: count - 1]:
+        if weight > weight_left / ranges_left:
+            weight_left -= weight
+            ranges_left -= 1
+    return weight_left / ranges_left

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 from peerdisco.node.coordination.state.state import JobState
 from peerdisco.node.coordination.state.tasks import StageState
+from peerdisco.spec.findings import Findings, joined
 
 
 def must_start_over(stage: StageState) -> bool:
@@ -19,13 +20,21 @@ def must_start_over(stage: StageState) -> bool:
     return stage.is_outdated and (stage.has_findings or bool(stage.findings))
 
 
-def stage_to_repeat(state: JobState) -> int | None:
+def find_stage_to_repeat(state: JobState) -> int | None:
     """Return the stage for which a `StageRepeated` event is due, or None."""
     for number, stage in enumerate(state.stages):
         if must_start_over(stage) and state.has_all_inputs(number):
             return number
-        is_over = stage.done == len(stage.tasks) and not (stage.is_growing or stage.is_outdated)
-        if stage.has_findings and is_over:
+        can_change = stage.is_growing or stage.is_outdated
+        if stage.has_findings and stage.done == len(stage.tasks) and not can_change:
             # Reopening regroups the stage, so wait while its inputs are being recomputed.
             return number if state.has_all_inputs(number) else None
     return None
+
+
+def collect_findings(state: JobState, stage: int) -> Findings:
+    """Return the schema updates of the stages up to and including `stage`.
+
+    Later stages are excluded, so that a task that runs again sees what it saw the first time.
+    """
+    return joined(earlier.findings for earlier in state.stages[: stage + 1])

@@ -61,69 +61,78 @@ class Revision:
     order: list[int] = field(default_factory=list)
 
 
-def revise(
-    step: StageSpec,
-    before: StageState,
+def plan_revision(
+    spec: StageSpec,
+    previous: StageState,
     stage: StageState,
     scans: Sequence[InputGroup],
     *,
     auto: bool,
 ) -> Revision:
-    """Return the changes that make `stage` read exactly the current outputs of `before`."""
-    assert before.complete
-    grouping = step.grouping
-    changed = {number for number, task in enumerate(before.tasks) if task.is_changed}
-    unmatched = {_key(grouping, task): number for number, task in enumerate(stage.tasks)}
+    """Return the changes that make `stage` read exactly the current outputs of `previous`.
+
+    `scans` contains the input groups of the stage's scan tasks. `auto` merges adjacent labels.
+    """
+    assert previous.complete
+    grouping = spec.grouping
+    changed = {number for number, task in enumerate(previous.tasks) if task.is_changed}
+    unmatched = {_make_key(grouping, task): number for number, task in enumerate(stage.tasks)}
+    if previous.is_bundled:
+        groups = group_bundles(spec, previous, auto=auto)
+    else:
+        groups = _regroup(grouping, previous, stage)
     revision = Revision()
-    is_bundled = before.is_bundled
-    groups = (
-        group_bundles(step, before, auto=auto) if is_bundled else _groups(grouping, before, stage)
-    )
-    for found in (*groups, *scans):
-        number = unmatched.pop(_key(grouping, found), None)
+    for input_group in (*groups, *scans):
+        number = unmatched.pop(_make_key(grouping, input_group), None)
         if number is None:
             number = len(stage.tasks) + len(revision.added)
-            revision.added.append(found)
-        elif stage.runs_again or _is_outdated(grouping, stage.tasks[number], found, changed):
-            revision.outdated[number] = found
+            revision.added.append(input_group)
+        elif stage.runs_again or _is_outdated(grouping, stage.tasks[number], input_group, changed):
+            revision.outdated[number] = input_group
         revision.order.append(number)
     revision.void.extend(number for number in unmatched.values() if not stage.tasks[number].is_void)
     return revision
 
 
-def _groups(grouping: Grouping, before: StageState, stage: StageState) -> list[InputGroup]:
-    """Group the current outputs of `before` for `stage`.
+def _regroup(grouping: Grouping, previous: StageState, stage: StageState) -> list[InputGroup]:
+    """Group the current outputs of `previous` for `stage`.
 
     A producer that was rerun on another node stays in the group of its original node. Otherwise,
     the task for its new node would have to run again too.
     """
-    nodes = {source: task.node for task in stage.tasks if task.node for source, _ in task.sources}
-    producers = [number for number in before.numbers if not before.tasks[number].is_void]
+    original_nodes = {
+        producer: task.node for task in stage.tasks if task.node for producer, _ in task.sources
+    }
+    producers = [number for number in previous.numbers if not previous.tasks[number].is_void]
     parts = [
-        TaskOutput(number, label, nodes.get(number, before.tasks[number].holder))
+        TaskOutput(number, label, original_nodes.get(number, previous.tasks[number].holder))
         for number in producers
-        for label in before.tasks[number].labels
+        for label in previous.tasks[number].labels
     ]
     return group(grouping, parts, predecessors=len(producers))
 
 
-def _key(grouping: Grouping, one: JobTask | InputGroup) -> Hashable:
+def _make_key(grouping: Grouping, reader: JobTask | InputGroup) -> Hashable:
     """Return the key by which an existing task is matched with a new input group."""
-    if one.scanned is not None:
-        return one.scanned
-    return one.sources if grouping is Grouping.SPLIT else (one.label, one.node, one.share)
+    if reader.scanned is not None:
+        return reader.scanned
+    if grouping is Grouping.SPLIT:
+        return reader.sources
+    return reader.label, reader.node, reader.share
 
 
-def _is_outdated(grouping: Grouping, task: JobTask, found: InputGroup, changed: set[int]) -> bool:
+def _is_outdated(
+    grouping: Grouping, task: JobTask, input_group: InputGroup, changed: set[int]
+) -> bool:
     # Label ranges depend on the previous stage's number of tasks, so they may have moved.
-    if task.is_void or task.last_label != found.last_label:
+    if task.is_void or task.last_label != input_group.last_label:
         return True
     if grouping in READING_ALL:
         return bool(changed) and not task.is_scan
-    return any(source in changed for source, _ in (*task.sources, *found.sources))
+    return any(source in changed for source, _ in (*task.sources, *input_group.sources))
 
 
-def discarded(attempt: TaskAttempt) -> TaskAttempt:
+def mark_discarded(attempt: TaskAttempt) -> TaskAttempt:
     """Return an attempt's history record, with a success changed to STOPPED after a revision."""
     if attempt.state is not AttemptState.DONE:
         return attempt

@@ -25,16 +25,17 @@ def has_new_lines(history: JobHistory, request: DoneRequest) -> bool:
     return history.printed[-1].number > request.said_after
 
 
-def with_said(page: DoneBatches, events: Sequence[Event], request: DoneRequest) -> DoneBatches:
+def add_captured_output(
+    page: DoneBatches, events: Sequence[Event], request: DoneRequest
+) -> DoneBatches:
     """Return `page` with the warnings and printed lines that the request asks for."""
-    after = request.said_after
-    if after < 0:
+    if request.said_after < 0:
         return page
-    new = [one for one in events if one.number > after]
-    warned = [one for one in new if one.message.startswith(CALL_WARNING)]
-    lines = [one for one in new if request.with_lines and one.message.startswith(PRINTED)]
+    new = [event for event in events if event.number > request.said_after]
+    warnings = [event for event in new if event.message.startswith(CALL_WARNING)]
+    lines = [event for event in new if request.with_lines and event.message.startswith(PRINTED)]
     return replace(
         page,
-        said=tuple(sorted((*warned, *lines), key=attrgetter("number"))),
-        lacks_lines=len(lines) >= PRINTED_MAX and lines[0].number > after + 1,
+        said=tuple(sorted((*warnings, *lines), key=attrgetter("number"))),
+        lacks_lines=len(lines) >= PRINTED_MAX and lines[0].number > request.said_after + 1,
     )

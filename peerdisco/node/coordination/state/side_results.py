@@ -11,68 +11,81 @@ from msgspec.structs import replace
 
 from peerdisco.functions.task import ANY
 from peerdisco.messages import SideResults
-from peerdisco.node.coordination.state.contributions import contributions_before
+from peerdisco.node.coordination.state.contributions import collect_contributions
 from peerdisco.node.coordination.state.state import JobState
 from peerdisco.node.coordination.state.tasks import TaskKey
 from peerdisco.spec.contributions import MARK
 
 
-def side_results(state: JobState, *, with_outdated: bool = False) -> tuple[SideResults, ...]:
+def list_side_results(state: JobState, *, with_outdated: bool = False) -> tuple[SideResults, ...]:
     """Return the side results in the order in which they were first stored, stage by stage.
 
     A task that is rerun with the same side results keeps its position, so that failures do not
     change which value of a key is the last.
     """
-    return tuple(
-        replace(task.side_results, stage=key[0], task=key[1])
-        for key in (() if state.sampling.is_active else _in_order(state))
-        if (task := state.task(key)).side_results and (with_outdated or not task.is_outdated)
-    )
+    if state.sampling.is_active:
+        return ()
+    side_results = []
+    for stage, number in _sort_writers(state):
+        task = state.task((stage, number))
+        if task.side_results and (with_outdated or not task.is_outdated):
+            side_results.append(replace(task.side_results, stage=stage, task=number))
+    return tuple(side_results)
 
 
 def look_up(state: JobState, stage: int, request: str) -> tuple[str, ...]:
     """Return the URLs of the blobs that answer a `get` by a task of `stage`.
 
-    The rules are those of `urls_among`, but a single key is looked up in an index, so that the cost
-    does not grow with the job.
+    The rules are those of `select_urls`, but a single key is looked up in an index, so that the
+    cost does not grow with the job.
     """
     if request.startswith(MARK):
-        found = contributions_before(state, stage).get(request.removeprefix(MARK))
-        return tuple(found.urls) if found else ()
+        contribution = collect_contributions(state, stage).get(request.removeprefix(MARK))
+        return tuple(contribution.urls) if contribution else ()
     if request.endswith(ANY):
         # Include outdated tasks. Workers cache this answer until `put_version` changes, and it does
         # not change if an outdated task stores the same values again.
-        return urls_among(side_results(state, with_outdated=True), stage, request)
-    if state.cached.putters is None:
-        state.cached.putters = {}
-        for key in _in_order(state):
-            state.note_puts(key)
-    for earlier in reversed(
-        range(0 if state.sampling.is_active else min(stage + 1, len(state.stages)))
-    ):
-        for number in reversed(state.cached.putters.get((earlier, request), {})):
+        return select_urls(list_side_results(state, with_outdated=True), stage, request)
+    if state.cached.writers is None:
+        state.cached.writers = {}
+        for key in _sort_writers(state):
+            state.cached.add_writer(*key, state.task(key))
+    if state.sampling.is_active:
+        return ()
+    visible_stages = range(min(stage + 1, len(state.stages)))
+    for earlier in reversed(visible_stages):
+        for number in reversed(state.cached.writers.get((earlier, request), {})):
             task = state.task((earlier, number))
             if task.side_results and not task.is_outdated:
                 return (task.side_results.url,)
     return ()
 
 
-def urls_among(known: Sequence[SideResults], stage: int, request: str) -> tuple[str, ...]:
+def select_urls(side_results: Sequence[SideResults], stage: int, request: str) -> tuple[str, ...]:
     """Return the URLs of the blobs with the latest value of a key, or of each key with a prefix.
 
     A key is looked up in `stage` and earlier stages, and a prefix only in earlier stages. A task
     that runs again therefore never sees what later stages have stored in the meantime.
     """
     if not request.endswith(ANY):
-        return tuple(one.url for one in known if one.stage <= stage and request in one.keys)[-1:]
-    prefix, earlier = request[:-1], [one for one in known if one.stage < stage]
-    last = {key: n for n, one in enumerate(earlier) for key in one.keys if key.startswith(prefix)}
-    return tuple(earlier[n].url for n in sorted(dict.fromkeys(last.values())))
+        urls = [blob.url for blob in side_results if blob.stage <= stage and request in blob.keys]
+        return tuple(urls[-1:])
+    prefix = request[:-1]
+    earlier = [blob for blob in side_results if blob.stage < stage]
+    latest_by_key = {
+        key: index
+        for index, blob in enumerate(earlier)
+        for key in blob.keys
+        if key.startswith(prefix)
+    }
+    return tuple(earlier[index].url for index in sorted(dict.fromkeys(latest_by_key.values())))
 
 
-def _in_order(state: JobState) -> list[TaskKey]:
-    def place(key: TaskKey) -> tuple[int, int]:
+def _sort_writers(state: JobState) -> list[TaskKey]:
+    """Return the tasks that have side results, by stage and then by when they stored them."""
+
+    def rank(key: TaskKey) -> tuple[int, int]:
         task = state.task(key)
         return key[0], task.put_version or task.finished_version
 
-    return sorted(state.with_side_results, key=place)
+    return sorted(state.with_side_results, key=rank)

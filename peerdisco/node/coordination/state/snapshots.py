@@ -2,28 +2,30 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
-from typing import Any
+from collections.abc import Iterator
 
 import msgspec
+from msgspec.structs import replace
 
 from peerdisco.messages import Input, JobSpec, TaskError
+from peerdisco.node.coordination.state.dependencies import can_grow_first_stage
+from peerdisco.node.coordination.state.input_list import InputList
 from peerdisco.node.coordination.state.log_events import JobPhase
 from peerdisco.node.coordination.state.messages import Event
 from peerdisco.node.coordination.state.parts.items import Items
-from peerdisco.node.coordination.state.task_blocks import TaskBlocks
-from peerdisco.node.coordination.state.tasks import Attempt, StageState
+from peerdisco.node.coordination.state.state import JobState
+from peerdisco.node.coordination.state.tasks import Attempt, IdleTasks, StageState, has_segments
 from peerdisco.spec.call_limits import CallCounts
 from peerdisco.spec.counters import Counters
 from peerdisco.spec.error_groups import ErrorGroup
-from peerdisco_common.codec import array_head, encode
+from peerdisco_common.codec import array_head, decode, encode
 
 
 class JobSnapshot(msgspec.Struct, frozen=True, array_like=True):
     """The fields of a `JobState` that cannot be derived, as they are stored on disk.
 
     Add new fields at the end, with a default, so that older snapshots can still be read. Each field
-    is copied from the `JobState` attribute of the same name, unless `ELSEWHERE` lists it.
+    is copied from the `JobState` attribute of the same name, unless `NESTED_FIELDS` lists it.
     `replica.py` explains the field `newer`.
     """
 
@@ -71,7 +73,7 @@ class JobSnapshot(msgspec.Struct, frozen=True, array_like=True):
     calls: dict[int, CallCounts] = {}
 
 
-ELSEWHERE = {
+NESTED_FIELDS = {
     "events": "history.events",
     "events_total": "history.events_total",
     "printed": "history.printed",
@@ -87,36 +89,88 @@ ELSEWHERE = {
     "reservations": "reservations.by_stage",
 }
 """The attribute paths of the fields that belong to the state's history or to one of its parts."""
-_PLAIN = tuple(
+_COPIED_FIELDS = tuple(
     name for name in JobSnapshot.__struct_fields__ if name not in ("listed", "blocks", "newer")
 )
 
 
-def read_fields(state: object) -> dict[str, Any]:
-    """Return the values that a snapshot stores of a `JobState`, by field name."""
-    return {name: getattr(*_place(state, name)) for name in _PLAIN}
+def encode_snapshot(state: JobState) -> bytes:
+    """Encode the whole state. Equal states produce equal bytes."""
+    return b"".join(stream_snapshot(state))
 
 
-def write_fields(state: object, image: JobSnapshot) -> None:
-    """Copy the fields of a snapshot into a `JobState`."""
-    for name in _PLAIN:
-        setattr(*_place(state, name), getattr(image, name))
+def stream_snapshot(state: JobState) -> Iterator[bytes]:
+    """Capture the current state, and return an iterator that encodes it piece by piece."""
+    # Work on a copy, because more events may be applied while the pieces are being encoded.
+    state = state.draft()
+    values = {name: getattr(*_locate_field(state, name)) for name in _COPIED_FIELDS}
+    if isinstance(state.inputs, InputList):
+        values["inputs"] = None
+        values["listed"] = state.inputs.pieces
+        # The tasks are stored in the field `blocks` instead.
+        values["stages"] = [replace(stage, tasks=[]) for stage in state.stages]
+    return _encode_fields(JobSnapshot(**values), state)
 
 
-def _place(state: object, field: str) -> tuple[object, str]:
-    owner, _, name = ELSEWHERE.get(field, field).rpartition(".")
-    return getattr(state, owner) if owner else state, name
-
-
-def pieces(
-    image: JobSnapshot, stages: Sequence[StageState], blocks: TaskBlocks, *, grows: bool
-) -> Iterator[bytes]:
-    """Encode a snapshot one field at a time, and its tasks one block at a time."""
-    yield array_head(len(image.__struct_fields__))
-    for name in image.__struct_fields__:
-        if name != "blocks" or image.listed is None:
-            yield encode(getattr(image, name))
+def _encode_fields(snapshot: JobSnapshot, state: JobState) -> Iterator[bytes]:
+    """Encode a snapshot one field at a time, and the state's tasks one block at a time."""
+    yield array_head(len(snapshot.__struct_fields__))
+    for name in snapshot.__struct_fields__:
+        if name != "blocks" or snapshot.listed is None:
+            yield encode(getattr(snapshot, name))
             continue
-        yield array_head(len(stages))
-        for number, stage in enumerate(stages):
-            yield from blocks.encode(number, stage.tasks, of_inputs=number == 0 and grows)
+        yield array_head(len(state.stages))
+        for number, stage in enumerate(state.stages):
+            has_task_per_input = number == 0 and can_grow_first_stage(state)
+            yield from state.blocks.encode(
+                number, stage.tasks, has_task_per_input=has_task_per_input
+            )
+
+
+def decode_state(data: bytes) -> JobState:
+    """Create a state from an encoded snapshot. Raises BadMessage."""
+    return restore_state(decode(data, JobSnapshot))
+
+
+def restore_state(snapshot: JobSnapshot) -> JobState:
+    """Create a state from a decoded snapshot. Raises BadMessage."""
+    state = JobState()
+    if snapshot.spec is not None:
+        state.begin(snapshot.spec, snapshot.wire)
+    for name in _COPIED_FIELDS:
+        owner, attribute = _locate_field(state, name)
+        setattr(owner, attribute, getattr(snapshot, name))
+    if snapshot.listed is not None:
+        state.inputs = InputList(snapshot.listed)
+        for number, blocks in enumerate(snapshot.blocks or ()):
+            tasks = state.blocks.decode(number, blocks, len(state.inputs))
+            state.stages[number].tasks = list(tasks)
+    _rebuild_indexes(state)
+    return state
+
+
+def _rebuild_indexes(state: JobState) -> None:
+    for number, attempt in state.attempts.items():
+        state.attempts_on.setdefault(attempt.node, {})[number] = None
+    for stage, stage_state in enumerate(state.stages):
+        untried: list[int] = []
+        retries: list[int] = []
+        for number, task in enumerate(stage_state.tasks):
+            if task.side_results:
+                state.with_side_results[stage, number] = None
+            if task.available and has_segments(task):
+                state.segments_on[task.holder] = None
+            if task.done or task.running:
+                continue
+            if task.is_untried:
+                untried.append(number)
+            else:
+                retries.append(number)
+        state.idle.append(IdleTasks(untried, retries))
+
+
+def _locate_field(state: JobState, field: str) -> tuple[object, str]:
+    """Return the object that holds a snapshot field's value, and the name of its attribute."""
+    part, _, attribute = NESTED_FIELDS.get(field, field).rpartition(".")
+    owner = getattr(state, part) if part else state
+    return owner, attribute

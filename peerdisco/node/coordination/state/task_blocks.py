@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
-from peerdisco.node.coordination.state.tasks import JobTask, input_task
+from peerdisco.node.coordination.state.tasks import JobTask, make_input_task
 from peerdisco_common.codec import array_head, decode, encode
 
 BLOCK_TASKS = 100
@@ -26,37 +26,40 @@ class TaskBlocks:
         copied._blocks = dict(self._blocks)
         return copied
 
-    def forget_stages(self, first: int) -> None:
+    def discard_stages(self, first: int) -> None:
         self._blocks = {key: block for key, block in self._blocks.items() if key[0] < first}
 
-    def changed(self, stage: int, task: int) -> None:
+    def invalidate(self, stage: int, task: int) -> None:
         """Invalidate the block that contains a modified task."""
         self._blocks[stage, task // BLOCK_TASKS] = None
 
-    def grows(self, stage: int, task: int) -> None:
-        """Invalidate the block that new tasks extend. `task` is the first new task's number."""
-        if (stage, task // BLOCK_TASKS) in self._blocks:
-            self.changed(stage, task)
+    def on_tasks_added(self, stage: int, first_task: int) -> None:
+        """Invalidate the block that new tasks extend, starting with the task `first_task`."""
+        if (stage, first_task // BLOCK_TASKS) in self._blocks:
+            self.invalidate(stage, first_task)
 
-    def finished(self, stage: int, task: int, tasks: Sequence[JobTask]) -> None:
+    def on_task_finished(self, stage: int, task: int, tasks: Sequence[JobTask]) -> None:
         """Encode the block of a finished task, if all its tasks are done now."""
         block = task // BLOCK_TASKS
         start = block * BLOCK_TASKS
         # Tasks finish roughly in order, so checking from the end finds an unfinished one soonest.
-        if all(one.done for one in reversed(tasks[start : start + BLOCK_TASKS])):
-            self._blocks[stage, block] = _encoded(tasks, start)
+        if all(other.done for other in reversed(tasks[start : start + BLOCK_TASKS])):
+            self._blocks[stage, block] = _encode_block(tasks, start)
 
-    def encode(self, stage: int, tasks: Sequence[JobTask], *, of_inputs: bool) -> Iterator[bytes]:
+    def encode(
+        self, stage: int, tasks: Sequence[JobTask], *, has_task_per_input: bool
+    ) -> Iterator[bytes]:
         """Encode a stage's blocks as an array, yielding one piece per block.
 
-        Pass `of_inputs=True` if the stage has one task per input. Blocks that never changed are
-        then stored as empty, because `decode` can recreate them.
+        If the stage has one task per input, blocks that never changed are stored as empty, because
+        `decode` can recreate them.
         """
         starts = range(0, len(tasks), BLOCK_TASKS)
+        untouched = b"" if has_task_per_input else None
         yield array_head(len(starts))
         for start in starts:
-            block = self._blocks.get((stage, start // BLOCK_TASKS), b"" if of_inputs else None)
-            yield encode(_encoded(tasks, start) if block is None else block)
+            block = self._blocks.get((stage, start // BLOCK_TASKS), untouched)
+            yield encode(_encode_block(tasks, start) if block is None else block)
 
     def decode(self, stage: int, blocks: Sequence[bytes], inputs: int) -> Iterator[JobTask]:
         """Yield a stage's tasks. `inputs` is the job's number of inputs. Raises BadMessage."""
@@ -66,8 +69,8 @@ class TaskBlocks:
                 yield from decode(block, tuple[JobTask, ...])
             else:
                 start = number * BLOCK_TASKS
-                yield from map(input_task, range(start, min(start + BLOCK_TASKS, inputs)))
+                yield from map(make_input_task, range(start, min(start + BLOCK_TASKS, inputs)))
 
 
-def _encoded(tasks: Sequence[JobTask], start: int) -> bytes:
+def _encode_block(tasks: Sequence[JobTask], start: int) -> bytes:
     return encode(tuple(tasks[start : start + BLOCK_TASKS]))

@@ -1,14 +1,13 @@
 """The records for a job's tasks, attempts and stages. This module is pure.
 
-Tasks and attempts are immutable. `JobState` replaces them instead of modifying them, so that copies
-of a state can share them. These records are also stored in snapshots.
+Tasks and attempts are immutable. A transition replaces them instead of modifying them, so that
+copies of a state can share them. These records are also stored in snapshots.
 """
 
 from __future__ import annotations
 
 import math
-from bisect import bisect_left
-from collections.abc import Collection, Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from itertools import chain
 
@@ -22,7 +21,6 @@ from peerdisco.messages import (
     Failed,
     Finished,
     Grouping,
-    Input,
     InputsLost,
     Outcome,
     Output,
@@ -76,19 +74,31 @@ class Attempt(msgspec.Struct, frozen=True, array_like=True, gc=False):
     backup: bool
     printed: int = 0
 
-    def ended(
+    @property
+    def task_key(self) -> TaskKey:
+        return self.stage, self.task
+
+    def make_record(
         self,
         number: int,
         until: float,
         end_state: AttemptState,
-        why: str = "",
+        reason: str = "",
         *,
         since: float,
         timing: Timing | None,
     ) -> TaskAttempt:
         """Return the history record of this attempt. `since` is its actual start time, or 0."""
-        began, why = since or self.at, why[:REASON_CHARACTERS_MAX]
-        return TaskAttempt(number, self.node, began, until, end_state, why, self.backup, timing)
+        return TaskAttempt(
+            number=number,
+            node=self.node,
+            since=since or self.at,
+            until=until,
+            state=end_state,
+            reason=reason[:REASON_CHARACTERS_MAX],
+            backup=self.backup,
+            timing=timing,
+        )
 
 
 class JobTask(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -196,7 +206,8 @@ class JobTask(msgspec.Struct, frozen=True, array_like=True, gc=False):
     @property
     def label_range(self) -> tuple[int, int]:
         """The first and last label that the task reads, if its stage groups by label."""
-        return self.label, self.label if self.last_label is None else self.last_label
+        last = self.label if self.last_label is None else self.last_label
+        return self.label, last
 
     @property
     def bytes_out(self) -> int:
@@ -217,7 +228,7 @@ class JobTask(msgspec.Struct, frozen=True, array_like=True, gc=False):
         return not (self.done or self.failures or self.losses or self.starved)
 
     @property
-    def lost_too_often(self) -> bool:
+    def is_lost_too_often(self) -> bool:
         """True if the task was lost, or could not read its inputs, too often to be retried."""
         return self.losses >= LOSSES_MAX or self.starved >= STARVED_MAX
 
@@ -321,75 +332,82 @@ class Totals:
 
     def count(self, number: int, task: JobTask) -> None:
         """Add a task's success to the totals. If the task ran before, subtract that run first."""
-        if (earlier := self.reopened.pop(number, None)) is not None:
-            self._add(earlier, -1)
-        self._add(task, 1)
+        earlier_run = self.reopened.pop(number, None)
+        if earlier_run is not None:
+            self._add(earlier_run, sign=-1)
+        self._add(task, sign=1)
         if not task.done:
             self.reopened[number] = task
 
-    def _add(self, task: JobTask, times: int) -> None:
+    def _add(self, task: JobTask, sign: int) -> None:
+        """Add a task's numbers to the totals, or subtract them if `sign` is -1."""
         self.tally = None
-        self.tasks += times
-        self.records_in += times * task.records_in
-        self.records_out += times * task.records_out
-        self.cpu_s += times * task.cpu_s
-        self.bytes_out += times * (task.bytes_out or task.lost_bytes)
-        self.reused += times * bool(task.made_by)
-        self.bytes_in += times * task.bytes_in
-        self.scanned += times * task.records_in * task.is_scan
-        for name, size in task.side_results.contributed if task.side_results else ():
-            self.contributed[name] = self.contributed.get(name, 0) + times * size
-        for place, count in unpacked(task.counters).items():
-            self.counts[place] = self.counts.get(place, 0) + times * count
-        for attempt in () if task.made_by else task.past[::-1]:
+        self.tasks += sign
+        self.records_in += sign * task.records_in
+        self.records_out += sign * task.records_out
+        self.cpu_s += sign * task.cpu_s
+        self.bytes_out += sign * (task.bytes_out or task.lost_bytes)
+        self.bytes_in += sign * task.bytes_in
+        if task.is_scan:
+            self.scanned += sign * task.records_in
+        if task.side_results:
+            for name, size in task.side_results.contributed:
+                self.contributed[name] = self.contributed.get(name, 0) + sign * size
+        for index, count in unpacked(task.counters).items():
+            self.counts[index] = self.counts.get(index, 0) + sign * count
+        if task.made_by:
+            self.reused += sign
+            return
+        for attempt in reversed(task.past):
             if attempt.state is AttemptState.DONE:
-                self.measured += times
-                self.timing = self.timing.plus(attempt.timing, times)
-                self.work_s += times * (attempt.until - attempt.since)
+                self.measured += sign
+                self.timing = self.timing.plus(attempt.timing, sign)
+                self.work_s += sign * (attempt.until - attempt.since)
                 self.since = min(self.since, attempt.since)
                 self.until = max(self.until, attempt.until)
                 break
 
 
-class Idle:
-    """The tasks of a stage that are neither running nor done.
+class IdleTasks:
+    """The numbers of a stage's tasks that are neither running nor done.
 
     Attributes:
         untried: The tasks that have never run, in order.
-        again: The tasks that must run again, in the order in which they became idle.
-        pausing: Tasks that the scheduler has moved out of `again` until their retry delay is over.
+        retries: The tasks that must run again, in the order in which they became idle.
+        delayed: Tasks that the scheduler has moved out of `retries` until their backoff is over.
     """
 
-    __slots__ = ("again", "pausing", "untried")
+    __slots__ = ("delayed", "retries", "untried")
 
-    def __init__(self, untried: Iterable[int], again: Iterable[int] = ()) -> None:
+    def __init__(self, untried: Iterable[int], retries: Iterable[int] = ()) -> None:
         self.untried = dict.fromkeys(untried)
-        self.again = dict.fromkeys(again)
-        self.pausing: dict[int, None] = {}
+        self.retries = dict.fromkeys(retries)
+        self.delayed: dict[int, None] = {}
 
     def __len__(self) -> int:
-        return len(self.untried) + len(self.again) + len(self.pausing)
+        return len(self.untried) + len(self.retries) + len(self.delayed)
 
     def __iter__(self) -> Iterator[int]:
         # Skip empty dictionaries. Iterating over one still scans the slots of its deleted items.
-        return chain(*filter(None, (self.untried, self.again, self.pausing)))
+        return chain(*filter(None, (self.untried, self.retries, self.delayed)))
 
-    def take(self, number: int) -> None:
-        """Remove a task that has started or is done."""
+    def remove(self, number: int) -> None:
+        """Remove a task that has started or is done. Do nothing if the task is not idle."""
         self.untried.pop(number, None)
-        self.again.pop(number, None)
-        self.pausing.pop(number, None)
+        self.retries.pop(number, None)
+        self.delayed.pop(number, None)
 
     def put_back(self, number: int) -> None:
-        self.again[number] = None
+        """Queue a task to run again."""
+        self.retries[number] = None
 
 
-def input_task(number: int) -> JobTask:
+def make_input_task(number: int) -> JobTask:
     """Create a task that reads the job input with the given number."""
-    return JobTask(0, "", ((number, 0),))
+    return JobTask(label=0, node="", sources=((number, 0),))
 
 
-def end_state_of(outcome: Outcome) -> tuple[AttemptState, str]:
+def describe_outcome(outcome: Outcome) -> tuple[AttemptState, str]:
     """Return the state and the reason to record for an attempt with this outcome."""
     if outcome == YIELDED:
         return AttemptState.STOPPED, "it waited for inputs, and others needed its slot"
@@ -404,7 +422,7 @@ def end_state_of(outcome: Outcome) -> tuple[AttemptState, str]:
             return AttemptState.LOST, "its inputs were lost"
 
 
-def holds_segments(task: JobTask) -> bool:
+def has_segments(task: JobTask) -> bool:
     """Return True if a task has an output that is stored only on the node that ran it."""
     return any(output.url.startswith(SEGMENT) for output in task.outputs)
 
@@ -413,35 +431,6 @@ def has_output(task: JobTask, url: str) -> bool:
     """Return True if `url` names an output of a task, even one that the log only summarizes."""
     directory = url.rpartition("/")[0]
     return any(
-        one.url == url or (one.count and one.url.rpartition("/")[0] == directory)
-        for one in task.outputs
+        output.url == url or (output.count and output.url.rpartition("/")[0] == directory)
+        for output in task.outputs
     )
-
-
-def sources_of(
-    task: JobTask, grouping: Grouping, producers: Sequence[JobTask], numbers: Collection[int]
-) -> Iterable[tuple[int, int]]:
-    """Return the (producer, label) pairs that a task reads from the producers in `numbers`.
-
-    A producer may have written nothing under the label that it is paired with.
-    """
-    match grouping:
-        case Grouping.GROUP_LABEL:
-            return ((number, task.label) for number in numbers)
-        case Grouping.GROUP_ALL:
-            return ((number, label) for number in numbers for label in producers[number].labels)
-    return (source for source in task.sources if source[0] in numbers)
-
-
-def output_as_inputs(task: JobTask, producer: int, label: int) -> list[Input]:
-    """Return a task's outputs under one label, converted to inputs for the next stage."""
-    outputs = task.outputs
-    position = bisect_left(outputs, label, key=lambda output: output.label)
-    found = []
-    while position < len(outputs) and outputs[position].label == label:
-        output = outputs[position]
-        found.append(
-            Input((output.url,), label, output.size, producer, output.records, "", task.digest)
-        )
-        position += 1
-    return found

@@ -8,10 +8,12 @@ from itertools import islice
 from msgspec.structs import replace
 
 from peerdisco.messages import JobSpec, TaskError
-from peerdisco.node.coordination.state.contributions import decisions_of
+from peerdisco.node.coordination.state.contributions import describe_decisions
+from peerdisco.node.coordination.state.dependencies import can_start_task, is_stage_blocked
 from peerdisco.node.coordination.state.history import urgent_in
 from peerdisco.node.coordination.state.log_events import JobPhase
 from peerdisco.node.coordination.state.messages import (
+    AttemptState,
     DoneBatch,
     DoneBatches,
     Event,
@@ -21,9 +23,12 @@ from peerdisco.node.coordination.state.messages import (
     RunningAttempt,
     StageStatus,
 )
-from peerdisco.node.coordination.state.pace import estimate
-from peerdisco.node.coordination.state.side_results import side_results
+from peerdisco.node.coordination.state.pace import estimate_end
+from peerdisco.node.coordination.state.repetition import collect_findings
+from peerdisco.node.coordination.state.results import compute_resume_deadline
+from peerdisco.node.coordination.state.side_results import list_side_results
 from peerdisco.node.coordination.state.state import JobState
+from peerdisco.node.coordination.state.tasks import TaskKey
 from peerdisco.spec.call_limits import CallCounts
 from peerdisco.spec.counters import INTERNAL, STEP, named
 from peerdisco.spec.error_groups import commands_failed
@@ -39,12 +44,13 @@ def job_status(
     name: str, state: JobState, *, coordinator: str, term: int, voters: tuple[str, ...]
 ) -> JobStatus:
     """Build a job's status from its state. The archive stores the last such status."""
-    stages = _stages(state)
+    spec = state.spec
+    stages = _describe_stages(state)
     is_ready = state.keeps_results
     scanned = sum(state.totals(number).scanned for number in range(1, len(state.stages)))
     status = JobStatus(
         name=name,
-        owner=state.spec.owner if state.spec else "",
+        owner=spec.owner if spec else "",
         status=JobPhase.READY if is_ready else state.phase,
         version=state.version,
         stages=stages,
@@ -56,39 +62,39 @@ def job_status(
         ended=state.temporary.ready_at if is_ready else state.ended_at,
         error=state.error,
         results=state.results,
-        events=state.history.merged(),
+        events=state.history.list_all(),
         events_total=state.history.events_total,
-        running=_running(state),
+        running=_list_running(state),
         inputs=len(state.inputs or ()),
-        side_results=side_results(state),
+        side_results=list_side_results(state),
         pack=state.pack,
-        saved=bool(state.spec and state.spec.save_results),
-        sources=_sources(state),
-        sampling=_sampling(state),
+        saved=bool(spec and spec.save_results),
+        sources=_list_result_sources(state),
+        sampling=_describe_sampling(state),
         ranges=state.sampling.ranges or "",
         items=-1 if state.items is None else state.items.total,
         lacks=state.lacks,
         wire=state.wire,
-        resumable_until=state.resumable_until,
+        resumable_until=compute_resume_deadline(state),
         resumes=state.reuse.resumes if state.reuse else "",
         cache_changes=state.recipe_changes,
-        function=state.spec.function if state.spec and state.items is not None else "",
+        function=spec.function if spec and state.items is not None else "",
         commands_failed=commands_failed(state.history.errors),
-        findings=state.findings_for(len(state.stages)),
-        subject=state.spec.stages[0].subject if state.spec and state.spec.stages else "",
-        run=state.spec.run if state.spec else None,
-        parent_run=state.spec.parent_run if state.spec else "",
-        run_need=state.need(0) if state.spec and state.spec.run else None,
-        appends=_appends(state),
+        findings=collect_findings(state, len(state.stages)),
+        subject=spec.stages[0].subject if spec and spec.stages else "",
+        run=spec.run if spec else None,
+        parent_run=spec.parent_run if spec else "",
+        run_need=state.resources(0) if spec and spec.run else None,
+        appends=_is_append(state),
         calls=tuple(
             (limits, state.calls.get(step) or CallCounts(step, spent=limits.spent))
-            for step, limits in (state.spec.calls.items() if state.spec else ())
+            for step, limits in (spec.calls.items() if spec else ())
         ),
     )
-    return _active(status) if state.is_withheld else status
+    return _show_as_active(status) if state.is_withheld else status
 
 
-def done_batches(
+def build_batch_page(
     items: int,
     done: Sequence[DoneBatch],
     after: int,
@@ -98,34 +104,41 @@ def done_batches(
 ) -> DoneBatches:
     """Return the next page of a job's finished batches, skipping the first `after` batches."""
     end = after + BATCHES_SHOWN_MAX
-    warnings = urgent_in(events, is_active=phase is JobPhase.ACTIVE)
-    return DoneBatches(items, tuple(done[after:end]), end < len(done), phase, error, warnings)
+    return DoneBatches(
+        items=items,
+        batches=tuple(done[after:end]),
+        has_more=end < len(done),
+        phase=phase,
+        error=error,
+        warnings=urgent_in(events, is_active=phase is JobPhase.ACTIVE),
+    )
 
 
-def without_items(spec: JobSpec | None, phase: JobPhase, error: TaskError | None) -> DoneBatches:
+def build_empty_page(spec: JobSpec | None, phase: JobPhase, error: TaskError | None) -> DoneBatches:
     """Return the empty page for a job that has no items.
 
     The item count is -1 for an ordinary job. It is 0 if the specification is unknown, because an
     abandoned or lost job may have been a job over items.
     """
-    return DoneBatches(0 if spec is None else -1, (), False, phase, error)
+    items = 0 if spec is None else -1
+    return DoneBatches(items=items, batches=(), has_more=False, phase=phase, error=error)
 
 
-def before_ready(status: JobStatus) -> JobStatus:
+def hide_readiness(status: JobStatus) -> JobStatus:
     """Return a ready job's status as if it were active, for use until its results are readable."""
     if status.status is not JobPhase.READY:
         return status
     events = status.events[:-1]  # the last one says READY
-    return replace(_active(status), events=events, events_total=status.events_total - 1)
+    return replace(_show_as_active(status), events=events, events_total=status.events_total - 1)
 
 
-def _active(status: JobStatus) -> JobStatus:
+def _show_as_active(status: JobStatus) -> JobStatus:
     return replace(status, status=JobPhase.ACTIVE, ended=0.0, results=(), sources=())
 
 
 def job_summary(status: JobStatus) -> ListedJob:
     """Summarize a job's status for a job listing."""
-    counts = [stage.pending + stage.waiting + stage.running for stage in status.stages]
+    unfinished = [stage.pending + stage.waiting + stage.running for stage in status.stages]
     done = sum(stage.done for stage in status.stages)
     has_items = status.items > 0
     return ListedJob(
@@ -136,26 +149,29 @@ def job_summary(status: JobStatus) -> ListedJob:
         ended=status.ended,
         coordinator=status.coordinator,
         tasks_done=done,
-        tasks=done + sum(counts),
+        tasks=done + sum(unfinished),
         items=status.items if has_items else 0,
         items_done=status.records if has_items else 0,
         items_failed=status.records - status.stages[0].records_out if has_items else 0,
         reason=status.error.message[:REASON_CHARACTERS_MAX] if status.error else "",
-        stages=tuple(map(_brief, status.stages)),
+        stages=tuple(map(_summarize_stage, status.stages)),
         function=status.function,
         subject=status.subject,
         commands_failed=status.commands_failed,
     )
 
 
-def _brief(stage: StageStatus) -> StageStatus:
+def _summarize_stage(stage: StageStatus) -> StageStatus:
     """Return a stage's status without the details that job listings do not show."""
-    own = tuple(one for one in stage.counters if one[0].startswith(INTERNAL))
-    own = tuple(counter for counter in own if not counter[0].startswith(STEP))
-    return replace(stage, counters=own, timing=None, description="", decided=())
+    counters = tuple(
+        (name, count)
+        for name, count in stage.counters
+        if name.startswith(INTERNAL) and not name.startswith(STEP)
+    )
+    return replace(stage, counters=counters, timing=None, description="", decided=())
 
 
-def _sources(state: JobState) -> tuple[ResultSource, ...]:
+def _list_result_sources(state: JobState) -> tuple[ResultSource, ...]:
     if not state.results or state.spec is None or not state.spec.worker:
         return ()
     return tuple(
@@ -165,39 +181,38 @@ def _sources(state: JobState) -> tuple[ResultSource, ...]:
     )
 
 
-def _stages(state: JobState) -> tuple[StageStatus, ...]:
+def _describe_stages(state: JobState) -> tuple[StageStatus, ...]:
     if state.spec is None:
         return ()
-    shown = []
-    for number, step in enumerate(state.spec.stages):
+    statuses = []
+    for number, stage_spec in enumerate(state.spec.stages):
         if number < len(state.stages) and not state.sampling.is_active:
-            shown.append(_stage(state, number))
+            statuses.append(_describe_stage(state, number))
         else:
-            shown.append(StageStatus(step.name, description=step.description))
-    return tuple(shown)
+            statuses.append(StageStatus(stage_spec.name, description=stage_spec.description))
+    return tuple(statuses)
 
 
-def _sampling(state: JobState) -> tuple[StageStatus, ...]:
+def _describe_sampling(state: JobState) -> tuple[StageStatus, ...]:
+    if not state.sampling.is_active:
+        return ()
     return tuple(
-        _stage(state, number) if number < len(state.stages) else StageStatus(name)
-        for number, name in enumerate(STAGE_NAMES if state.sampling.is_active else ())
+        _describe_stage(state, number) if number < len(state.stages) else StageStatus(name)
+        for number, name in enumerate(STAGE_NAMES)
     )
 
 
-def _stage(state: JobState, number: int) -> StageStatus:
+def _describe_stage(state: JobState, number: int) -> StageStatus:
     assert state.spec is not None
-    stage, idle, totals = state.stages[number], state.idle[number], state.totals(number)
-    if state.ended or state.waits_for_all(number):
-        ready = 0  # These tasks are shown as pending, not as waiting for a slot.
-    elif state.has_all_inputs(number):
-        ready = len(idle)
-    else:
-        ready = sum(state.may_begin((number, task)) for task in idle)
-    tried = (*idle.again, *idle.pausing) if state.ended else ()
+    stage = state.stages[number]
+    idle = state.idle[number]
+    totals = state.totals(number)
+    waiting = _count_waiting(state, number)
+    tried = (*idle.retries, *idle.delayed) if state.ended else ()
     return StageStatus(
         name=state.stage_name(number),
-        pending=len(idle) - ready,
-        waiting=ready,
+        pending=len(idle) - waiting,
+        waiting=waiting,
         running=len(stage.tasks) - stage.done - len(idle),
         done=stage.done,
         failed=stage.failed,
@@ -208,33 +223,57 @@ def _stage(state: JobState, number: int) -> StageStatus:
         reused=totals.reused,
         bytes_in=totals.bytes_in,
         bytes_out=totals.bytes_out,
-        failed_tasks=sum(state.has_failed((number, task)) for task in tried),
-        skipped=state.failed_inputs.of_stage(state.stages, number),
-        estimate=estimate(state, number),
+        failed_tasks=sum(has_task_failed(state, (number, task)) for task in tried),
+        skipped=state.failed_inputs.count_in_stage(state.stages, number),
+        estimate=estimate_end(state, number),
         counters=() if state.sampling.is_active else named(stage.counter_names, totals.counts),
         timing=totals.timing if totals.timing.total else None,
         description=state.spec.stages[number].description,
-        decided=decisions_of(state, number),
+        decided=describe_decisions(state, number),
         is_repeated=bool(stage.findings),
     )
 
 
-def _running(state: JobState) -> tuple[RunningAttempt, ...]:
+def _count_waiting(state: JobState, stage: int) -> int:
+    """Return how many idle tasks of a stage only lack a slot. The others are shown as pending."""
+    if state.ended or is_stage_blocked(state, stage):
+        return 0
+    if state.has_all_inputs(stage):
+        return len(state.idle[stage])
+    return sum(can_start_task(state, (stage, task)) for task in state.idle[stage])
+
+
+def has_task_failed(state: JobState, key: TaskKey) -> bool:
+    """Return True if an unfinished task of an ended job should be shown as failed.
+
+    That is the case if the task caused the job's error, or if its last attempt failed.
+    """
+    stage, number = key
+    task = state.task(key)
+    if not state.ended or task.done:
+        return False
+    error = state.error
+    if error is not None and error.stage == state.stage_name(stage) and error.task == number:
+        return bool(task.attempts)
+    return bool(task.past) and task.past[-1].state is AttemptState.FAILED
+
+
+def _list_running(state: JobState) -> tuple[RunningAttempt, ...]:
     if state.spec is None or state.phase is not JobPhase.ACTIVE:
         return ()
     return tuple(
         RunningAttempt(
-            state.stage_name(attempt.stage),
-            attempt.task,
-            number,
-            attempt.node,
-            attempt.at,
-            attempt.backup,
+            stage=state.stage_name(attempt.stage),
+            task=attempt.task,
+            attempt=number,
+            node=attempt.node,
+            since=attempt.at,
+            backup=attempt.backup,
         )
         for number, attempt in islice(state.attempts.items(), RUNNING_SHOWN_MAX)
     )
 
 
-def _appends(state: JobState) -> bool:
+def _is_append(state: JobState) -> bool:
     change = state.spec.output_change if state.spec else None
     return change is not None and change.mode == APPEND

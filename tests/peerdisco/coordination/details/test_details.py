@@ -19,7 +19,8 @@ from peerdisco.messages import (
 )
 from peerdisco.node.coordination import NoSuchJob
 from peerdisco.node.coordination.catalog.archive import TASKS_BYTES_MAX
-from peerdisco.node.coordination.details.live import LiveDetails, _in_steps, archived_tasks
+from peerdisco.node.coordination.details.collector import StatisticsCollector
+from peerdisco.node.coordination.details.live import LiveDetails, _run_steps, encode_task_archive
 from peerdisco.node.coordination.details.messages import (
     SlowTask,
     Span,
@@ -28,7 +29,6 @@ from peerdisco.node.coordination.details.messages import (
     TasksRequest,
     TaskState,
 )
-from peerdisco.node.coordination.details.survey import Surveyor
 from peerdisco.node.coordination.state.log_events import (
     Assigned,
     AttemptEnded,
@@ -78,11 +78,11 @@ class Job:
         self.tell(AttemptEnded(attempt, Failed(TaskError(ErrorKind.USER, "boom")), at))
 
     async def survey(self, now):
-        return await LiveDetails().survey(self.state, now)
+        return await LiveDetails().collect_statistics(self.state, now)
 
     async def tasks(self, only=TaskFilter.ALL, *, stage=0, first=0, limit=10):
         request = TasksRequest("j", stage, only, first, limit)
-        return await LiveDetails().page(self.state, 100.0, request)
+        return await LiveDetails().list_tasks(self.state, 100.0, request)
 
 
 async def test_a_task_tells_what_it_read_and_wrote_and_how_often_it_was_tried():
@@ -162,13 +162,13 @@ async def test_a_survey_tells_who_ran_what_and_who_coordinated():
 
 async def test_a_stage_that_opens_during_a_survey_is_left_for_the_next():
     job = Job(1)
-    steps = Surveyor().survey(job.state, 5.0)
+    steps = StatisticsCollector().collect(job.state, 5.0)
     attempt = job.begin(0, "n1", 1.0)
     next(steps)
     job.finish(attempt, 2.0)
     job.tell(StageOpened(1, 2.0))
     job.begin(0, "n2", 3.0, stage=1)
-    found = await _in_steps(steps)
+    found = await _run_steps(steps)
     assert ["map"] == [stage.name for stage in found.stages]
     assert {0} >= {span.stage for span in found.spans}
 
@@ -222,22 +222,22 @@ async def test_following_a_job_gives_what_one_look_at_its_end_gives():
     for task in range(1200):
         if task % 97 == 0:
             job.fail(job.begin(task, "n1", task), task + 0.25)
-            await details.survey(job.state, task)
-            abandoned = details._surveyor.survey(job.state, task)
+            await details.collect_statistics(job.state, task)
+            abandoned = details._collector.collect(job.state, task)
         job.finish(job.begin(task, "n2", task + 0.5), task + 1 + task % 7, size=task)
         if task % 97 == 50:
             next(abandoned)
-    followed, fresh = await details.survey(job.state, 1300.0), await job.survey(1300.0)
+    followed, fresh = await details.collect_statistics(job.state, 1300.0), await job.survey(1300.0)
     assert fresh.stages == followed.stages
     assert (1213, set(fresh.spans)) == (len(followed.spans), set(followed.spans))
 
 
 async def test_a_second_survey_looks_only_at_what_has_changed():
-    job, surveyor = Job(5000), Surveyor()
+    job, collector = Job(5000), StatisticsCollector()
     for task in range(4999):
         job.finish(job.begin(task, "n1", task), task + 1.0)
-    assert len(list(surveyor.survey(job.state, 5000.0))) >= 20
-    assert [] == list(surveyor.survey(job.state, 5001.0))
+    assert len(list(collector.collect(job.state, 5000.0))) >= 20
+    assert [] == list(collector.collect(job.state, 5001.0))
 
 
 @pytest.mark.quick
@@ -279,7 +279,7 @@ async def test_the_archive_has_the_same_tasks():
     job = Job(250)
     for task in range(250):
         job.finish(job.begin(task, "n1", 0.0), 1.0)
-    archive = decode(await archived_tasks(job.state), TaskArchive)
+    archive = decode(await encode_task_archive(job.state), TaskArchive)
     assert [100, 100, 50] == [len(decode(block, list)) for block in archive.blocks[0]]
     assert (await job.survey(1.0)).stages == archive.survey.stages
 
@@ -287,7 +287,7 @@ async def test_the_archive_has_the_same_tasks():
 @pytest.mark.quick
 async def test_the_archive_lacks_tasks_that_would_make_it_unreadable(monkeypatch):
     monkeypatch.setattr("peerdisco.node.coordination.details.live.ARCHIVED_BYTES_MAX", 1000)
-    archive = decode(await archived_tasks(Job(250).state), TaskArchive)
+    archive = decode(await encode_task_archive(Job(250).state), TaskArchive)
     assert 250 == archive.survey.stages[0].tasks
     assert not archive.blocks
 

@@ -7,11 +7,11 @@ from msgspec.structs import replace
 
 from peerdisco.messages import Capacity, Finished, Output, RunOptions
 from peerdisco.node.coordination.details.diagnosis import diagnose, waiting
-from peerdisco.node.coordination.details.watch import Watch
-from peerdisco.node.coordination.scheduling.fitness import ALL_FIT
+from peerdisco.node.coordination.details.progress import LiveProgress
+from peerdisco.node.coordination.scheduling.eligibility import ALL_ELIGIBLE
 from peerdisco.node.coordination.state.log_events import AttemptEnded, NodeChecked, StageOpened
 from peerdisco.node.coordination.state.messages import Heartbeat, LiveAttempt
-from peerdisco.node.coordination.state.state import JobState
+from peerdisco.node.coordination.state.snapshots import decode_state, encode_snapshot
 from peerdisco.node.coordination.state.view import job_status
 from peerdisco.spec.library_notes import PREPARING
 from peerdisco.spec.timing import MICROSECONDS, Timing
@@ -28,13 +28,13 @@ class Run(Job):
     def __init__(self, tasks=24):
         super().__init__(tasks)
         self.now = 0.0
-        self.watch = Watch(lambda: dict.fromkeys(NODES, Capacity(2)))
+        self.progress = LiveProgress(lambda: dict.fromkeys(NODES, Capacity(2)))
         self.beat()
 
     def beat(self, nodes=NODES, **said):
         for node in nodes:
-            self.watch.heard(node, Heartbeat("j", "s", 1, 0, **said))
-        self.watch.turn(self.state, NODES, ALL_FIT, self.now)
+            self.progress.on_heartbeat(node, Heartbeat("j", "s", 1, 0, **said))
+        self.progress.on_turn(self.state, NODES, ALL_ELIGIBLE, self.now)
 
     def stage(self, work_s, *, records=lambda _: 1000, loading_s=0.0, labels=6, cpu=0, **more):
         """Give each task of the last stage the first free slot, and open the next stage."""
@@ -54,8 +54,8 @@ class Run(Job):
         return self
 
     async def sentence(self):
-        self.state = JobState.restored(self.state.snapshot())
-        found = diagnose(self.watch.survey(await self.survey(self.now), self.state))
+        self.state = decode_state(encode_snapshot(self.state))
+        found = diagnose(self.progress.add_to_statistics(await self.survey(self.now), self.state))
         return found.text if found else ""
 
 
@@ -112,13 +112,13 @@ async def test_an_environment_is_named_unless_another_cause_is_as_large(loading_
 )
 async def test_tasks_that_wait_long_for_something_outside_are_named(work_s, cpu_s, waits):
     run = Run().stage(work_s, cpu=int(cpu_s * MICROSECONDS))
-    said = waiting(run.watch.survey(await run.survey(run.now), run.state))
+    said = waiting(run.progress.add_to_statistics(await run.survey(run.now), run.state))
     assert "map mostly wait" in said and "2.4 s of CPU in 4 min 0 s" in said if waits else not said
 
 
 async def test_one_task_that_waits_does_not_speak_for_its_stage():
     run = Run().stage(lambda task, _: 0.1 if task else 300, cpu=MICROSECONDS // 10)
-    assert not waiting(run.watch.survey(await run.survey(run.now), run.state))
+    assert not waiting(run.progress.add_to_statistics(await run.survey(run.now), run.state))
 
 
 async def test_a_slow_node():
@@ -147,7 +147,7 @@ async def test_a_job_that_limits_itself_blames_neither_others_nor_its_tasks():
 def test_a_task_with_a_backup_counts_once_while_it_runs_and_when_it_is_done():
     def counters():
         status = job_status("j", run.state, coordinator="n0", term=1, voters=())
-        return run.watch.status(status, run.state).stages[0].counters
+        return run.progress.add_to_status(status, run.state).stages[0].counters
 
     run = Run(2)
     for node, count in (("n0", 5), ("n1", 3)):
@@ -160,4 +160,4 @@ def test_a_task_with_a_backup_counts_once_while_it_runs_and_when_it_is_done():
 
 def test_a_snapshot_has_the_name_of_a_counter_once():
     run = Run().stage(each(1), counters=(("a long name", 1),))
-    assert run.state.snapshot().count(b"a long name") == 1
+    assert encode_snapshot(run.state).count(b"a long name") == 1

@@ -27,6 +27,7 @@ from peerdisco.node.coordination.scheduling.core import CoordinatorCore
 from peerdisco.node.coordination.state.log_events import EventBatch, JobPhase
 from peerdisco.node.coordination.state.messages import AddItems, Heartbeat, TaskReport
 from peerdisco.node.coordination.state.parts import items
+from peerdisco.node.coordination.state.snapshots import decode_state, encode_snapshot
 from peerdisco.node.coordination.state.state import JobState
 from peerdisco.node.coordination.state.transitions.apply import apply
 from peerdisco_common.codec import decode, encode
@@ -60,7 +61,7 @@ class Cluster:
         self.core.start(spec, "b3-pack", 0.0, wire=WIRE)
 
     def elect(self):
-        self.state = JobState.restored(self.state.snapshot())
+        self.state = decode_state(encode_snapshot(self.state))
         config = CoordinationConfig()
         self.core = CoordinatorCore("j", self.state.draft(), lambda _: (), config, self.now)
 
@@ -70,7 +71,7 @@ class Cluster:
             beat = Heartbeat(
                 "j", "s", next(self.numbers), SLOTS - len(running), running, reports, WIRE
             )
-            self.core.heartbeat(node, beat, self.now)
+            self.core.queue_heartbeat(node, beat, self.now)
         turn = self.core.turn(NODES, self.now, self.now)
         for event in decode(encode(EventBatch(turn.events)), EventBatch).events:
             apply(self.state, event)
@@ -221,7 +222,7 @@ def test_a_job_without_items_is_ready_at_once():
 def test_new_calls_of_an_open_job_are_spread_although_earlier_ones_were_quick():
     cluster = Cluster([1], lambda item: 100 if item else 1e-6, is_open=True)
     cluster.run(lambda: cluster.now > 1)
-    cluster.core.add_items(AddItems("j", 1, (Block(WIDTH),), close=True), 0.0)
+    cluster.core.inputs.add_items(AddItems("j", 1, (Block(WIDTH),), close=True), 0.0)
     cluster.run().check(1 + WIDTH)
     assert cluster.now < 103
 
@@ -229,10 +230,10 @@ def test_new_calls_of_an_open_job_are_spread_although_earlier_ones_were_quick():
 def test_repeated_items_are_added_once_and_late_ones_never():
     cluster = Cluster([2], lambda _: 1, is_open=True)
     for _ in range(2):
-        cluster.core.add_items(AddItems("j", 2, (Block(3),)), 0.0)
+        cluster.core.inputs.add_items(AddItems("j", 2, (Block(3),)), 0.0)
     cluster.run()
     assert cluster.now > batches.IDLE_S
-    cluster.core.add_items(AddItems("j", 5, (Block(1),)), 0.0)
+    cluster.core.inputs.add_items(AddItems("j", 5, (Block(1),)), 0.0)
     cluster.step()
     cluster.check(5)
 
@@ -242,6 +243,6 @@ def test_a_full_job_closes(monkeypatch):
     monkeypatch.setattr(items, "OPEN_BYTES_MAX", 10)
     cluster = Cluster([], lambda _: 1, is_open=True)
     for first in range(3):
-        cluster.core.add_items(AddItems("j", first, (Block(1, data=b"123456"),)), 0.0)
+        cluster.core.inputs.add_items(AddItems("j", first, (Block(1, data=b"123456"),)), 0.0)
     cluster.run().check(2)
     assert cluster.now < batches.IDLE_S

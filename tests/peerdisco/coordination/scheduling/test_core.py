@@ -24,7 +24,7 @@ from peerdisco.messages import (
 )
 from peerdisco.node.coordination.scheduling.config import CoordinationConfig
 from peerdisco.node.coordination.scheduling.core import CoordinatorCore
-from peerdisco.node.coordination.scheduling.fitness import Fitness
+from peerdisco.node.coordination.scheduling.eligibility import NodeEligibility
 from peerdisco.node.coordination.state.log_events import (
     Assigned,
     AttemptEnded,
@@ -43,6 +43,7 @@ from peerdisco.node.coordination.state.messages import (
     LiveAttempt,
     TaskReport,
 )
+from peerdisco.node.coordination.state.snapshots import decode_state, encode_snapshot
 from peerdisco.node.coordination.state.state import JobState
 from peerdisco.node.coordination.state.transitions.apply import apply
 from peerdisco_common.codec import decode, encode
@@ -65,11 +66,11 @@ class Lead:
         self.core = self.lead()
         if started:
             self.core.start(SPEC, "b3-pack", 100.0)
-            self.core.resolved([Input(urls) for urls in SPEC.inputs], ["", ""], 100.0)
+            self.core.inputs.set_all([Input(urls) for urls in SPEC.inputs], ["", ""], 100.0)
 
     def lead(self):
         """Begin anew, as the next leader would."""
-        draft = JobState.restored(self.state.snapshot())
+        draft = decode_state(encode_snapshot(self.state))
         return CoordinatorCore("j", draft, lambda item: (), self.config, self.now)
 
     def ask(
@@ -87,10 +88,10 @@ class Lead:
         outcomes = {**{number: outcome(node, number) for number in done}, **failed}
         reports = tuple(TaskReport(*report) for report in outcomes.items())
         request = Heartbeat("j", session, self.numbers[node], slots, running, reports, live=live)
-        assert self.core.heartbeat(node, request, self.now)
+        assert self.core.queue_heartbeat(node, request, self.now)
 
     def turn(self, alive=ALIVE, unfit=()):
-        turn = self.core.turn(alive, self.now, 100.0 + self.now, Fitness(unfit))
+        turn = self.core.turn(alive, self.now, 100.0 + self.now, NodeEligibility(unfit))
         for event in decode(encode(EventBatch(turn.events)), EventBatch).events:
             apply(self.state, event)
         return turn
@@ -190,7 +191,7 @@ def test_a_node_that_was_never_needed_is_offered_the_backup_of_a_slow_attempt():
 def test_slow_attempts_get_copies_only_with_backups(options, copies):
     lead = Lead(started=False)
     lead.core.start(replace(SPEC, options=options), "b3-pack", 100.0)
-    lead.core.resolved([Input(urls) for urls in SPEC.inputs], ["", ""], 100.0)
+    lead.core.inputs.set_all([Input(urls) for urls in SPEC.inputs], ["", ""], 100.0)
     lead.ask("n0", 2)
     lead.turn()
     lead.now += 100 * CONFIG.scheduler.backup_blind_s
@@ -239,7 +240,7 @@ def test_an_attempt_that_waited_for_inputs_is_slow_only_long_after_it_has_them(l
     lead = Lead(started=False)
     stages = (STAGES[0], StageSpec("reduce", Grouping.GROUP_ALL, concurrent=True))
     lead.core.start(replace(SPEC, stages=stages), "b3-pack", 100.0)
-    lead.core.resolved([Input(urls) for urls in SPEC.inputs], ["", ""], 100.0)
+    lead.core.inputs.set_all([Input(urls) for urls in SPEC.inputs], ["", ""], 100.0)
     lead.ask("n0", 2)
     lead.turn()
     lead.ask("n0", 1, done=(1,), running=(2,))
@@ -397,8 +398,8 @@ def test_what_the_only_free_node_cannot_reach_is_made_again_in_the_end():
 def test_an_older_exchange_of_the_same_session_is_ignored():
     lead = Lead()
     lead.ask("n0", 1)
-    assert not lead.core.heartbeat("n0", Heartbeat("j", "s", 1, 1), lead.now)
-    assert lead.core.heartbeat("n0", Heartbeat("j", "another", 0, 1), lead.now)
+    assert not lead.core.queue_heartbeat("n0", Heartbeat("j", "s", 1, 1), lead.now)
+    assert lead.core.queue_heartbeat("n0", Heartbeat("j", "another", 0, 1), lead.now)
 
 
 def test_attempts_that_somebody_else_finished_are_unwanted():
@@ -482,9 +483,9 @@ def test_a_killed_job_answers_that_it_is_over():
 
 def test_a_core_without_a_job_waits_for_one():
     lead = Lead(started=False)
-    assert lead.core.wants_inputs is None
+    assert lead.core.inputs.spec_to_list is None
     lead.core.start(SPEC, "b3-pack", 100.0)
-    assert lead.core.wants_inputs.inputs == SPEC.inputs
+    assert lead.core.inputs.spec_to_list.inputs == SPEC.inputs
     lead.core.start(SPEC, "b3-other", 100.0)
     lead.turn()
     assert lead.state.pack == "b3-pack"

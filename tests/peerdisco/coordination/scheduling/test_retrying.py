@@ -16,9 +16,13 @@ from peerdisco.messages import (
     StageSpec,
     TaskError,
 )
-from peerdisco.node.coordination.scheduling.config import CoordinationConfig, JobDefaults
+from peerdisco.node.coordination.scheduling.config import (
+    CoordinationConfig,
+    JobDefaults,
+    SchedulerConfig,
+)
 from peerdisco.node.coordination.scheduling.core import CoordinatorCore
-from peerdisco.node.coordination.scheduling.scheduler import Scheduler, SchedulerConfig
+from peerdisco.node.coordination.scheduling.scheduler import Scheduler
 from peerdisco.node.coordination.state.log_events import (
     Assigned,
     AttemptEnded,
@@ -28,7 +32,9 @@ from peerdisco.node.coordination.state.log_events import (
     StageOpened,
 )
 from peerdisco.node.coordination.state.messages import Heartbeat, TaskReport
+from peerdisco.node.coordination.state.snapshots import decode_state, encode_snapshot
 from peerdisco.node.coordination.state.state import JobState
+from peerdisco.node.coordination.state.task_inputs import list_inputs
 from peerdisco.node.coordination.state.transitions.apply import apply
 from peerdisco_common.codec import encode
 
@@ -42,7 +48,7 @@ FULL = TaskError(ErrorKind.NODE, "disk full")
 HUNGRY = TaskError(ErrorKind.NODE, "no memory", out_of_memory=True)
 
 
-def list_inputs(state, count, *, is_first=True, is_last=True):
+def add_inputs(state, count, *, is_first=True, is_last=True):
     inputs = tuple(Input((f"raw://{number}",)) for number in range(count))
     apply(state, InputsListed(encode(inputs), count, (), is_first, is_last, 0.0))
 
@@ -53,7 +59,7 @@ def job(inputs=1, first=Grouping.SPLIT, **options):
     state = JobState()
     apply(state, JobSubmitted(spec, "pack", 0.0, 2))
     if inputs:
-        list_inputs(state, inputs)
+        add_inputs(state, inputs)
         apply(state, StageOpened(0, 0.0))
     return state
 
@@ -80,7 +86,7 @@ def test_a_server_that_is_down_has_two_minutes_to_come_back():
     state, now, starts = job(), 0.0, []
     scheduler = Scheduler(SchedulerConfig(), lambda _: ())
     while state.fatal_error is None:
-        choice = scheduler.choose(state, "a", alive=["a"], now=now)
+        choice = scheduler.choose(state, "a", eligible_nodes=["a"], now=now)
         if choice.task is None:
             now = choice.again_at
         else:
@@ -103,7 +109,7 @@ def test_a_job_may_do_without_some_inputs_and_says_which(error, attempts):
         end(state, task, Finished((Output(0, f"segment://a/{task}", 1, 1),)))
     apply(state, StageOpened(1, 0.0))
     assert ["segment://a/0", "segment://a/1", "segment://a/3"] == [
-        item.urls[0] for item in state.inputs_of((1, 0))
+        item.urls[0] for item in list_inputs(state, (1, 0))
     ]
     end(state, 0, Finished((Output(0, "blob:b3-x", 1, 1),)), stage=1)
     assert state.complete
@@ -114,7 +120,7 @@ def test_a_job_that_lacks_more_inputs_than_it_allows_fails():
     state = job(inputs=4, max_failed_inputs=0.25)
     end(state, 0, Failed(BUG))
     assert state.fatal_error is None
-    end(JobState.restored(state.snapshot()), 1, Failed(BUG))
+    end(decode_state(encode_snapshot(state)), 1, Failed(BUG))
     end(state, 1, Failed(BUG))
     assert state.fatal_error.message.startswith("2 of 4 inputs failed, and max_failed_inputs is")
     assert ("map", 1) == (state.fatal_error.stage, state.fatal_error.task)
@@ -136,11 +142,11 @@ def test_failures_of_a_task_take_little_room_in_snapshots():
 
 def test_failed_inputs_are_compared_with_all_inputs_once_these_are_listed():
     state = job(inputs=0, max_failed_inputs=0.5)
-    list_inputs(state, 1, is_last=False)
+    add_inputs(state, 1, is_last=False)
     apply(state, StageOpened(0, 0.0))
     end(state, 0, Failed(BUG))
     assert state.fatal_error is None
-    list_inputs(state, 1, is_first=False)
+    add_inputs(state, 1, is_first=False)
     assert state.fatal_error is None
     end(state, 1, Failed(BUG))
     assert state.fatal_error is not None
@@ -167,11 +173,13 @@ def test_no_more_tasks_run_than_the_job_may_have():
     for number in (1, 2):
         apply(
             state,
-            Assigned(*scheduler.choose(state, "a", alive=ALIVE, now=0.0).task, number, "a", 0.0),
+            Assigned(
+                *scheduler.choose(state, "a", eligible_nodes=ALIVE, now=0.0).task, number, "a", 0.0
+            ),
         )
-    assert scheduler.choose(state, "b", alive=ALIVE, now=0.0).task is None
+    assert scheduler.choose(state, "b", eligible_nodes=ALIVE, now=0.0).task is None
     apply(state, AttemptEnded(1, Finished(()), 0.0))
-    assert (0, 2) == scheduler.choose(state, "b", alive=ALIVE, now=0.0).task
+    assert (0, 2) == scheduler.choose(state, "b", eligible_nodes=ALIVE, now=0.0).task
 
 
 def turns(error):
@@ -180,16 +188,16 @@ def turns(error):
     core = CoordinatorCore("j", JobState(), lambda _: (), CoordinationConfig(job=defaults), 0.0)
     spec = JobSpec("j", "me", (StageSpec("map", Grouping.SPLIT),), (), 1, "3.11", wire=2)
     core.start(spec, "pack", 0.0, wire=2)
-    core.listed([Input(("raw://x",))], (), 0.0, is_last=True)
+    core.inputs.append([Input(("raw://x",))], (), 0.0, is_last=True)
     found, reports = [], ()
     for number, (node, outcome) in enumerate([("a", Failed(error)), ("b", Finished(()))], 1):
-        core.heartbeat(node, Heartbeat("j", "s", 1, 1, wire=2), 0.0)
+        core.queue_heartbeat(node, Heartbeat("j", "s", 1, 1, wire=2), 0.0)
         turn = core.turn(ALIVE, 100.0 * number, 0.0)
         (given,) = turn.responses[0].response.assignments
         assert 9.0 == given.timeout_s, "the cluster's default"
         reports = (TaskReport(given.attempt, outcome),)
-        core.heartbeat(node, Heartbeat("j", "s", 2, 0, (), reports, wire=2), 0.0)
-        found.append(core.turn(ALIVE, 100.0 * number + 1, 0.0).faulty)
+        core.queue_heartbeat(node, Heartbeat("j", "s", 2, 0, (), reports, wire=2), 0.0)
+        found.append(core.turn(ALIVE, 100.0 * number + 1, 0.0).faulty_nodes)
     return found
 
 
@@ -205,7 +213,7 @@ def test_tasks_that_wait_for_a_server_hold_up_no_others():
             end(state, task, Failed(BUSY))
     apply(state, Assigned(0, 399, state.attempts_given + 1, "b", 0.0))
     apply(state, AttemptLost(state.attempts_given, "node lost", 0.0))
-    choices = [scheduler.choose(state, "a", alive=["a"], now=0.0) for _ in range(5)]
+    choices = [scheduler.choose(state, "a", eligible_nodes=["a"], now=0.0) for _ in range(5)]
     assert (0, 399) in [choice.task for choice in choices]
 
 
@@ -213,7 +221,7 @@ def test_a_large_job_survives_a_server_that_is_down_as_soon_as_a_small_one():
     state, now = job(inputs=1000), 0.0
     scheduler = Scheduler(SchedulerConfig(), lambda _: ())
     while not state.stages[0].complete:
-        choice = scheduler.choose(state, "a", alive=["a"], now=now)
+        choice = scheduler.choose(state, "a", eligible_nodes=["a"], now=now)
         if choice.task is None:
             now = choice.again_at
         else:

@@ -28,7 +28,7 @@ from peerdisco.node.coordination.scheduling.core import CoordinatorCore
 from peerdisco.node.coordination.state.log_events import JobPhase
 from peerdisco.node.coordination.state.messages import Heartbeat, TaskReport
 from peerdisco.node.coordination.state.state import JobState
-from peerdisco.node.coordination.state.task_keys import finished_tasks
+from peerdisco.node.coordination.state.task_keys import list_finished_tasks
 from peerdisco.node.coordination.state.transitions.apply import apply
 
 pytestmark = pytest.mark.quick
@@ -47,15 +47,15 @@ class Run:
         spec = replace(JobSpec("new", "me", STAGES, (), 1, "3.11", reuse=reuse), **fields)
         self.core = CoordinatorCore("new", JobState(), lambda _: (), CoordinationConfig(), 0.0)
         self.core.start(spec, "b3-pack", 1.0, wire=on)
-        self.core.listed(inputs, (), 1.0, is_last=True)
+        self.core.inputs.append(inputs, (), 1.0, is_last=True)
         if reuse is not None and cached is not None:
-            self.core.reusable.found(cached, resumed)
+            self.core.reusable.set_entries(cached, resumed)
         self.made = [{}, {}]
 
     def beat(self, reports=()):
         self.number += 1
-        request = Heartbeat("new", "s", self.number, 9, (), tuple(reports), self.core.wire)
-        self.core.heartbeat("n0", request, 0.0)
+        request = Heartbeat("new", "s", self.number, 9, (), tuple(reports), self.core.draft.wire)
+        self.core.queue_heartbeat("n0", request, 0.0)
         turn = self.core.turn(["n0"], 0.0, 1.0)
         for event in turn.events:
             apply(self.state, event)
@@ -86,7 +86,7 @@ class Run:
 
     @property
     def kept(self):
-        return [{one.key: one for one in stage} for stage in finished_tasks(self.state)]
+        return [{one.key: one for one in stage} for stage in list_finished_tasks(self.state)]
 
 
 @pytest.fixture(scope="module")
@@ -97,7 +97,7 @@ def cache():
 def test_no_task_begins_before_the_entries_are_read():
     run = Run([A], cached=None)
     assert not run.beat()
-    run.core.reusable.found((), ())
+    run.core.reusable.set_entries((), ())
     assert run.beat()
 
 

@@ -19,7 +19,9 @@ from peerdisco.messages import (
     StageSpec,
     TaskError,
 )
-from peerdisco.node.coordination.scheduling.scheduler import Choice, Scheduler, SchedulerConfig
+from peerdisco.node.coordination.scheduling.config import SchedulerConfig
+from peerdisco.node.coordination.scheduling.decisions import Choice
+from peerdisco.node.coordination.scheduling.scheduler import Scheduler
 from peerdisco.node.coordination.state.log_events import (
     Assigned,
     AttemptEnded,
@@ -57,7 +59,7 @@ def job(homes):
 def assign(state, scheduler, task, node, now):
     number = state.attempts_given + 1
     apply(state, Assigned(0, task, number, node, now))
-    scheduler.started(number, now)
+    scheduler.speculator.start_timing(number, now)
     return number
 
 
@@ -68,29 +70,31 @@ def fail(state, number, kind):
 def test_a_node_gets_the_task_whose_input_it_holds():
     state, scheduler = job([["a"], ["b"], ["c"]])
     for number, node in enumerate(ALIVE):
-        assert scheduler.choose(state, node, alive=ALIVE, now=0.0) == Choice((0, number))
+        assert scheduler.choose(state, node, eligible_nodes=ALIVE, now=0.0) == Choice((0, number))
 
 
 def test_work_for_another_node_is_given_away_only_after_a_delay():
     state, scheduler = job([["a"]])
     due = CONFIG.locality_delay_s
-    assert scheduler.choose(state, "b", alive=ALIVE, now=0.0) == Choice(again_at=due)
-    assert scheduler.choose(state, "b", alive=ALIVE, now=due) == Choice((0, 0))
+    assert scheduler.choose(state, "b", eligible_nodes=ALIVE, now=0.0) == Choice(again_at=due)
+    assert scheduler.choose(state, "b", eligible_nodes=ALIVE, now=due) == Choice((0, 0))
 
 
 def test_nobody_waits_for_a_node_that_is_not_alive():
     state, scheduler = job([["dead"]])
-    assert scheduler.choose(state, "b", alive=ALIVE, now=0.0) == Choice((0, 0))
+    assert scheduler.choose(state, "b", eligible_nodes=ALIVE, now=0.0) == Choice((0, 0))
 
 
 def test_a_failed_task_goes_to_another_node():
     state, scheduler = job([["a", "b", "c"]])
     fail(state, assign(state, scheduler, 0, "a", 0.0), ErrorKind.USER)
     due = 1.0 + CONFIG.retry_elsewhere_s
-    paused_until = scheduler.choose(state, "a", alive=ALIVE, now=1.0).again_at
-    assert scheduler.choose(state, "a", alive=ALIVE, now=paused_until) == Choice(again_at=due)
+    paused_until = scheduler.choose(state, "a", eligible_nodes=ALIVE, now=1.0).again_at
+    assert scheduler.choose(state, "a", eligible_nodes=ALIVE, now=paused_until) == Choice(
+        again_at=due
+    )
     later = 1.0 + CONFIG.user_pause_s
-    assert scheduler.choose(state, "b", alive=ALIVE, now=later) == Choice((0, 0))
+    assert scheduler.choose(state, "b", eligible_nodes=ALIVE, now=later) == Choice((0, 0))
 
 
 @pytest.mark.parametrize("kind", [ErrorKind.NODE, ErrorKind.WORKER_LOST])
@@ -99,22 +103,22 @@ def test_one_broken_node_does_not_end_a_job_while_all_others_are_busy(kind):
     state, scheduler = job([["a", "b", "c"]])
     now = 0.0
     while now < 300.0:
-        choice = scheduler.choose(state, "a", alive=ALIVE, now=now)
+        choice = scheduler.choose(state, "a", eligible_nodes=ALIVE, now=now)
         if choice.task is None:
             assert choice.again_at is not None
             now = choice.again_at
         else:
             fail(state, assign(state, scheduler, 0, "a", now), kind)
     assert state.fatal_error is None
-    assert scheduler.choose(state, "b", alive=ALIVE, now=now).task == (0, 0)
+    assert scheduler.choose(state, "b", eligible_nodes=ALIVE, now=now).task == (0, 0)
 
 
 def test_a_failed_task_returns_to_its_node_when_there_is_no_other():
     state, scheduler = job([["a"]])
     fail(state, assign(state, scheduler, 0, "a", 0.0), ErrorKind.USER)
     due = 1.0 + CONFIG.user_pause_s
-    assert scheduler.choose(state, "a", alive=["a"], now=1.0) == Choice(again_at=due)
-    assert scheduler.choose(state, "a", alive=["a"], now=due) == Choice((0, 0))
+    assert scheduler.choose(state, "a", eligible_nodes=["a"], now=1.0) == Choice(again_at=due)
+    assert scheduler.choose(state, "a", eligible_nodes=["a"], now=due) == Choice((0, 0))
 
 
 def test_failures_that_are_not_the_users_are_retried_with_growing_pauses():
@@ -122,9 +126,9 @@ def test_failures_that_are_not_the_users_are_retried_with_growing_pauses():
     for count in range(3):
         fail(state, assign(state, scheduler, 0, "a", 0.0), ErrorKind.NODE)
         due = 10.0 * count + CONFIG.retry_pause_s * 2**count
-        choice = scheduler.choose(state, "a", alive=["a"], now=10.0 * count)
+        choice = scheduler.choose(state, "a", eligible_nodes=["a"], now=10.0 * count)
         assert choice == Choice(again_at=due)
-        assert scheduler.choose(state, "a", alive=["a"], now=due) == Choice((0, 0))
+        assert scheduler.choose(state, "a", eligible_nodes=["a"], now=due) == Choice((0, 0))
 
 
 def test_an_attempt_that_vanished_is_repeated_at_once():
@@ -132,13 +136,13 @@ def test_an_attempt_that_vanished_is_repeated_at_once():
     for count in range(4):
         apply(state, AttemptLost(assign(state, scheduler, 0, "a", 0.0), "vanished", 0.0))
         now = 10.0 * count
-        assert scheduler.choose(state, "a", alive=["a"], now=now) == Choice((0, 0))
+        assert scheduler.choose(state, "a", eligible_nodes=["a"], now=now) == Choice((0, 0))
 
 
 def test_a_task_whose_inputs_are_out_of_reach_is_repeated_with_growing_pauses():
     """A job on real machines died in seconds of inputs that a cut had put out of reach for ten."""
     state, scheduler = reduces(Grouping.GROUP_LABEL, {"a": {0: 1}})
-    state.idle[1].take(0)
+    state.idle[1].remove(0)
     state.idle[1].put_back(0)
     for count in range(1, 9):
         state.stages[1].tasks[0] = replace(state.task((1, 0)), starved=count)
@@ -146,13 +150,15 @@ def test_a_task_whose_inputs_are_out_of_reach_is_repeated_with_growing_pauses():
         pause = min(CONFIG.retry_pause_s * 2 ** (count - 2), CONFIG.starved_pause_max_s)
         due = now + pause * (count > 1)
         if count > 1:
-            assert scheduler.choose(state, "a", alive=["a"], now=now) == Choice(again_at=due)
-        assert scheduler.choose(state, "a", alive=["a"], now=due) == Choice((1, 0))
+            assert scheduler.choose(state, "a", eligible_nodes=["a"], now=now) == Choice(
+                again_at=due
+            )
+        assert scheduler.choose(state, "a", eligible_nodes=["a"], now=due) == Choice((1, 0))
 
 
 def finish(state, scheduler, number, now):
     apply(state, AttemptEnded(number, Finished(()), now))
-    scheduler.ended(number, 0, now)
+    scheduler.on_success(number, 0, now)
 
 
 def test_a_straggler_gets_a_backup_on_another_node():
@@ -160,9 +166,11 @@ def test_a_straggler_gets_a_backup_on_another_node():
     quick = assign(state, scheduler, 0, "a", 0.0)
     assign(state, scheduler, 1, "a", 0.0)
     finish(state, scheduler, quick, 3.0)
-    assert scheduler.choose(state, "b", alive=ALIVE, now=5.0) == Choice(again_at=6.0)
-    assert scheduler.choose(state, "a", alive=ALIVE, now=7.0).task is None
-    assert scheduler.choose(state, "b", alive=ALIVE, now=7.0) == Choice((0, 1), backup=True)
+    assert scheduler.choose(state, "b", eligible_nodes=ALIVE, now=5.0) == Choice(again_at=6.0)
+    assert scheduler.choose(state, "a", eligible_nodes=ALIVE, now=7.0).task is None
+    assert scheduler.choose(state, "b", eligible_nodes=ALIVE, now=7.0) == Choice(
+        (0, 1), is_speculative=True
+    )
 
 
 def test_a_task_whose_backup_hangs_too_gets_another_after_twice_the_patience():
@@ -175,13 +183,17 @@ def test_a_task_whose_backup_hangs_too_gets_another_after_twice_the_patience():
     for copies in range(1, CONFIG.copies_max):
         node = f"n{copies}"
         now += patience
-        assert scheduler.choose(state, "a", alive=ALIVE, now=now).task is None
-        assert scheduler.choose(state, node, alive=ALIVE, now=now - 1) == Choice(again_at=now)
-        assert scheduler.choose(state, node, alive=ALIVE, now=now) == Choice((0, 1), backup=True)
+        assert scheduler.choose(state, "a", eligible_nodes=ALIVE, now=now).task is None
+        assert scheduler.choose(state, node, eligible_nodes=ALIVE, now=now - 1) == Choice(
+            again_at=now
+        )
+        assert scheduler.choose(state, node, eligible_nodes=ALIVE, now=now) == Choice(
+            (0, 1), is_speculative=True
+        )
         apply(state, Assigned(0, 1, copies + 2, node, now, backup=True))
-        scheduler.started(copies + 2, now)
+        scheduler.speculator.start_timing(copies + 2, now)
         patience *= 2
-    assert scheduler.choose(state, "c", alive=ALIVE, now=9000.0) == Choice()
+    assert scheduler.choose(state, "c", eligible_nodes=ALIVE, now=9000.0) == Choice()
 
 
 @pytest.mark.parametrize("slow", [200, 1000])
@@ -197,12 +209,12 @@ def test_the_work_of_choosing_a_backup_does_not_grow_with_the_slow_attempts(slow
     for node in ("b", "c", "d"):
         now += 20.0
         copied = []
-        while (choice := scheduler.choose(state, node, alive=ALIVE, now=now)).task:
+        while (choice := scheduler.choose(state, node, eligible_nodes=ALIVE, now=now)).task:
             copied.append(choice.task[1])
             assign(state, scheduler, choice.task[1], node, now)
         assert sorted(copied) == list(range(1, slow + 1))
         assert choice.again_at > now
-    assert scheduler.choose(state, "e", alive=ALIVE, now=9000.0).task is None
+    assert scheduler.choose(state, "e", eligible_nodes=ALIVE, now=9000.0).task is None
     assert len(looked_at) < 30 * 3 * slow
 
 
@@ -212,12 +224,16 @@ def test_a_task_that_hangs_on_every_node_is_tried_there_again():
     quick = assign(state, scheduler, 0, "a", 0.0)
     for node in ("a", "b"):
         assign(state, scheduler, 1, node, 0.0)
-    assert scheduler.choose(state, "a", alive=("a", "b"), now=9000.0) == Choice()
+    assert scheduler.choose(state, "a", eligible_nodes=("a", "b"), now=9000.0) == Choice()
     finish(state, scheduler, quick, 3.0)
     due = 2 * CONFIG.hung_factor * 3.0
-    assert scheduler.choose(state, "a", alive=("a", "b"), now=due - 1) == Choice(again_at=due)
-    assert scheduler.choose(state, "a", alive=("a", "b"), now=due) == Choice((0, 1), backup=True)
-    assert scheduler.choose(state, "a", alive=("a", "b", "c"), now=due).task is None
+    assert scheduler.choose(state, "a", eligible_nodes=("a", "b"), now=due - 1) == Choice(
+        again_at=due
+    )
+    assert scheduler.choose(state, "a", eligible_nodes=("a", "b"), now=due) == Choice(
+        (0, 1), is_speculative=True
+    )
+    assert scheduler.choose(state, "a", eligible_nodes=("a", "b", "c"), now=due).task is None
 
 
 def test_an_attempt_of_a_stage_of_unknown_pace_gets_a_backup_when_it_is_very_old():
@@ -227,10 +243,12 @@ def test_an_attempt_of_a_stage_of_unknown_pace_gets_a_backup_when_it_is_very_old
     hanging = assign(state, scheduler, 1, "a", 0.0)
     finish(state, scheduler, quick, 3.0)
     successor = Scheduler(CONFIG, homes_of)
-    successor.started(hanging, 10.0)
+    successor.speculator.start_timing(hanging, 10.0)
     due = 10.0 + CONFIG.backup_blind_s
-    assert successor.choose(state, "b", alive=ALIVE, now=10.0) == Choice(again_at=due)
-    assert successor.choose(state, "b", alive=ALIVE, now=due) == Choice((0, 1), backup=True)
+    assert successor.choose(state, "b", eligible_nodes=ALIVE, now=10.0) == Choice(again_at=due)
+    assert successor.choose(state, "b", eligible_nodes=ALIVE, now=due) == Choice(
+        (0, 1), is_speculative=True
+    )
 
 
 def test_a_slow_task_gets_a_backup_before_tasks_that_would_wait_for_it():
@@ -246,8 +264,10 @@ def test_a_slow_task_gets_a_backup_before_tasks_that_would_wait_for_it():
         apply(state, StageOpened(stage, 0.0))
     assign(state, scheduler, 0, "a", 0.0)
     make(state, scheduler, 1, "b", {0: 1, 1: 1})
-    assert scheduler.choose(state, "b", alive=ALIVE, now=1.0) == Choice((1, 0))
-    assert scheduler.choose(state, "b", alive=ALIVE, now=9.0) == Choice((0, 0), backup=True)
+    assert scheduler.choose(state, "b", eligible_nodes=ALIVE, now=1.0) == Choice((1, 0))
+    assert scheduler.choose(state, "b", eligible_nodes=ALIVE, now=9.0) == Choice(
+        (0, 0), is_speculative=True
+    )
 
 
 def reduces(grouping, made):
@@ -272,7 +292,7 @@ def make(state, scheduler, task, node, sizes):
     number = assign(state, scheduler, task, node, 0.0)
     outputs = [Output(label, f"segment://{node}/{label}", size, 1) for label, size in sizes.items()]
     apply(state, AttemptEnded(number, Finished(tuple(outputs)), 1.0))
-    scheduler.ended(number, 0, 1.0)
+    scheduler.on_success(number, 0, 1.0)
 
 
 def test_a_label_is_reduced_where_most_of_its_bytes_lie():
@@ -280,10 +300,10 @@ def test_a_label_is_reduced_where_most_of_its_bytes_lie():
     made = {"a": {0: 10, 1: 100}, "b": {0: 100, 1: 60}, "c": {0: 1, 1: 1}}
     state, scheduler = reduces(Grouping.GROUP_LABEL, made)
     due = 1.0 + CONFIG.locality_delay_s
-    assert scheduler.choose(state, "c", alive=ALIVE, now=1.0) == Choice(again_at=due)
-    assert scheduler.choose(state, "a", alive=ALIVE, now=1.0) == Choice((1, 1))
-    assert scheduler.choose(state, "b", alive=ALIVE, now=1.0) == Choice((1, 0))
-    assert scheduler.choose(state, "c", alive=ALIVE, now=due) == Choice((1, 0))
+    assert scheduler.choose(state, "c", eligible_nodes=ALIVE, now=1.0) == Choice(again_at=due)
+    assert scheduler.choose(state, "a", eligible_nodes=ALIVE, now=1.0) == Choice((1, 1))
+    assert scheduler.choose(state, "b", eligible_nodes=ALIVE, now=1.0) == Choice((1, 0))
+    assert scheduler.choose(state, "c", eligible_nodes=ALIVE, now=due) == Choice((1, 0))
 
 
 @pytest.mark.parametrize("grouping", [Grouping.GROUP_LABEL, Grouping.GROUP_NODE_LABEL])
@@ -292,33 +312,40 @@ def test_a_task_with_more_input_than_others_may_take_longer_before_it_gets_a_bac
     state, scheduler = reduces(grouping, {"a": {0: 100, 1: 100, 2: 1000}})
     for task in range(3):
         apply(state, Assigned(1, task, task + 2, "a", 1.0))
-        scheduler.started(task + 2, 1.0)
+        scheduler.speculator.start_timing(task + 2, 1.0)
     apply(state, AttemptEnded(2, Finished((), bytes_in=100), 5.0))
-    scheduler.ended(2, 1, 5.0, 100)
-    assert scheduler.choose(state, "b", alive=ALIVE, now=10.0) == Choice((1, 1), backup=True)
+    scheduler.on_success(2, 1, 5.0, 100)
+    assert scheduler.choose(state, "b", eligible_nodes=ALIVE, now=10.0) == Choice(
+        (1, 1), is_speculative=True
+    )
     apply(state, AttemptEnded(3, Finished((), bytes_in=100), 10.0))
-    assert scheduler.choose(state, "b", alive=ALIVE, now=80.0) == Choice(again_at=81.0)
-    assert scheduler.choose(state, "b", alive=ALIVE, now=81.0) == Choice((1, 2), backup=True)
+    assert scheduler.choose(state, "b", eligible_nodes=ALIVE, now=80.0) == Choice(again_at=81.0)
+    assert scheduler.choose(state, "b", eligible_nodes=ALIVE, now=81.0) == Choice(
+        (1, 2), is_speculative=True
+    )
 
 
 def test_what_was_grouped_by_node_is_reduced_there():
     state, scheduler = reduces(Grouping.GROUP_NODE, {"b": {0: 1, 1: 1}, "a": {0: 1, 1: 1}})
-    assert scheduler.choose(state, "b", alive=ALIVE, now=1.0) == Choice((1, 1))
-    assert scheduler.choose(state, "a", alive=ALIVE, now=1.0) == Choice((1, 0))
+    assert scheduler.choose(state, "b", eligible_nodes=ALIVE, now=1.0) == Choice((1, 1))
+    assert scheduler.choose(state, "a", eligible_nodes=ALIVE, now=1.0) == Choice((1, 0))
 
 
 def test_outputs_that_were_made_again_are_looked_for_where_they_are_now():
     state, scheduler = reduces(Grouping.GROUP_LABEL, {"a": {0: 1}})
-    assert scheduler.choose(state, "a", alive=ALIVE, now=1.0) == Choice((1, 0))
+    assert scheduler.choose(state, "a", eligible_nodes=ALIVE, now=1.0) == Choice((1, 0))
     apply(state, Assigned(1, 0, 2, "a", 1.0))
     apply(state, NodeLost("a", 2.0))
     make(state, scheduler, 0, "b", {0: 1})
-    assert scheduler.choose(state, "a", alive=ALIVE, now=3.0).task is None
-    assert scheduler.choose(state, "b", alive=ALIVE, now=3.0) == Choice((1, 0))
+    assert scheduler.choose(state, "a", eligible_nodes=ALIVE, now=3.0).task is None
+    assert scheduler.choose(state, "b", eligible_nodes=ALIVE, now=3.0) == Choice((1, 0))
 
 
 def test_there_is_nothing_to_do_before_the_first_stage():
-    assert Scheduler(CONFIG, _ask_nobody).choose(JobState(), "a", alive=ALIVE, now=0.0) == Choice()
+    assert (
+        Scheduler(CONFIG, _ask_nobody).choose(JobState(), "a", eligible_nodes=ALIVE, now=0.0)
+        == Choice()
+    )
 
 
 def test_there_are_no_backups_while_anything_waits():
@@ -326,8 +353,8 @@ def test_there_are_no_backups_while_anything_waits():
     quick = assign(state, scheduler, 0, "a", 0.0)
     assign(state, scheduler, 1, "a", 0.0)
     finish(state, scheduler, quick, 0.1)
-    assert scheduler.choose(state, "c", alive=ALIVE, now=50.0).task is None
-    assert scheduler.choose(state, "c", alive=ALIVE, now=51.0) == Choice((0, 2))
+    assert scheduler.choose(state, "c", eligible_nodes=ALIVE, now=50.0).task is None
+    assert scheduler.choose(state, "c", eligible_nodes=ALIVE, now=51.0) == Choice((0, 2))
 
 
 def test_a_task_whose_inputs_are_lost_gets_no_backup_until_they_are_back():
@@ -348,18 +375,20 @@ def test_a_task_whose_inputs_are_lost_gets_no_backup_until_they_are_back():
         assign(state, scheduler, number, node, 0.0)
         output = Output(0, f"segment://{node}/segments/j/{number}.0/0", 10, 1)
         apply(state, AttemptEnded(number + 1, Finished((output,)), 1.0))
-        scheduler.ended(number + 1, 1, 1.0)
+        scheduler.on_success(number + 1, 1, 1.0)
     apply(state, StageOpened(1, 1.0))
     apply(state, Assigned(1, 0, 3, "c", 1.0))
-    scheduler.started(3, 1.0)
+    scheduler.speculator.start_timing(3, 1.0)
     apply(state, NodeLost("b", 9.0))
-    assert scheduler.choose(state, "a", alive=["a", "c"], now=9.0) == Choice((0, 1))
+    assert scheduler.choose(state, "a", eligible_nodes=["a", "c"], now=9.0) == Choice((0, 1))
     apply(state, Assigned(0, 1, 4, "a", 9.0))
-    scheduler.started(4, 9.0)
-    assert scheduler.choose(state, "a", alive=["a", "c"], now=50.0).task is None
+    scheduler.speculator.start_timing(4, 9.0)
+    assert scheduler.choose(state, "a", eligible_nodes=["a", "c"], now=50.0).task is None
     output = Output(0, "segment://a/segments/j/4.0/0", 10, 1)
     apply(state, AttemptEnded(4, Finished((output,)), 51.0))
-    assert scheduler.choose(state, "a", alive=["a", "c"], now=51.0) == Choice((1, 0), backup=True)
+    assert scheduler.choose(state, "a", eligible_nodes=["a", "c"], now=51.0) == Choice(
+        (1, 0), is_speculative=True
+    )
 
 
 @given(
@@ -372,7 +401,7 @@ def test_every_task_is_given_out_once_and_within_the_delay(homes, asks):
     given_out: list[tuple[int, int]] = []
     for node, pause in asks:
         now += pause
-        choice = scheduler.choose(state, node, alive=ALIVE, now=now)
+        choice = scheduler.choose(state, node, eligible_nodes=ALIVE, now=now)
         if choice.task is None:
             assert choice.again_at is None or now < choice.again_at
             assert not state.idle or choice.again_at is not None or not state.idle[0]
@@ -388,8 +417,10 @@ def test_a_task_that_hangs_gets_a_backup_where_it_failed_when_there_is_nowhere_e
         fail(state, assign(state, scheduler, 0, node, 0.0), ErrorKind.NODE)
     assign(state, scheduler, 0, "a", 10.0)
     now = 10.0 + CONFIG.backup_blind_s
-    assert scheduler.choose(state, "b", alive=ALIVE, now=now) == Choice((0, 0), backup=True)
-    assert scheduler.choose(state, "b", alive=[*ALIVE, "d"], now=now) == Choice()
+    assert scheduler.choose(state, "b", eligible_nodes=ALIVE, now=now) == Choice(
+        (0, 0), is_speculative=True
+    )
+    assert scheduler.choose(state, "b", eligible_nodes=[*ALIVE, "d"], now=now) == Choice()
 
 
 def test_a_task_waits_for_hours_while_another_job_makes_its_input_again():
@@ -397,7 +428,7 @@ def test_a_task_waits_for_hours_while_another_job_makes_its_input_again():
     state, scheduler = job([["a"]])
     now = 0.0
     while now < 3 * 3600 and state.fatal_error is None:
-        choice = scheduler.choose(state, "b", alive=["b"], now=now)
+        choice = scheduler.choose(state, "b", eligible_nodes=["b"], now=now)
         if choice.task is None:
             now = choice.again_at
         else:

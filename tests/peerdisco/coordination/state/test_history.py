@@ -23,7 +23,7 @@ def test_a_print_loop_pushes_out_neither_events_nor_warnings():
     history.warn(1.0, ("a.txt is not UTF-8",), "n0")
     history.add_printed(2.0, "map:0", map(str, range(PRINTED_MAX + 50)), "n0")
     history.add_event(3.0, "", "READY")
-    events = history.merged()
+    events = history.list_all()
     first, second, *lines, last = [(event.number, event.message) for event in events]
     assert [(1, "New job initialized!"), (2, "WARNING: a.txt is not UTF-8")] == [first, second]
     assert (PRINTED_MAX + 53, "READY") == last
@@ -35,7 +35,7 @@ def test_a_warning_is_told_once_and_of_too_many_kinds_only_that():
     history = JobHistory()
     for task in range(3):
         history.warn(1.0, [f"file {n}" for n in range(WARNINGS_MAX + task)], f"n{task}")
-    messages = [event.message for event in history.merged()]
+    messages = [event.message for event in history.list_all()]
     assert [f"WARNING: file {n}" for n in range(WARNINGS_MAX)] + [MORE_WARNINGS] == messages
 
 
@@ -70,5 +70,5 @@ def test_columns_in_another_order_than_an_earlier_task_had_are_a_warning():
     history = JobHistory()
     for columns, count in (("kxy", 0), ("xky", 0), ("kyx", 1), ("yxk", 1)):
         history.compare_orders(1.0, [order_of("sales", ["k"], columns)], "n0")
-        assert count == len(history.merged())
-    assert "the columns x, y of 'sales' in different orders" in history.merged()[0].message
+        assert count == len(history.list_all())
+    assert "the columns x, y of 'sales' in different orders" in history.list_all()[0].message

@@ -21,14 +21,14 @@ def lead(replica):
     core = CoordinatorCore(
         "j", replica.state.draft(), lambda item: (), CoordinationConfig(), now=0.0
     )
-    if not core.submitted:
+    if not core.is_submitted:
         core.start(JobSpec("j", "me", STAGES, (), 0, "3.11"), "b3-pack", 100.0, wire=2)
     return core
 
 
 def commit(core, replica, *heartbeats):
     for heartbeat in heartbeats:
-        assert core.heartbeat("n0", heartbeat, 0.0)
+        assert core.queue_heartbeat("n0", heartbeat, 0.0)
     turn = core.turn(["n0"], 0.0, 100.0)
     replica.apply(1, command(turn.events))
     return [given for answer in turn.responses for given in answer.response.assignments]
@@ -47,10 +47,10 @@ def test_inputs_are_found_by_their_numbers_whatever_piece_they_are_in():
 def test_tasks_run_while_the_list_of_inputs_is_still_growing():
     replica = JobReplica()
     core = lead(replica)
-    core.listed(INPUTS[:2], (), 100.0, is_last=False)
+    core.inputs.append(INPUTS[:2], (), 100.0, is_last=False)
     given = commit(core, replica, Heartbeat("j", "s", 1, slots=4, wire=2))
     assert [one.inputs for one in given] == [(INPUTS[0],), (INPUTS[1],)]
-    core.listed(INPUTS[2:], (), 100.0, is_last=True)
+    core.inputs.append(INPUTS[2:], (), 100.0, is_last=True)
     running = tuple(one.attempt for one in given)
     given = commit(core, replica, Heartbeat("j", "s", 2, slots=8, running=running, wire=2))
     assert [one.inputs for one in given] == [(one,) for one in INPUTS[2:]]
@@ -60,10 +60,10 @@ def test_tasks_run_while_the_list_of_inputs_is_still_growing():
 def test_a_stage_is_not_complete_before_all_inputs_are_listed():
     replica = JobReplica()
     core = lead(replica)
-    core.listed([], (), 100.0, is_last=False)
+    core.inputs.append([], (), 100.0, is_last=False)
     commit(core, replica)
     assert not replica.state.ended
-    core.listed([], (), 100.0, is_last=True)
+    core.inputs.append([], (), 100.0, is_last=True)
     commit(core, replica)
     assert replica.state.ended
 
@@ -72,28 +72,28 @@ def test_a_new_coordinator_lists_the_inputs_anew_and_forgets_what_ran():
     """The tag that they come from may have changed meanwhile."""
     replica = JobReplica()
     first = lead(replica)
-    first.listed(INPUTS[:2], (), 100.0, is_last=False)
+    first.inputs.append(INPUTS[:2], (), 100.0, is_last=False)
     (old,) = commit(first, replica, Heartbeat("j", "s", 1, slots=1, wire=2))
 
     restored = JobReplica()
     restored.restore(b"".join(replica.snapshot()))
     second = lead(restored)
-    assert second.wants_inputs is not None
-    second.listed(INPUTS[4:], (), 100.0, is_last=True)
+    assert second.inputs.spec_to_list is not None
+    second.inputs.append(INPUTS[4:], (), 100.0, is_last=True)
     given = commit(
         second, restored, Heartbeat("j", "s", 2, slots=4, running=(old.attempt,), wire=2)
     )
     assert [one.inputs for one in given] == [(one,) for one in INPUTS[4:]]
     assert min(one.attempt for one in given) > old.attempt
     assert list(restored.state.attempts) == [one.attempt for one in given]
-    assert second.wants_inputs is None
+    assert second.inputs.spec_to_list is None
 
 
 def test_a_job_whose_inputs_are_listed_anew_can_be_described():
     """What forgotten tasks had `put` broke the status, and the list of all jobs."""
     replica = JobReplica()
     first = lead(replica)
-    first.listed(INPUTS[:2], (), 100.0, is_last=False)
+    first.inputs.append(INPUTS[:2], (), 100.0, is_last=False)
     (old,) = commit(first, replica, Heartbeat("j", "s", 1, slots=1, wire=2))
     done = Finished((), side_results=SideResults("blob:b3-x", 1, ("key",)))
     commit(
@@ -101,7 +101,7 @@ def test_a_job_whose_inputs_are_listed_anew_can_be_described():
         replica,
         Heartbeat("j", "s", 2, 0, reports=(TaskReport(old.attempt, done),), wire=2),
     )
-    first.listed(INPUTS[2:4], (), 100.0, is_last=False)
+    first.inputs.append(INPUTS[2:4], (), 100.0, is_last=False)
     commit(first, replica)
     assert job_status("j", replica.state, coordinator="", term=1, voters=()).side_results
 

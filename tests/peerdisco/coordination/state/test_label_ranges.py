@@ -5,7 +5,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from peerdisco.messages import Grouping, StageSpec
-from peerdisco.node.coordination.state.partitions import SHARES_MAX, TASK_RECORDS, label_ranges
+from peerdisco.node.coordination.state.partitions import SHARES_MAX, TASK_RECORDS, plan_label_ranges
 from peerdisco.spec.bundle_messages import Sums
 
 pytestmark = pytest.mark.quick
@@ -13,7 +13,7 @@ pytestmark = pytest.mark.quick
 
 def cut(records, **fields):
     sums = Sums.of({label: (1, count) for label, count in enumerate(records)})
-    return list(label_ranges(sums, 1000, StageSpec("s", Grouping.GROUP_LABEL, **fields)))
+    return list(plan_label_ranges(sums, 1000, StageSpec("s", Grouping.GROUP_LABEL, **fields)))
 
 
 @given(st.lists(st.sampled_from([0, 1, 7, 1000, TASK_RECORDS]), max_size=40), st.integers(0, 50))

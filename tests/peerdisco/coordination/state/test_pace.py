@@ -2,7 +2,7 @@
 
 import pytest
 
-from peerdisco.node.coordination.state.pace import estimate
+from peerdisco.node.coordination.state.pace import estimate_end
 from tests.peerdisco.coordination.details.test_details import Job
 
 pytestmark = pytest.mark.quick
@@ -24,20 +24,20 @@ def waves(job, tasks, slots, took_s, start=0.0):
 @pytest.mark.parametrize("took_s", [0.5, 60.0])
 def test_an_even_stage_ends_when_it_was_expected_to(took_s):
     job = Job(100)
-    found = [estimate(job.state, 0) for _ in waves(job, range(100), 4, took_s)]
+    found = [estimate_end(job.state, 0) for _ in waves(job, range(100), 4, took_s)]
     assert found[0] is None
     assert [pytest.approx(25 * took_s)] * 19 == [one and one.ends_at for one in found[6:]]
-    assert estimate(job.state, 0) is None
+    assert estimate_end(job.state, 0) is None
 
 
 def test_the_time_for_which_a_job_had_no_slots_does_not_count():
     job = Job(100)
     list(waves(job, range(20), 4, 10.0))
-    assert estimate(job.state, 0) is None
+    assert estimate_end(job.state, 0) is None
     later = waves(job, range(20, 100), 8, 10.0, start=3600.0)
     next(later)
     next(later)
-    found = estimate(job.state, 0)
+    found = estimate_end(job.state, 0)
     assert found is not None
     assert (3700.0, 3640.0) == (found.ends_at, found.expires_at)
 
@@ -46,4 +46,4 @@ def test_the_first_tasks_to_end_say_nothing_of_many_that_still_run():
     job = Job(100)
     for attempt in [job.begin(task, "n1", 0.0) for task in range(50)][:5]:
         job.finish(attempt, 10.0)
-    assert estimate(job.state, 0) is None
+    assert estimate_end(job.state, 0) is None

@@ -27,7 +27,14 @@ from peerdisco.messages import (
     StageSpec,
     TaskError,
 )
-from peerdisco.node.coordination.state.contributions import contributed_for
+from peerdisco.node.coordination.state.bundled_inputs import (
+    can_bundle_outputs,
+    describe_bundled_inputs,
+    get_bundles,
+    prepare_bundles,
+)
+from peerdisco.node.coordination.state.contributions import describe_contributions
+from peerdisco.node.coordination.state.dependencies import can_start_task, find_next_stage
 from peerdisco.node.coordination.state.log_events import (
     Assigned,
     AttemptEnded,
@@ -43,10 +50,13 @@ from peerdisco.node.coordination.state.log_events import (
     StageRepeated,
 )
 from peerdisco.node.coordination.state.messages import InputsRequest
-from peerdisco.node.coordination.state.repetition import stage_to_repeat
-from peerdisco.node.coordination.state.side_results import look_up, urls_among
+from peerdisco.node.coordination.state.repetition import find_stage_to_repeat
+from peerdisco.node.coordination.state.results import list_kept_outputs, list_results
+from peerdisco.node.coordination.state.side_results import look_up, select_urls
+from peerdisco.node.coordination.state.snapshots import decode_state, encode_snapshot
 from peerdisco.node.coordination.state.state import JobState
-from peerdisco.node.coordination.state.task_keys import key_of
+from peerdisco.node.coordination.state.task_inputs import list_initial_inputs, list_new_inputs
+from peerdisco.node.coordination.state.task_keys import compute_cache_key
 from peerdisco.node.coordination.state.transitions.apply import apply
 from peerdisco.node.coordination.state.view import job_status
 from peerdisco.spec import bad_records
@@ -109,27 +119,27 @@ class Job:
     def tell(self, event):
         self.log.append(event)
         apply(self.state, event)
-        self.state.prepare_bundles()
-        if (stage := stage_to_repeat(self.state)) is not None and not self.state.fatal_error:
+        prepare_bundles(self.state)
+        if (stage := find_stage_to_repeat(self.state)) is not None and not self.state.fatal_error:
             self.tell(StageRepeated(2.0, stage))
-        if (stage := self.state.next_stage) is not None:
+        if (stage := find_next_stage(self.state)) is not None:
             self.tell(StageOpened(stage, 2.0))
 
     def ready(self):
         idle = [(stage, task) for stage, tasks in enumerate(self.state.idle) for task in tasks]
-        return list(filter(self.state.may_begin, idle))
+        return [key for key in idle if can_start_task(self.state, key)]
 
     def assign(self, key, node="n0"):
-        number, first = self.state.attempts_given + 1, self.state.first_inputs(key)
+        number, first = self.state.attempts_given + 1, list_initial_inputs(self.state, key)
         self.read[number], self.missing[number] = first.inputs + self.unbundled(key), first.missing
         self.tell(Assigned(*key, number, node, 3.0))
         self.attempts[number] = self.state.attempts[number]
         return number
 
     def unbundled(self, key):
-        if (bundled := self.state.bundled(key)) is None:
+        if (bundled := describe_bundled_inputs(self.state, key)) is None:
             return ()
-        fresh = self.state.draft().bundled(key).bundles
+        fresh = describe_bundled_inputs(self.state.draft(), key).bundles
         assert set(decode(fresh, tuple[Bundle, ...])) == set(
             decode(bundled.bundles, tuple[Bundle, ...])
         )
@@ -137,7 +147,7 @@ class Job:
         found = tuple(
             Input((one.url,), records=one.records)
             for bundle in decode(bundled.bundles, tuple[Bundle, ...])
-            for member in self.state.bundles(key[0]).contents(bundle.id).members
+            for member in get_bundles(self.state, key[0]).contents(bundle.id).members
             for one in self.outputs[f"segment://{bundle.node}/{member.directory}"]
             if first <= one.label <= last
         )
@@ -162,7 +172,7 @@ class Job:
         attempt, state = self.attempts[number], self.state
         if self.missing[number]:
             request = InputsRequest("j", attempt.stage, attempt.task, self.missing[number], number)
-            more = state.more_inputs(request)
+            more = list_new_inputs(state, request)
             self.read[number] += more.inputs
             self.missing[number] = more.missing
         if not self.missing[number]:
@@ -185,7 +195,7 @@ class Job:
             self.files[url] = [(*one, ((attempt.stage, attempt.task), digest)) for one in some]
             outputs.append(Output(label, url, 1, len(some)))
         self.outputs[f"segment://{attempt.node}/{number}"] = outputs
-        if len(outputs) > self.width and self.state.may_bundle(attempt.stage):
+        if len(outputs) > self.width and can_bundle_outputs(self.state, attempt.stage):
             outputs = [Output(0, outputs[0].url, 1, len(records), count=len(outputs))]
         return Finished(
             tuple(outputs),
@@ -219,12 +229,12 @@ class Job:
         return ran
 
     def records(self, stage=-1):
-        kept = self.state.kept_outputs(stage % len(self.state.stages), ())
+        kept = list_kept_outputs(self.state, stage % len(self.state.stages), ())
         urls = (one.url for summary in kept.outputs for one in self.listed(summary.output))
         return [record for url in urls for record in self.files[url]]
 
     def is_whole(self, stage):
-        return self.state.kept_outputs(stage, ()).complete
+        return list_kept_outputs(self.state, stage, ()).complete
 
 
 def assert_one_version(records):
@@ -248,7 +258,7 @@ def storm(job, rng, steps, *, scans=False):
     for _ in range(steps):
         shown = job.status()  # so that the totals are kept up to date, and not counted afresh
         for number, key in product(range(len(job.state.stages)), "ab"):
-            assert urls_among(shown.side_results, number, key) == look_up(job.state, number, key)
+            assert select_urls(shown.side_results, number, key) == look_up(job.state, number, key)
         if job.state.complete and not scans:
             assert_counted_once(shown)
         state, ready, move = job.state, job.ready(), rng.random()
@@ -277,7 +287,7 @@ def storm(job, rng, steps, *, scans=False):
             assert known.done == sum(task.done for task in known.tasks)
             idle = {n for n, task in enumerate(known.tasks) if not task.done and not task.running}
             assert idle == set(state.idle[number])
-            has_all = job.is_whole(number) and not (scans and number < len(state.steps) - 1)
+            has_all = job.is_whole(number) and not (scans and number < len(state.stage_specs) - 1)
             (assert_exact if has_all else assert_one_version)(job.records(number))
 
 
@@ -308,7 +318,7 @@ def test_whatever_is_handed_out_has_each_record_once_and_one_version_of_each_tas
         is_early = stages[job.attempts[number].stage].concurrent
         assert inputs or is_early
     if temporary:
-        assert job.state.results == job.state.final_results()
+        assert job.state.results == list_results(job.state)
 
 
 @given(seed=st.integers(0, 2**32), stages=pipelines, cut=st.floats(0, 1))
@@ -318,10 +328,10 @@ def test_a_voter_that_starts_from_a_snapshot_comes_to_the_same_state(seed, stage
     middle, other = int(cut * len(job.log)), JobState()
     for event in job.log[:middle]:
         apply(other, event)
-    other = JobState.restored(other.snapshot())
+    other = decode_state(encode_snapshot(other))
     for event in job.log[middle:]:
         apply(other, event)
-    assert job.state.snapshot() == other.snapshot()
+    assert encode_snapshot(job.state) == encode_snapshot(other)
 
 
 def half_reduced(choose, stages=MAP_REDUCE):
@@ -335,7 +345,7 @@ def half_reduced(choose, stages=MAP_REDUCE):
 
 
 def warnings(job):
-    return [event.message for event in job.state.history.merged() if "differ" in event.message]
+    return [event.message for event in job.state.history.list_all() if "differ" in event.message]
 
 
 def test_a_task_that_writes_the_same_again_makes_no_other_run_again():
@@ -369,7 +379,7 @@ def test_results_stay_in_the_order_of_their_labels_when_labels_are_new_or_gone()
     job.choose = lambda attempt, record: again.get(record, 3)
     job.tell(NodeLost("n0", 5.0))
     job.run_out()
-    results = [[one[0] for one in job.files[url]] for (url,) in job.state.final_results()]
+    results = [[one[0] for one in job.files[url]] for (url,) in list_results(job.state)]
     assert [[0], [1, 2, 4, 5], [3]] == results
 
 
@@ -440,9 +450,9 @@ def test_maps_that_run_again_still_count_when_a_slow_reduce_ends_the_job(restart
     job.tell(AttemptEnded(backup, InputsLost((0, 2)), 5.0))
     job.assign((0, 0), "n2")
     if restarts:
-        job.state = JobState.restored(job.state.snapshot())
+        job.state = decode_state(encode_snapshot(job.state))
     job.finish(slow)
-    job.tell(JobEnded(JobPhase.READY, job.state.final_results(), None, 6.0))
+    job.tell(JobEnded(JobPhase.READY, list_results(job.state), None, 6.0))
     assert before == job.status().stages[0]
 
 
@@ -473,7 +483,7 @@ def test_no_attempt_of_a_round_with_findings_counts(seed, stages, cut):
     job = scattering(seed, stages, temporary=False)
     job.finds = lambda of: () if of.stage or not of.task else (("key", b"%d" % of.task),)
     storm(job, random.Random(seed), int(cut * 100))
-    job.state = JobState.restored(job.state.snapshot())
+    job.state = decode_state(encode_snapshot(job.state))
     job.run_out()
     assert_exact(job.records())
     assert_counted_once(job.status())
@@ -532,7 +542,7 @@ def test_each_input_is_read_once_however_decisions_flip(
 
     job.finds = findings
     storm(job, random.Random(seed), 200, scans=True)
-    before, job.state = job.status(), JobState.restored(job.state.snapshot())
+    before, job.state = job.status(), decode_state(encode_snapshot(job.state))
     assert before == job.status()
     job.run_out()
     assert_exact(job.records())
@@ -591,13 +601,13 @@ def test_a_skipped_input_counts_once_when_its_scan_moves():
 @pytest.mark.quick
 def test_a_task_is_told_the_total_of_its_own_stage_so_far_which_is_not_in_its_key():
     job = contributing(Job(MAP_REDUCE, lambda attempt, record: 0, wire=5), lambda attempt: 5)
-    key = key_of(job.state, (0, 2))
+    key = compute_cache_key(job.state, (0, 2))
     job.run((0, 0))
     job.run((0, 1))
-    assert [(10, 0)] == [(one.total, one.count) for one in contributed_for(job.state, 0)]
-    assert key == key_of(job.state.draft(), (0, 2))
+    assert [(10, 0)] == [(one.total, one.count) for one in describe_contributions(job.state, 0)]
+    assert key == compute_cache_key(job.state.draft(), (0, 2))
     job.run((0, 2))
-    assert [(15, 3)] == [(one.total, one.count) for one in contributed_for(job.state, 1)]
+    assert [(15, 3)] == [(one.total, one.count) for one in describe_contributions(job.state, 1)]
     assert ("blob:same",) * 3 == look_up(job.state, 1, "+size")
 
 
@@ -609,6 +619,6 @@ def test_the_shares_of_a_label_have_keys_of_their_own_and_one_place_in_bundles()
     job.ask_for_sums()
     job.tell(job.sums.pop())
     assert [(0, 4), (1, 4), (2, 4), (3, 4), (0, 1)] == [t.share for t in job.state.stages[1].tasks]
-    assert 5 == len({key_of(job.state, (1, number)) for number in range(5)})
-    [bundle] = decode(job.state.bundled((1, 0)).bundles, tuple[Bundle, ...])
-    assert (0,) == job.state.bundles(1).contents(bundle.id).starts
+    assert 5 == len({compute_cache_key(job.state, (1, number)) for number in range(5)})
+    [bundle] = decode(describe_bundled_inputs(job.state, (1, 0)).bundles, tuple[Bundle, ...])
+    assert (0,) == get_bundles(job.state, 1).contents(bundle.id).starts

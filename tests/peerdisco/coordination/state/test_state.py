@@ -24,6 +24,11 @@ from peerdisco.messages import (
     TaskError,
 )
 from peerdisco.node.coordination.replica import ENTRY_BYTES_MAX, JobReplica, command, commands
+from peerdisco.node.coordination.state.dependencies import (
+    can_start_task,
+    find_next_stage,
+    order_stages_by_urgency,
+)
 from peerdisco.node.coordination.state.giving_up import NODE_FAILURES_MAX
 from peerdisco.node.coordination.state.history import EVENTS_MAX
 from peerdisco.node.coordination.state.log_events import (
@@ -41,8 +46,19 @@ from peerdisco.node.coordination.state.log_events import (
     StageOpened,
 )
 from peerdisco.node.coordination.state.messages import InputsRequest
-from peerdisco.node.coordination.state.snapshots import ELSEWHERE, JobSnapshot
+from peerdisco.node.coordination.state.results import list_results
+from peerdisco.node.coordination.state.snapshots import (
+    NESTED_FIELDS,
+    JobSnapshot,
+    decode_state,
+    encode_snapshot,
+)
 from peerdisco.node.coordination.state.state import JobState
+from peerdisco.node.coordination.state.task_inputs import (
+    list_initial_inputs,
+    list_inputs,
+    list_new_inputs,
+)
 from peerdisco.node.coordination.state.tasks import LOSSES_MAX, STARVED_MAX, Attempt
 from peerdisco.node.coordination.state.transitions.apply import apply
 from peerdisco_common.codec import decode, encode
@@ -112,7 +128,7 @@ class Play:
         apply(self.state, event)
 
     def open(self):
-        while (stage := self.state.next_stage) is not None:
+        while (stage := find_next_stage(self.state)) is not None:
             self.tell(StageOpened(stage, 2.0))
 
     def ready(self):
@@ -120,12 +136,12 @@ class Play:
             (stage, task)
             for stage, idle in enumerate(self.state.idle)
             for task in idle
-            if self.state.may_begin((stage, task))
+            if can_start_task(self.state, (stage, task))
         ]
 
     def assign(self, key, node):
         number = self.state.attempts_given + 1
-        given = self.state.first_inputs(key)
+        given = list_initial_inputs(self.state, key)
         self.read[number], self.missing[number] = given.inputs, given.missing
         self.tell(Assigned(*key, number, node, 3.0))
         return number
@@ -133,8 +149,8 @@ class Play:
     def feed(self, number, attempt):
         """Give an attempt the inputs that were made since; whether it has all of them."""
         if missing := self.missing[number]:
-            more = self.state.more_inputs(
-                InputsRequest("job", attempt.stage, attempt.task, missing)
+            more = list_new_inputs(
+                self.state, InputsRequest("job", attempt.stage, attempt.task, missing)
             )
             self.read[number] += more.inputs
             self.missing[number] = more.missing
@@ -218,7 +234,7 @@ def test_a_concurrent_stage_has_tasks_while_the_one_before_runs():
     play = Play(spec_of(PIPELINES[0]))
     play.finish(play.assign((0, 0), "n0"))
     assert [(0, 1), (0, 2), (0, 3), (1, 0), (1, 1)] == play.ready()
-    assert [1, 0] == play.state.by_urgency()
+    assert [1, 0] == order_stages_by_urgency(play.state)
     for number in range(2):
         play.finish(play.assign((1, number), "n0"))
     assert play.state.stages[1].done == 2
@@ -285,7 +301,7 @@ def test_temporary_results_that_are_lost_are_made_again():
     play = Play(spec_of(temporary=True))
     play.run_out()
     before = play.answer()
-    results = play.state.final_results()
+    results = list_results(play.state)
     assert all(urls[0].startswith("job://n0/job/1/") for urls in results)
     play.tell(NodeLost("n0", 9.0))
     assert play.ready()
@@ -293,7 +309,7 @@ def test_temporary_results_that_are_lost_are_made_again():
     assert play.state.keeps_results
     play.run_out()
     assert before == play.answer()
-    assert results == play.state.final_results() == play.state.results
+    assert results == list_results(play.state) == play.state.results
 
 
 def test_a_job_that_was_ready_stays_so_when_its_temporary_results_are_given_up():
@@ -315,7 +331,7 @@ def test_all_of_a_state_is_in_its_snapshot_or_derived():
     for name, value in vars(JobState()).items():
         is_part = is_dataclass(value) and name not in derived
         places |= {f"{name}.{one.name}" for one in fields(value)} if is_part else {name}
-    stored = {ELSEWHERE.get(name, name) for name in JobSnapshot.__struct_fields__}
+    stored = {NESTED_FIELDS.get(name, name) for name in JobSnapshot.__struct_fields__}
     assert set() == places - stored - derived
 
 
@@ -326,7 +342,7 @@ def test_the_parts_of_a_state_outlast_a_snapshot():
     state.failed_inputs.add(TaskError(ErrorKind.INPUT, "gone"))
     state.reservations.grow(0, "map", 1 << 30)
     parts = attrgetter("sampling", "temporary", "failed_inputs", "reservations")
-    assert parts(state) == parts(JobState.restored(state.snapshot()))
+    assert parts(state) == parts(decode_state(encode_snapshot(state)))
 
 
 @given(seed=st.integers(0, 2**32), cut=st.floats(0, 1))
@@ -335,17 +351,17 @@ def test_replay_and_snapshots_give_the_same_state(seed, cut):
     replayed = JobReplica()
     for index, event in enumerate(play.log):
         replayed.apply(index + 1, command([event]))
-    assert b"".join(replayed.snapshot()) == play.state.snapshot()
+    assert b"".join(replayed.snapshot()) == encode_snapshot(play.state)
 
     middle = int(cut * len(play.log))
     first, second = JobReplica(), JobReplica()
     first.apply(1, command(play.log[:middle]))
-    whole, pieces = first.state.snapshot(), first.snapshot()
+    whole, pieces = encode_snapshot(first.state), first.snapshot()
     first.apply(2, command(play.log[middle:]))
     assert whole == b"".join(pieces) == encode(decode(whole, JobSnapshot))
     second.restore(whole)
     second.apply(2, command(play.log[middle:]))
-    assert b"".join(second.snapshot()) == play.state.snapshot()
+    assert b"".join(second.snapshot()) == encode_snapshot(play.state)
     assert [sorted(idle) for idle in second.state.idle] == [
         sorted(idle) for idle in play.state.idle
     ]
@@ -354,16 +370,16 @@ def test_replay_and_snapshots_give_the_same_state(seed, cut):
 @given(seed=st.integers(0, 2**32))
 def test_a_draft_goes_on_without_its_original(seed):
     play = storm(seed, 40)
-    original, before = play.state, play.state.snapshot()
+    original, before = play.state, encode_snapshot(play.state)
     play.state = original.draft()
-    assert play.state.snapshot() == before
+    assert encode_snapshot(play.state) == before
     play.tell(NodeLost("n0", 9.0))
     for key in play.ready():
         number = play.assign(key, "n1")
         play.tell(AttemptEnded(number, failure(ErrorKind.USER, f"boom {number}"), 9.0))
     play.run_out()
     check_consistent(play.state)
-    assert original.snapshot() == before
+    assert encode_snapshot(original) == before
 
 
 def test_a_draft_costs_nothing_for_each_output():
@@ -563,7 +579,7 @@ def test_what_a_map_writes_under_another_label_when_it_runs_again_is_read(
     assert play.ready() == [(0, 0)]
     moved = finish_map(0, "n2", 1)
     last = len(play.state.stages[1].tasks) - 1
-    assert [one.urls for one in play.state.inputs_of((1, last))] == [(moved,), (lasting,)]
+    assert [one.urls for one in list_inputs(play.state, (1, last))] == [(moved,), (lasting,)]
     play.tell(NodeLost("n2", 6.0))
     assert play.ready() == [(0, 0)]
 
@@ -635,7 +651,7 @@ def test_after_the_last_fact_nothing_changes():
     play = Play(spec_of())
     number = play.assign((0, 0), "n0")
     play.tell(JobEnded(JobPhase.KILLED, (), None, 9.0))
-    ended = play.state.snapshot()
+    ended = encode_snapshot(play.state)
     for event in [
         *play.log,
         AttemptEnded(number, Finished(()), 10.0),
@@ -643,26 +659,26 @@ def test_after_the_last_fact_nothing_changes():
         JobEnded(JobPhase.READY, (("blob:x",),), None, 11.0),
     ]:
         apply(play.state, event)
-    assert play.state.snapshot() == ended
+    assert encode_snapshot(play.state) == ended
     assert play.state.phase is JobPhase.KILLED
 
 
 def test_a_job_without_inputs_is_complete_without_results():
     play = Play(spec_of(inputs=[]))
     assert play.state.complete
-    assert play.state.final_results() == ()
+    assert list_results(play.state) == ()
 
 
 def test_a_first_stage_of_group_all_runs_once_even_without_inputs():
     play = Play(spec_of([StageSpec("all", Grouping.GROUP_ALL)], inputs=[]))
     assert play.ready() == [(0, 0)]
-    assert play.state.inputs_of((0, 0)) == ()
+    assert list_inputs(play.state, (0, 0)) == ()
 
 
 def test_a_job_without_stages_has_its_inputs_as_results():
     play = Play(spec_of([], inputs=["a"]))
     assert play.state.complete
-    assert play.state.final_results() == (("raw://a",),)
+    assert list_results(play.state) == (("raw://a",),)
 
 
 def test_the_history_is_bounded():

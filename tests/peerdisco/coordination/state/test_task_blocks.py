@@ -15,7 +15,12 @@ from peerdisco.node.coordination.state.log_events import (
     NodeLost,
     StageOpened,
 )
-from peerdisco.node.coordination.state.snapshots import JobSnapshot
+from peerdisco.node.coordination.state.snapshots import (
+    JobSnapshot,
+    decode_state,
+    encode_snapshot,
+    stream_snapshot,
+)
 from peerdisco.node.coordination.state.state import JobState
 from peerdisco.node.coordination.state.transitions.apply import apply
 from peerdisco_common.codec import decode, encode
@@ -58,13 +63,13 @@ def test_a_restored_job_is_the_job_whatever_ran_while_its_inputs_came(seed):
         elif what < 0.97:
             apply(state, NodeLost(rng.choice("ab"), 0.0))
         else:
-            begun_snapshots.append((state.snapshot(), state.snapshot_pieces()))
+            begun_snapshots.append((encode_snapshot(state), stream_snapshot(state)))
     for whole, pieces in begun_snapshots:
         assert whole == b"".join(pieces) == encode(decode(whole, JobSnapshot))
-    restored = JobState.restored(state.snapshot())
+    restored = decode_state(encode_snapshot(state))
     assert restored.stages == state.stages
     assert list(restored.inputs) == list(state.inputs)
-    assert restored.snapshot() == state.snapshot()
+    assert encode_snapshot(restored) == encode_snapshot(state)
 
 
 def test_a_snapshot_encodes_no_task_that_never_ran_or_finished_with_its_block(monkeypatch):
@@ -74,8 +79,8 @@ def test_a_snapshot_encodes_no_task_that_never_ran_or_finished_with_its_block(mo
     for task in range(250):
         run(state, task)
     encoded = []
-    monkeypatch.setattr(subject, "_encoded", lambda _, start: encoded.append(start) or b"")
-    pieces = state.snapshot_pieces()
+    monkeypatch.setattr(subject, "_encode_block", lambda _, start: encoded.append(start) or b"")
+    pieces = stream_snapshot(state)
     assert [] == encoded
     list(pieces)
     assert [200] == encoded, "the block in use"

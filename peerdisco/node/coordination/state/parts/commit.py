@@ -26,10 +26,12 @@ class Commit:
     moves_files: bool = False
 
     @classmethod
-    def of(cls, spec: JobSpec) -> Commit:
-        return cls(len(spec.stages) - 1, not is_tag(spec.output)) if spec.output else cls()
+    def from_spec(cls, spec: JobSpec) -> Commit:
+        if not spec.output:
+            return cls()
+        return cls(stage=len(spec.stages) - 1, moves_files=not is_tag(spec.output))
 
-    def follows(self, stage: int) -> bool:
+    def is_directly_after(self, stage: int) -> bool:
         """Return True if the commit stage directly follows `stage`, which writes the files."""
         return self.stage == stage + 1
 
@@ -37,22 +39,24 @@ class Commit:
         """Return True if the commit stage is open. No earlier task may run again after that."""
         return self.stage == len(stages) - 1
 
-    def tasks(self) -> list[JobTask]:
+    def make_tasks(self) -> list[JobTask]:
         """Return the stage's single task, which runs even if no files were written."""
-        return [JobTask(0, "", ())]
+        return [JobTask(label=0, node="", sources=())]
 
-    def inputs(self, stages: Sequence[StageState]) -> tuple[Input, ...]:
+    def list_inputs(self, stages: Sequence[StageState]) -> tuple[Input, ...]:
         assert self.stage is not None
-        return tuple(commit_inputs(stored_outputs(stages[self.stage - 1])))
+        return tuple(commit_inputs(list_written_blobs(stages[self.stage - 1])))
 
-    def delays_kill(self, stages: Sequence[StageState], wall: float) -> bool:
+    def must_delay_kill(self, stages: Sequence[StageState], wall: float) -> bool:
         """Return True if a kill must wait, because files may be being moved into a directory."""
         if not (self.moves_files and self.has_begun(stages)):
             return False
-        return bool(stages[-1].tasks[0].attempts) and wall < stages[-1].opened_at + KILL_DELAY_S_MAX
+        stage = stages[-1]
+        has_started = stage.tasks[0].attempts > 0
+        return has_started and wall < stage.opened_at + KILL_DELAY_S_MAX
 
 
-def stored_outputs(stage: StageState) -> list[Input]:
+def list_written_blobs(stage: StageState) -> list[Input]:
     """Return the blobs that a complete stage has written, as inputs in result order.
 
     The inputs name no producer. A task that cannot reach them therefore waits, instead of causing

@@ -7,7 +7,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 
 from peerdisco.messages import Input, JobSpec, TaskError
-from peerdisco.node.coordination.state.giving_up import lacks_too_many
+from peerdisco.node.coordination.state.giving_up import explain_failed_inputs
 from peerdisco.node.coordination.state.tasks import StageState
 from peerdisco.spec.stage_inputs import HAND_OVER
 
@@ -20,16 +20,23 @@ class FailedInputs:
     last_error: TaskError | None = None
 
     def add(self, error: TaskError) -> None:
-        self.count, self.last_error = self.count + 1, error
+        self.count += 1
+        self.last_error = error
 
-    def retry_one(self) -> None:
+    def remove(self) -> None:
+        """Stop counting one skipped input, because it will be tried again."""
         self.count -= 1
 
-    def forget_stages(self, stages: Sequence[StageState], first: int) -> None:
-        self.count = self.count - sum(stage.skipped for stage in stages[first:]) if first else 0
-        self.last_error = self.last_error if self.count else None
+    def discard_stages(self, stages: Sequence[StageState], first: int) -> None:
+        """Stop counting the inputs that the stage `first` and all later stages have skipped."""
+        if first == 0:
+            self.count = 0
+        else:
+            self.count -= sum(stage.skipped for stage in stages[first:])
+        if not self.count:
+            self.last_error = None
 
-    def of_stage(self, stages: Sequence[StageState], number: int) -> int:
+    def count_in_stage(self, stages: Sequence[StageState], number: int) -> int:
         """Return the number of inputs that one stage has skipped.
 
         The first stage has no counter, so its number is the total minus those of the later stages.
@@ -38,32 +45,37 @@ class FailedInputs:
             return stages[number].skipped
         return self.count - sum(stage.skipped for stage in stages)
 
-    def too_many(
+    def find_error(
         self, spec: JobSpec, inputs: Sequence[Input], stages: Sequence[StageState]
     ) -> TaskError | None:
         """Return the job's error if too many inputs failed, overall or in a pool, or None."""
         if self.last_error is None:
             return None
         allowed = spec.options.max_failed_inputs or 0.0
-        names = (listed.name for stage in spec.stages for listed in stage.inputs)
+        names = (stage_input.name for stage in spec.stages for stage_input in stage.inputs)
         files = len(inputs) - sum(name.startswith(HAND_OVER) for name in names)
-        shares = [(self.count, files), *_pools(spec, inputs, stages)]
-        errors = (lacks_too_many(*share, allowed, self.last_error) for share in shares)
-        return next(filter(None, errors), None)
+        for failed, total in [(self.count, files), *_count_by_pool(spec, inputs, stages)]:
+            error = explain_failed_inputs(failed, total, allowed, self.last_error)
+            if error is not None:
+                return error
+        return None
 
 
-def _pools(
+def _count_by_pool(
     spec: JobSpec, inputs: Sequence[Input], stages: Sequence[StageState]
 ) -> Iterator[tuple[int, int]]:
     """Yield (failed, total) for each pool of inputs in the stages that have skipped a task."""
-    for stage, step in zip(stages, spec.stages, strict=False):
-        pools = {one.name: one.pool for one in step.inputs if one.pool}
+    for stage, stage_spec in zip(stages, spec.stages, strict=False):
+        pools = {source.name: source.pool for source in stage_spec.inputs if source.pool}
         if not pools or not any(task.is_skipped for task in stage.tasks):
             continue
-        failed, total = Counter[str](), Counter[str]()
+        failed = Counter[str]()
+        total = Counter[str]()
         for task in stage.tasks:
-            is_reader = (task.is_scan or stage is stages[0]) and not task.is_void
-            for number in task.input_numbers if is_reader else ():
+            reads_job_inputs = task.is_scan or stage is stages[0]
+            if task.is_void or not reads_job_inputs:
+                continue
+            for number in task.input_numbers:
                 if pool := pools.get(inputs[number].name):
                     total[pool] += 1
                     failed[pool] += task.is_skipped

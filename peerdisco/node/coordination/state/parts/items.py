@@ -11,8 +11,10 @@ from __future__ import annotations
 import zlib
 from bisect import bisect_right
 from collections.abc import Sequence
+from operator import attrgetter
 
 import msgspec
+from msgspec.structs import replace
 
 from peerdisco.messages import (
     FIRST_FAILED,
@@ -56,8 +58,9 @@ class Items(msgspec.Struct, array_like=True):
     crashed: int = 0
 
     def __copy__(self) -> Items:
-        lists = {name: list(getattr(self, name)) for name in ("blocks", "starts", "done")}
-        return msgspec.structs.replace(self, **lists)
+        return replace(
+            self, blocks=list(self.blocks), starts=list(self.starts), done=list(self.done)
+        )
 
     def add(self, blocks: Sequence[Block]) -> None:
         for block in blocks:
@@ -76,66 +79,80 @@ class Items(msgspec.Struct, array_like=True):
         """Return True if a job with this many tasks is too large to accept more items."""
         return max(tasks, len(self.blocks)) >= OPEN_TASKS_MAX or self.logged_bytes >= OPEN_BYTES_MAX
 
-    def batch(self, first: int, count: int, slice_s: float) -> ItemBatch:
+    def make_batch(self, first: int, count: int, slice_s: float) -> ItemBatch:
         """Return a range of items in the form in which it is sent to a worker."""
         number = bisect_right(self.starts, first) - 1
-        return ItemBatch(first, count, first - self.starts[number], slice_s, self.blocks[number])
+        offset = first - self.starts[number]
+        return ItemBatch(first, count, offset, slice_s, self.blocks[number])
 
-    def is_taken(self, item: int) -> bool:
+    def is_reused(self, item: int) -> bool:
         """Return True if all items in this item's block reuse the results of an earlier map."""
         block = self.blocks[bisect_right(self.starts, item) - 1]
         return block.taken == block.count
 
-    def about_taken(self) -> str:
+    def describe_reuse(self) -> str:
         """Return a message about the items that a resumed map reuses, or "" if there are none."""
-        taken = sum(block.taken for block in self.blocks)
-        run = self.total - taken
-        return f"Resumed: {taken} of {self.total} items taken over, {run} to run" if taken else ""
+        reused = sum(block.taken for block in self.blocks)
+        if not reused:
+            return ""
+        return f"Resumed: {reused} of {self.total} items taken over, {self.total - reused} to run"
 
-    def finish(self, first: int, outcome: Finished) -> None:
+    def record_batch(self, first: int, outcome: Finished) -> None:
         """Record the results of a batch that starts at the item `first`."""
-        output, count, failed = outcome.outputs[0], outcome.records_in, outcome.failed_items
-        self.done.append(
-            DoneBatch(first, count, output.url, None, outcome.work_s, output.size, failed)
+        output = outcome.outputs[0]
+        batch = DoneBatch(
+            first=first,
+            count=outcome.records_in,
+            url=output.url,
+            work_s=outcome.work_s,
+            size=output.size,
+            failed=outcome.failed_items,
         )
+        self.done.append(batch)
 
-    def about_first_failures(self, errors: Sequence[ErrorGroup]) -> str:
+    def describe_first_failures(self, errors: Sequence[ErrorGroup]) -> str:
         """Return a warning if all of the job's first items failed alike, or an empty string."""
         if self.done[-1].first >= FIRST_ITEMS:
             return ""
-        groups = [one for one in errors if one.failing is Failing.ITEM and one.examples]
-        early = [one for one in groups if any(each.number < FIRST_ITEMS for each in one.examples)]
-        ways = early or groups  # Later items may have finished first and become the examples.
-        is_one_way = len(ways) == 1 and ways[0].signature and ways[0].count >= FIRST_ITEMS
-        if is_one_way and sum(map(_failed_early, self.done)) == FIRST_ITEMS:
-            return f"{FIRST_FAILED}: {ways[0].examples[0].message}"
+        groups = [group for group in errors if group.failing is Failing.ITEM and group.examples]
+        early_groups = [
+            group
+            for group in groups
+            if any(example.number < FIRST_ITEMS for example in group.examples)
+        ]
+        # Later items may have finished first and become the examples.
+        causes = early_groups or groups
+        has_one_cause = len(causes) == 1 and causes[0].signature and causes[0].count >= FIRST_ITEMS
+        if has_one_cause and sum(map(_count_early_failures, self.done)) == FIRST_ITEMS:
+            return f"{FIRST_FAILED}: {causes[0].examples[0].message}"
         return ""
 
-    def crash(self, item: int, error: TaskError, items_done: int) -> TaskError | None:
+    def record_crash(self, item: int, error: TaskError, items_done: int) -> TaskError | None:
         """Record an error as an item's result. Return the job's error if too many have crashed."""
-        trace = error.traceback[-TRACEBACK_CHARACTERS_MAX:]
-        self.done.append(DoneBatch(item, 1, error=msgspec.structs.replace(error, traceback=trace)))
+        shortened = replace(error, traceback=error.traceback[-TRACEBACK_CHARACTERS_MAX:])
+        self.done.append(DoneBatch(first=item, count=1, error=shortened))
         self.crashed += 1
-        are_most = self.crashed >= CRASHED_FEW and 2 * self.crashed > items_done
-        if not are_most and self.crashed < CRASHED_MAX:
+        have_most_crashed = self.crashed >= CRASHED_FEW and 2 * self.crashed > items_done
+        if not have_most_crashed and self.crashed < CRASHED_MAX:
             return None
         message = (
             f"{self.crashed} of {items_done} items so far have lost their worker, so the others "
             f"are not run. The last error: {error.message}"
         )
-        return msgspec.structs.replace(error, message=message)
+        return replace(error, message=message)
 
-    def results(self) -> tuple[tuple[str, ...], ...]:
+    def list_results(self) -> tuple[tuple[str, ...], ...]:
         """Return the URLs of the results, in item order."""
-        return tuple((one.url,) for one in sorted(self.done, key=lambda one: one.first) if one.url)
+        batches = sorted(self.done, key=attrgetter("first"))
+        return tuple((batch.url,) for batch in batches if batch.url)
 
 
-def may_be_of_item(error: TaskError) -> bool:
+def can_item_cause(error: TaskError) -> bool:
     """Return True if one item could have caused this error by a crash, a timeout or its memory."""
     return error.out_of_memory or (error.kind is ErrorKind.WORKER_LOST and not error.is_unloadable)
 
 
-def _failed_early(batch: DoneBatch) -> int:
+def _count_early_failures(batch: DoneBatch) -> int:
     """Return how many of the job's first `FIRST_ITEMS` items have failed in this batch."""
     if batch.first >= FIRST_ITEMS:
         return 0

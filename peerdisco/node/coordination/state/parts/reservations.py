@@ -23,7 +23,7 @@ class Reservations:
     def __copy__(self) -> Reservations:
         return Reservations(dict(self.by_stage))
 
-    def applied_to(self, spec: JobSpec) -> JobSpec:
+    def apply_to(self, spec: JobSpec) -> JobSpec:
         """Return `spec` as it would be if its stages had requested the reserved memory."""
         if not self.by_stage:
             return spec

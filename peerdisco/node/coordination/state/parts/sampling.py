@@ -26,15 +26,15 @@ class Sampling:
         """True during the sampling run, whose tasks produce no results."""
         return self.is_wanted and self.ranges is None
 
-    def keys_max(self, stages: Sequence[StageState], partitions: int) -> int:
+    def compute_keys_max(self, stages: Sequence[StageState], partitions: int) -> int:
         """Return how many keys each map task may write while sampling, or 0 if not sampling."""
         return keys_per_task(partitions, len(stages[0].tasks)) if self.is_active else 0
 
-    def found(self, stages: Sequence[StageState]) -> str | None:
+    def find_ranges(self, stages: Sequence[StageState]) -> str | None:
         """Return the URL for a `RangesFixed` event once sampling is complete, or else None."""
         if not self.is_active or len(stages) < 2 or not stages[1].complete:
             return None
-        return next((one.side_results.url for one in stages[1].tasks if one.side_results), "")
+        return next((task.side_results.url for task in stages[1].tasks if task.side_results), "")
 
     def fix(self, ranges: str) -> None:
         self.ranges = ranges

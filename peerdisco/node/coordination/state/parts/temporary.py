@@ -40,7 +40,7 @@ class TemporaryResults:
         """Make the job unready, because its results will be recomputed under different URLs."""
         self.ready_at = 0.0
 
-    def lose_holder(self, key: TaskKey, task: JobTask) -> None:
+    def on_holder_lost(self, key: TaskKey, task: JobTask) -> None:
         """Remember a task whose node is lost, if restarting the job would invalidate its URLs.
 
         That only concerns tasks without a digest, because URLs with a digest survive a restart.
@@ -48,5 +48,5 @@ class TemporaryResults:
         if self.ready_at and task.available and not task.digest:
             self.left_behind[key] = task
 
-    def forget_stages(self, first: int) -> None:
-        self.left_behind = {key: one for key, one in self.left_behind.items() if key[0] < first}
+    def discard_stages(self, first: int) -> None:
+        self.left_behind = {key: task for key, task in self.left_behind.items() if key[0] < first}

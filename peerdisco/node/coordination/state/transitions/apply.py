@@ -5,7 +5,7 @@ Repeated and late events are harmless: each attempt number is used once, the fir
 wins, and nothing changes after `JobEnded` unless the results are withheld.
 
 The other modules in this package each handle one group of events. `log_events.py` describes the
-events, and `scheduling/core.py` decides which events happen.
+events, and the package `scheduling/` decides which events happen.
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ from peerdisco.node.coordination.state.transitions import attempts, inputs, job,
 def apply(state: JobState, event: LogEvent) -> None:
     """Apply an event to `state` in place. Late, repeated or impossible events are ignored."""
     if state.ended:
-        job.after_end(state, event)
+        job.apply_after_end(state, event)
         return
     state.version += 1
     match event:  # The cases are tried in order, so frequent events come first.

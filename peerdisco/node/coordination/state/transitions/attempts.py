@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import assert_never
 
-import msgspec
+from msgspec.structs import replace
 
 from peerdisco.messages import (
     RECOMPUTING,
@@ -13,6 +13,7 @@ from peerdisco.messages import (
     ErrorKind,
     Failed,
     Finished,
+    Grouping,
     InputsLost,
     SideResults,
     TaskError,
@@ -24,23 +25,35 @@ from peerdisco.node.coordination.state.log_events import (
     AttemptLost,
     LinesPrinted,
     NodeLost,
+    Printed,
 )
 from peerdisco.node.coordination.state.messages import AttemptState
-from peerdisco.node.coordination.state.parts.items import Items, may_be_of_item
+from peerdisco.node.coordination.state.parts.items import Items, can_item_cause
 from peerdisco.node.coordination.state.state import JobState
 from peerdisco.node.coordination.state.tasks import (
     Attempt,
-    end_state_of,
-    holds_segments,
+    describe_outcome,
+    has_segments,
 )
 from peerdisco.node.coordination.state.transitions.inputs import check_failed_inputs
-from peerdisco.node.coordination.state.transitions.losses import lose, lose_node, reopen_lost
-from peerdisco.node.coordination.state.transitions.revising import compare, note_outputs
-from peerdisco.node.coordination.state.transitions.stages import pass_on, settle
+from peerdisco.node.coordination.state.transitions.losses import (
+    lose_outputs_on_node,
+    mark_outputs_lost,
+    reopen_lost,
+)
+from peerdisco.node.coordination.state.transitions.mutations import (
+    change_task,
+    count_done,
+    extend_past,
+    retire_attempt,
+)
+from peerdisco.node.coordination.state.transitions.revising import on_new_outputs, outdate_readers
+from peerdisco.node.coordination.state.transitions.stages import on_stage_complete, pass_on_outputs
 from peerdisco.spec.bad_records import TOO_MANY
 from peerdisco.spec.counters import packed
 from peerdisco.spec.error_groups import Example, Failing, single
 from peerdisco.spec.output_index import NO_OUTPUTS
+from peerdisco.spec.stage_inputs import HAND_OVER
 from peerdisco.spec.wire_versions import Feature, supports
 from peerdisco_common.urls import SEGMENT
 
@@ -57,98 +70,123 @@ def on_assigned(state: JobState, event: Assigned) -> None:
     if task.done:
         return
     state.attempts[event.attempt] = Attempt(
-        event.stage, event.task, event.node, event.at, state.version, event.backup
+        stage=event.stage,
+        task=event.task,
+        node=event.node,
+        at=event.at,
+        version=state.version,
+        backup=event.backup,
     )
     state.attempts_on.setdefault(event.node, {})[event.attempt] = None
     running = (*task.running, event.attempt)
-    state.change_task(event.stage, event.task, running=running, attempts=task.attempts + 1)
-    state.idle[event.stage].take(event.task)
+    change_task(state, event.stage, event.task, running=running, attempts=task.attempts + 1)
+    state.idle[event.stage].remove(event.task)
     message = "Backup of %s:%d assigned" if event.backup else "%s:%d assigned"
-    state.history.add_event(
-        event.at, event.node, message, state.stage_name(event.stage), event.task
-    )
+    stage_name = state.stage_name(event.stage)
+    state.history.add_event(event.at, event.node, message, stage_name, event.task)
+
+
+def has_unrecorded_lines(state: JobState, printed: Printed) -> bool:
+    """Return True if `printed` is from a known attempt and includes lines that are not recorded."""
+    attempt = state.find_attempt(printed.attempt)
+    return attempt is not None and printed.first + len(printed.lines) > attempt.printed
 
 
 def on_printed(state: JobState, event: LinesPrinted) -> None:
-    for one in filter(state.has_new_lines, event.printed):
-        where = state.attempts if one.attempt in state.attempts else state.lost_attempts
-        attempt = where[one.attempt]
-        state.history.omit(max(0, one.first - attempt.printed))
-        lines = one.lines[max(0, attempt.printed - one.first) :]
-        state.history.add_printed(
-            event.at, state.task_name(attempt.stage, attempt.task), lines, attempt.node
-        )
-        end = one.first + len(one.lines)
-        where[one.attempt] = msgspec.structs.replace(attempt, printed=end)
+    for printed in event.printed:
+        if not has_unrecorded_lines(state, printed):
+            continue
+        attempts = state.attempts if printed.attempt in state.attempts else state.lost_attempts
+        attempt = attempts[printed.attempt]
+        # The lines may begin after a gap, or overlap with lines that are already recorded.
+        state.history.omit(max(0, printed.first - attempt.printed))
+        new_lines = printed.lines[max(0, attempt.printed - printed.first) :]
+        name = state.task_name(attempt.stage, attempt.task)
+        state.history.add_printed(event.at, name, new_lines, attempt.node)
+        attempts[printed.attempt] = replace(attempt, printed=printed.first + len(printed.lines))
 
 
 def on_ended(state: JobState, event: AttemptEnded) -> None:
-    end_state, reason = end_state_of(event.outcome)
-    until = event.until or event.at
-    since, timing = event.since, getattr(event.outcome, "timing", None)
-    attempt = state.retire(event.attempt, until, end_state, reason, since=since, timing=timing)
-    lost = state.lost_attempts.pop(event.attempt, None)
+    attempt = _retire_reported(state, event)
     if attempt is None:
-        # The attempt is no longer running. A late success of a lost attempt is still useful, but a
-        # late failure is ignored, because the loss has already been counted.
-        if lost is None or not isinstance(event.outcome, Finished):
-            return
-        attempt = lost
-        if not state.task((lost.stage, lost.task)).done:
-            ended = lost.ended(event.attempt, until, end_state, since=since, timing=timing)
-            state.change_task(lost.stage, lost.task, past=state.past_with(lost, ended))
-    if isinstance(event.outcome, Finished | Failed):
-        if event.outcome.log:
+        return
+    outcome = event.outcome
+    if isinstance(outcome, Finished | Failed):
+        if outcome.log:
             name = state.task_name(attempt.stage, attempt.task)
-            state.history.add_printed(event.at, name, event.outcome.log, attempt.node)
-        state.history.warn(event.at, event.outcome.warnings, attempt.node)
-    match event.outcome:
+            state.history.add_printed(event.at, name, outcome.log, attempt.node)
+        state.history.warn(event.at, outcome.warnings, attempt.node)
+    match outcome:
         case Finished():
-            state.history.compare_orders(event.at, event.outcome.column_orders, attempt.node)
-            _finished(state, attempt, event.outcome, event.at)
+            state.history.compare_orders(event.at, outcome.column_orders, attempt.node)
+            _on_success(state, attempt, outcome, event.at)
         case Failed(error):
-            _failed(state, attempt, error, event.at)
+            _on_failure(state, attempt, error, event.at)
         case InputsLost():
-            if event.outcome != RETURNED:  # A returned attempt never started, so it is not counted.
-                _inputs_lost(state, attempt, event.outcome, event.at)
+            if outcome != RETURNED:  # A returned attempt never started, so it is not counted.
+                _on_inputs_lost(state, attempt, outcome, event.at)
         case _:
-            assert_never(event.outcome)
+            assert_never(outcome)
 
 
-def _finished(state: JobState, attempt: Attempt, outcome: Finished, at: float) -> None:
+def _retire_reported(state: JobState, event: AttemptEnded) -> Attempt | None:
+    """Record the end of a reported attempt. Return the attempt, or None to ignore its outcome."""
+    end_state, reason = describe_outcome(event.outcome)
+    since = event.since
+    until = event.until or event.at
+    timing = getattr(event.outcome, "timing", None)
+    running = retire_attempt(
+        state, event.attempt, until, end_state, reason, since=since, timing=timing
+    )
+    lost = state.lost_attempts.pop(event.attempt, None)
+    if running is not None:
+        return running
+    # A late success of a lost attempt is still useful. A late failure is ignored, because the loss
+    # has already been counted.
+    if lost is None or not isinstance(event.outcome, Finished):
+        return None
+    task = state.task(lost.task_key)
+    if not task.done:
+        record = lost.make_record(event.attempt, until, end_state, since=since, timing=timing)
+        change_task(state, lost.stage, lost.task, past=extend_past(state, task, record))
+    return lost
+
+
+# Success.
+
+
+def _on_success(state: JobState, attempt: Attempt, outcome: Finished, at: float) -> None:
     """Record a successful attempt. If the task is already done, the earlier success wins."""
-    task = state.task((attempt.stage, attempt.task))
+    task = state.task(attempt.task_key)
     if task.done:
         return
-    name, seconds = state.stage_name(attempt.stage), at - attempt.at
     message = "DONE: [%s:%d] Task finished in %.3f s%s"
-    how = outcome.made_by and f", with the outputs of job {outcome.made_by}"
-    state.history.add_event(at, attempt.node, message, name, attempt.task, seconds, how)
+    stage_name = state.stage_name(attempt.stage)
+    took_s = at - attempt.at
+    reuse = f", with the outputs of job {outcome.made_by}" if outcome.made_by else ""
+    state.history.add_event(at, attempt.node, message, stage_name, attempt.task, took_s, reuse)
     state.logged_results += outcome.logged_results
-    state.history.add_keys(attempt.stage, () if task.finished_version else outcome.heavy_keys)
+    if not task.finished_version:  # A rerun would count the same keys twice.
+        state.history.add_keys(attempt.stage, outcome.heavy_keys)
     if state.items is not None:
-        state.items.finish(state.item_range(attempt.task)[0], outcome)
-        state.history.add_errors(at, attempt.node, name, outcome.item_errors)
-        assert state.spec is not None
-        may_warn = outcome.item_errors and not state.spec.is_open
-        if may_warn and (warning := state.items.about_first_failures(state.history.errors)):
-            state.history.warn(at, (warning,), "")
+        _record_batch(state, state.items, attempt, outcome, at)
     # If the task only reproduced its lost outputs, keep its old side results, because other tasks
     # may have read them. Keep its counters too, which count the bad records that those side results
     # list.
-    is_repeated = outcome.digest == task.digest != "" and not task.is_outdated
-    side_results = task.side_results if is_repeated else outcome.side_results
+    is_reproduced = bool(task.digest) and outcome.digest == task.digest and not task.is_outdated
+    side_results = task.side_results if is_reproduced else outcome.side_results
     if side_results:
-        state.with_side_results[attempt.stage, attempt.task] = None
+        state.with_side_results[attempt.task_key] = None
     stage = state.stages[attempt.stage]
     stage.counter_names, counters = packed(stage.counter_names, outcome.counters)
-    stage.has_findings |= bool(outcome.findings) and not stage.findings
-    _complete(
+    if outcome.findings and not stage.findings:  # A second round is not repeated again.
+        stage.has_findings = True
+    _complete_task(
         state,
         attempt,
         at,
-        outcome.digest,
-        side_results,
+        digest=outcome.digest,
+        side_results=side_results,
         outputs=tuple(sorted(outcome.outputs, key=lambda output: output.label)),
         holder=attempt.node,
         records_in=outcome.records_in,
@@ -157,192 +195,269 @@ def _finished(state: JobState, attempt: Attempt, outcome: Finished, at: float) -
         bytes_in=outcome.bytes_in,
         stamp=outcome.stamp,
         made_by=outcome.made_by,
-        counters=task.counters if is_repeated else counters,
+        counters=task.counters if is_reproduced else counters,
         findings=outcome.findings or task.findings,
     )
 
 
-def _complete(
+def _record_batch(
+    state: JobState, items: Items, attempt: Attempt, outcome: Finished, at: float
+) -> None:
+    """Record the results and errors of a batch of items."""
+    assert state.spec is not None
+    first, _ = state.item_range(attempt.task)
+    items.record_batch(first, outcome)
+    state.history.add_errors(at, attempt.node, state.stage_name(attempt.stage), outcome.item_errors)
+    if outcome.item_errors and not state.spec.is_open:
+        warning = items.describe_first_failures(state.history.errors)
+        if warning:
+            state.history.warn(at, (warning,), "")
+
+
+def _complete_task(
     state: JobState,
     attempt: Attempt,
     at: float,
-    digest: str,
-    side_results: SideResults | None,
+    *,
+    digest: str = "",
+    side_results: SideResults | None = None,
     **changes: object,
 ) -> None:
-    """Mark a task as done, stop its other attempts, and update the stages that follow."""
-    for other in state.task((attempt.stage, attempt.task)).running:
-        state.retire(other, at, AttemptState.STOPPED, "another attempt was first")
-    state.idle[attempt.stage].take(attempt.task)
-    changes |= {"done": True, "available": True, "finished_version": state.version}
-    changes |= {"digest": digest, "side_results": side_results, "is_outdated": False}
-    changes["lost_bytes"] = 0
-    if side_results != state.task((attempt.stage, attempt.task)).side_results:
+    """Mark a task as done, stop its other attempts, and update the stages that follow.
+
+    `changes` contains the new values of further fields of the task.
+    """
+    key = attempt.task_key
+    for other in state.task(key).running:
+        retire_attempt(state, other, at, AttemptState.STOPPED, "another attempt was first")
+    state.idle[attempt.stage].remove(attempt.task)
+    earlier = state.task(key)
+    if side_results != earlier.side_results:
         changes["put_version"] = state.version
-    earlier = state.task((attempt.stage, attempt.task))
-    compare(state, (attempt.stage, attempt.task), digest, side_results, at)
-    task = state.change_task(attempt.stage, attempt.task, **changes)
+    outdate_readers(state, key, digest, side_results, at)
+    task = change_task(
+        state,
+        attempt.stage,
+        attempt.task,
+        done=True,
+        available=True,
+        finished_version=state.version,
+        digest=digest,
+        side_results=side_results,
+        is_outdated=False,
+        lost_bytes=0,
+        **changes,
+    )
     if digest != earlier.digest:
-        note_outputs(state, attempt.stage, task)
-    pass_on(state, attempt.stage, attempt.task)
-    if holds_segments(task):
+        on_new_outputs(state, attempt.stage, task)
+    pass_on_outputs(state, attempt.stage, attempt.task)
+    if has_segments(task):
         state.segments_on[attempt.node] = None
-    state.count_done(attempt.stage, attempt.task)
+    count_done(state, attempt.stage, attempt.task)
     stage = state.stages[attempt.stage]
     # Only do this for a first success. Otherwise each rerun would encode a whole block again.
     if not state.is_draft and not earlier.finished_version:
-        state.blocks.finished(attempt.stage, attempt.task, stage.tasks)
+        state.blocks.on_task_finished(attempt.stage, attempt.task, stage.tasks)
     if stage.complete:
-        settle(state, attempt.stage, at)
+        on_stage_complete(state, attempt.stage, at)
 
 
-def _failed(state: JobState, attempt: Attempt, error: TaskError, at: float) -> None:
+# Failure.
+
+
+def _on_failure(state: JobState, attempt: Attempt, error: TaskError, at: float) -> None:
     """Count a failed attempt, and give up on its task if the failure is permanent."""
-    before = state.task((attempt.stage, attempt.task))
-    count = before.failures.get(error.kind, 0) + 1
-    task = state.change_task(
-        attempt.stage, attempt.task, failures={**before.failures, error.kind: count}
-    )
-    _avoid(state, attempt)
-    state.stages[attempt.stage].failed += 1
-    _record_failure(state, attempt, error, at)
     assert state.spec is not None
+    failures = dict(state.task(attempt.task_key).failures)
+    failures[error.kind] = failures.get(error.kind, 0) + 1
+    task = change_task(state, attempt.stage, attempt.task, failures=failures)
+    _avoid_node(state, attempt)
+    state.stages[attempt.stage].failed += 1
+    _add_failure_to_history(state, attempt, error, at)
+    # Nested jobs reserve no memory automatically. `resources_of` explains why.
     if supports(state.wire, Feature.EVICTIONS) and not state.spec.options.is_nested:
-        name = state.stage_name(attempt.stage)  # `resources_of` explains nested jobs.
-        if warning := state.reservations.grow(attempt.stage, name, error.reserve_bytes):
+        stage_name = state.stage_name(attempt.stage)
+        if warning := state.reservations.grow(attempt.stage, stage_name, error.reserve_bytes):
             state.history.add_event(at, "", warning)
-    is_of_item = state.items is not None and may_be_of_item(error)
+    may_blame_item = state.items is not None and can_item_cause(error)
     # It is unknown which item caused the failure. Completing the task without results makes the
     # coordinator cut its items into smaller batches.
-    if is_of_item and state.item_range(attempt.task)[1] > 1:
-        _complete(state, attempt, at, "", None)
+    if may_blame_item and state.item_range(attempt.task)[1] > 1:
+        _complete_task(state, attempt, at)
         return
     # Whether this ends the job is decided by the coordinator, because the replicated state does not
     # know how many nodes there are to try.
     if error.out_of_memory:
-        places = (*task.out_of_memory, (attempt.node, error.node or attempt.node))
-        state.change_task(attempt.stage, attempt.task, out_of_memory=places)
-        if (is_of_item or state.may_lack(attempt)) and len(places) >= MEMORY_FAILURES:
+        nodes = (*task.out_of_memory, (attempt.node, error.node or attempt.node))
+        change_task(state, attempt.stage, attempt.task, out_of_memory=nodes)
+        if (may_blame_item or _may_skip_input(state, attempt)) and len(nodes) >= MEMORY_FAILURES:
             _give_up(state, attempt, error, at)
         return
     if error.kind is ErrorKind.USER and not supports(state.wire, Feature.RETRIES):
-        errors = (*task.user_errors, error.message)
-        state.change_task(attempt.stage, attempt.task, user_errors=errors)
+        user_errors = (*task.user_errors, error.message)
+        change_task(state, attempt.stage, attempt.task, user_errors=user_errors)
+    # `task` does not include this error's message yet, so only an earlier failure can match it.
     if is_permanent(task, error, state.spec, state.wire):
         _give_up(state, attempt, error, at)
 
 
-def _record_failure(state: JobState, attempt: Attempt, error: TaskError, at: float) -> None:
-    """Add a failed attempt to the job's event history and to its error summary."""
-    name = state.task_name(attempt.stage, attempt.task)
-    origin = f" (in {error.origin})" if error.origin not in error.message else ""
-    origin = f" (at {error.place})" if error.place else origin
+def _add_failure_to_history(state: JobState, attempt: Attempt, error: TaskError, at: float) -> None:
+    """Add a failed attempt to the job's events and to its error summary."""
     assert state.spec is not None
-    word = "FATAL" if state.spec.worker and error.kind is ErrorKind.USER else "WARNING"
-    state.history.add_event(at, attempt.node, "%s: [%s] %s%s", word, name, error.message, origin)
-    read = error.origin or ("" if error.input.startswith(SEGMENT) else error.input)
+    name = state.task_name(attempt.stage, attempt.task)
+    location = ""
+    if error.place:
+        location = f" (at {error.place})"
+    elif error.origin not in error.message:
+        location = f" (in {error.origin})"
+    level = "FATAL" if state.spec.worker and error.kind is ErrorKind.USER else "WARNING"
+    state.history.add_event(at, attempt.node, "%s: [%s] %s%s", level, name, error.message, location)
+    url = "" if error.input.startswith(SEGMENT) else error.input
     example = Example(
-        attempt.task, error.message, input=read, record=error.record, place=error.place
+        attempt.task,
+        error.message,
+        input=error.origin or url,
+        record=error.record,
+        place=error.place,
     )
-    errors = single(Failing.ATTEMPT, example, error.traceback)
-    state.history.add_errors(at, attempt.node, state.stage_name(attempt.stage), [errors])
+    group = single(Failing.ATTEMPT, example, error.traceback)
+    state.history.add_errors(at, attempt.node, state.stage_name(attempt.stage), [group])
+
+
+def _avoid_node(state: JobState, attempt: Attempt) -> None:
+    """Record that the task should be retried on a different node if possible."""
+    task = state.task(attempt.task_key)
+    if attempt.node not in task.failed_on:
+        change_task(state, attempt.stage, attempt.task, failed_on=(*task.failed_on, attempt.node))
 
 
 def _give_up(state: JobState, attempt: Attempt, error: TaskError, at: float) -> None:
     """Handle a permanent failure: fail the task's item, skip its input, or fail the job."""
-    if state.items is not None and may_be_of_item(error):
-        _crash(state, state.items, attempt, state.attributed(attempt, error), at)
-        return
-    if not state.may_lack(attempt) or error.message.startswith(TOO_MANY):
-        state.fatal_error = state.fatal_error or state.attributed(attempt, error)
-        return
-    name = state.task_name(attempt.stage, attempt.task)
-    warning = f"the results lack the input of {name}, which failed: {error.message}"
-    state.history.warn(at, (warning,), attempt.node)
-    state.failed_inputs.add(state.attributed(attempt, error))
-    digest = NO_OUTPUTS if supports(state.wire, Feature.CHECKSUMS) else ""
-    nothing = {"records_in": 0, "records_out": 0, "bytes_in": 0, "counters": b""}
-    if supports(state.wire, Feature.STAGE_INPUTS):
-        state.change_task(attempt.stage, attempt.task, is_skipped=True)
-        state.stages[attempt.stage].skipped += attempt.stage > 0
-    _complete(state, attempt, at, digest, None, outputs=(), holder="", made_by="", **nothing)
-    check_failed_inputs(state)
+    error = state.locate_error(error, attempt)
+    if state.items is not None and can_item_cause(error):
+        _fail_item(state, state.items, attempt, error, at)
+    elif _may_skip_input(state, attempt) and not error.message.startswith(TOO_MANY):
+        _skip_input(state, attempt, error, at)
+    else:
+        state.fatal_error = state.fatal_error or error
 
 
-def _crash(state: JobState, items: Items, attempt: Attempt, error: TaskError, at: float) -> None:
+def _fail_item(
+    state: JobState, items: Items, attempt: Attempt, error: TaskError, at: float
+) -> None:
     """Complete a single-item task, and record its error as the item's result."""
     item, _ = state.item_range(attempt.task)
     state.history.warn(at, (f"item {item} has no value: {error.message}",), attempt.node)
-    _complete(state, attempt, at, "", None, records_in=1)
-    too_many = items.crash(item, error, state.totals(0).records_in)
-    state.fatal_error = state.fatal_error or too_many
+    _complete_task(state, attempt, at, records_in=1)
+    job_error = items.record_crash(item, error, state.totals(0).records_in)
+    state.fatal_error = state.fatal_error or job_error
 
 
-def _avoid(state: JobState, attempt: Attempt) -> None:
-    """Record that the task should be retried on a different node if possible."""
-    task = state.task((attempt.stage, attempt.task))
-    if attempt.node not in task.failed_on:
-        failed_on = (*task.failed_on, attempt.node)
-        state.change_task(attempt.stage, attempt.task, failed_on=failed_on)
+def _may_skip_input(state: JobState, attempt: Attempt) -> bool:
+    """Return True if the job may continue without the input of this attempt's task."""
+    if state.spec is None or state.items is not None or not supports(state.wire, Feature.RETRIES):
+        return False
+    if not state.reads_job_inputs(attempt.task_key):
+        return False
+    if state.temporary.ready_at and supports(state.wire, Feature.CHECKSUMS):
+        return False  # Results that clients have seen as ready must not shrink.
+    scanned = state.task(attempt.task_key).scanned
+    if scanned is not None and state.inputs and state.inputs[scanned].name.startswith(HAND_OVER):
+        return False  # This task reads all rows of its query.
+    reads_one_input = attempt.stage > 0 or state.grouping(0) is Grouping.SPLIT
+    return reads_one_input and bool(state.spec.options.max_failed_inputs)
 
 
-def _inputs_lost(state: JobState, attempt: Attempt, lost: InputsLost, at: float) -> None:
+def _skip_input(state: JobState, attempt: Attempt, error: TaskError, at: float) -> None:
+    """Complete a failed task without outputs, and count its input towards `max_failed_inputs`."""
+    name = state.task_name(attempt.stage, attempt.task)
+    warning = f"the results lack the input of {name}, which failed: {error.message}"
+    state.history.warn(at, (warning,), attempt.node)
+    state.failed_inputs.add(error)
+    if supports(state.wire, Feature.STAGE_INPUTS):
+        change_task(state, attempt.stage, attempt.task, is_skipped=True)
+        if attempt.stage > 0:
+            state.stages[attempt.stage].skipped += 1
+    _complete_task(
+        state,
+        attempt,
+        at,
+        digest=NO_OUTPUTS if supports(state.wire, Feature.CHECKSUMS) else "",
+        outputs=(),
+        holder="",
+        made_by="",
+        records_in=0,
+        records_out=0,
+        bytes_in=0,
+        counters=b"",
+    )
+    check_failed_inputs(state)
+
+
+# Loss of inputs, attempts and nodes.
+
+
+def _on_inputs_lost(state: JobState, attempt: Attempt, outcome: InputsLost, at: float) -> None:
     """Handle an attempt that could not read its inputs, and rerun their producers if needed."""
-    name, producers = state.task_name(attempt.stage, attempt.task), lost.producers
+    name = state.task_name(attempt.stage, attempt.task)
     # This job cannot recompute its own inputs, so their loss counts as a failure of the task.
-    if state.reads_job_inputs((attempt.stage, attempt.task)) and lost != RECOMPUTING:
+    if state.reads_job_inputs(attempt.task_key) and outcome != RECOMPUTING:
         error = TaskError(ErrorKind.INPUT, f"no replica of an input of {name} can be read")
-        _failed(state, attempt, error, at)
+        _on_failure(state, attempt, error, at)
         return
-    if lost == YIELDED:
+    if outcome == YIELDED:
         state.history.add_event(at, attempt.node, "[%s] waits until all its inputs are there", name)
-        _count_loss(state, attempt, "others needed its slot", at, starved=True)
+        _count_loss(state, attempt, "others needed its slot", at, lacked_inputs=True)
         return
     state.history.add_event(at, attempt.node, "WARNING: [%s] inputs lost", name)
-    _count_loss(state, attempt, "its inputs were lost", at, starved=True)
-    if not producers:  # Nothing is known to be lost, but this node cannot reach it.
-        _avoid(state, attempt)
-    before = state.stages[attempt.stage - 1].tasks
-    for number in producers:
+    _count_loss(state, attempt, "its inputs were lost", at, lacked_inputs=True)
+    if not outcome.producers:  # Nothing is known to be lost, but this node cannot reach it.
+        _avoid_node(state, attempt)
+    producers = state.stages[attempt.stage - 1].tasks
+    for number in outcome.producers:
         # If the producer has finished again since this attempt was assigned, the report is about
         # its old outputs, and must not discard the new ones.
-        if 0 <= number < len(before) and before[number].finished_version <= attempt.version:
-            lose(state, (attempt.stage - 1, number))
+        if 0 <= number < len(producers) and producers[number].finished_version <= attempt.version:
+            mark_outputs_lost(state, (attempt.stage - 1, number))
     # Skip the scan of all tasks if nothing was lost. In a bundled stage, thousands of attempts may
     # report the same unreachable node.
-    if producers or not state.reads_bundles(attempt.stage):
+    if outcome.producers or not state.reads_bundles(attempt.stage):
         reopen_lost(state, at)
 
 
 def on_lost(state: JobState, event: AttemptLost) -> None:
-    attempt = state.retire(event.attempt, event.at, AttemptState.LOST, event.why)
+    attempt = retire_attempt(state, event.attempt, event.at, AttemptState.LOST, event.why)
     if attempt is None:
         return
     state.lost_attempts[event.attempt] = attempt
     if len(state.lost_attempts) > LOST_ATTEMPTS_MAX:
-        del state.lost_attempts[next(iter(state.lost_attempts))]
+        oldest = next(iter(state.lost_attempts))
+        del state.lost_attempts[oldest]
     name = state.task_name(attempt.stage, attempt.task)
     state.history.add_event(event.at, attempt.node, "WARNING: [%s] lost: %s", name, event.why)
-    errors = single(Failing.LOST, Example(attempt.task, event.why))
-    state.history.add_errors(event.at, attempt.node, state.stage_name(attempt.stage), [errors])
+    group = single(Failing.LOST, Example(attempt.task, event.why))
+    state.history.add_errors(event.at, attempt.node, state.stage_name(attempt.stage), [group])
     _count_loss(state, attempt, event.why, event.at)
 
 
 def on_node_lost(state: JobState, event: NodeLost) -> None:
     state.history.add_event(event.at, event.node, "WARNING: node lost")
     for number in list(state.attempts_on.get(event.node, ())):
-        on_lost(state, AttemptLost(number, "node lost", event.at))
-    lose_node(state, event.node, event.at)
+        on_lost(state, AttemptLost(attempt=number, why="node lost", at=event.at))
+    lose_outputs_on_node(state, event.node, event.at)
 
 
 def _count_loss(
-    state: JobState, attempt: Attempt, why: str, at: float, *, starved: bool = False
+    state: JobState, attempt: Attempt, reason: str, at: float, *, lacked_inputs: bool = False
 ) -> None:
-    before = state.task((attempt.stage, attempt.task))
-    losses, times_starved = before.losses + (not starved), before.starved + starved
-    task = state.change_task(attempt.stage, attempt.task, losses=losses, starved=times_starved)
-    if task.lost_too_often:
+    """Count an attempt that was lost or lacked its inputs, and give up if that keeps happening."""
+    task = state.task(attempt.task_key)
+    if lacked_inputs:
+        task = change_task(state, attempt.stage, attempt.task, starved=task.starved + 1)
+    else:
+        task = change_task(state, attempt.stage, attempt.task, losses=task.losses + 1)
+    if task.is_lost_too_often:
         times = task.losses + task.starved
         name = state.task_name(attempt.stage, attempt.task)
-        message = f"{name} was lost {times} times, the last time because {why}"
+        message = f"{name} was lost {times} times, the last time because {reason}"
         _give_up(state, attempt, TaskError(ErrorKind.NODE, message, node=attempt.node), at)

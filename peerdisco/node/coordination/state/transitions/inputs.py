@@ -10,19 +10,21 @@ from peerdisco.node.coordination.state.log_events import (
     RangesFixed,
 )
 from peerdisco.node.coordination.state.state import JobState
+from peerdisco.node.coordination.state.transitions.mutations import discard_all_work
 from peerdisco.node.coordination.state.transitions.stages import grow_first_stage
 
 
 def on_resolved(state: JobState, event: InputsResolved) -> None:
     if state.inputs is None:
-        state.inputs, state.input_nodes = event.inputs, event.nodes
+        state.inputs = event.inputs
+        state.input_nodes = event.nodes
 
 
 def on_listed(state: JobState, event: InputsListed) -> None:
     if state.inputs is not None and not state.lacks_inputs:
         return
     if event.is_first:
-        _forget_inputs(state)
+        _discard_inputs(state)
     if not isinstance(state.inputs, InputList):
         return
     state.inputs.add(event.data, event.count)
@@ -33,13 +35,14 @@ def on_listed(state: JobState, event: InputsListed) -> None:
     check_failed_inputs(state)
 
 
-def _forget_inputs(state: JobState) -> None:
+def _discard_inputs(state: JobState) -> None:
     """Discard an earlier coordinator's incomplete input list, and all work that is based on it.
 
     The list cannot be continued, because the input tags may have changed in the meantime.
     """
-    state.forget_tasks()
-    state.inputs, state.input_nodes = InputList(), ()
+    discard_all_work(state)
+    state.inputs = InputList()
+    state.input_nodes = ()
 
 
 def on_items_added(state: JobState, event: ItemsAdded) -> None:
@@ -49,7 +52,7 @@ def on_items_added(state: JobState, event: ItemsAdded) -> None:
 
 def on_ranges_fixed(state: JobState, event: RangesFixed) -> None:
     if state.sampling.is_active:
-        state.forget_tasks()
+        discard_all_work(state)
         state.sampling.fix(event.url)
 
 
@@ -60,4 +63,4 @@ def check_failed_inputs(state: JobState) -> None:
     """
     if state.spec is not None and not state.lacks_inputs and not state.fatal_error:
         inputs = state.inputs or ()
-        state.fatal_error = state.failed_inputs.too_many(state.spec, inputs, state.stages)
+        state.fatal_error = state.failed_inputs.find_error(state.spec, inputs, state.stages)

@@ -22,9 +22,11 @@ from peerdisco.node.coordination.state.log_events import (
     ResultsWithheld,
 )
 from peerdisco.node.coordination.state.messages import AttemptState
+from peerdisco.node.coordination.state.results import list_results
 from peerdisco.node.coordination.state.state import JobState
 from peerdisco.node.coordination.state.tasks import StageState
 from peerdisco.node.coordination.state.transitions.losses import close_reopened
+from peerdisco.node.coordination.state.transitions.mutations import discard_all_work, retire_attempt
 from peerdisco.spec.bad_records import COUNTER, Tally, add_to, over_count, over_share
 from peerdisco.spec.counters import unpacked
 from peerdisco.spec.wire_versions import Feature, supports
@@ -41,21 +43,25 @@ RESTARTED = (
 def on_submitted(state: JobState, event: JobSubmitted) -> None:
     if state.spec is not None:
         return
-    state.pack, state.logged_pack, state.submitted_at = event.pack, event.logged_pack, event.at
-    state.begin(event.spec, event.wire)
+    spec = event.spec
+    state.pack = event.pack
+    state.logged_pack = event.logged_pack
+    state.submitted_at = event.at
+    state.begin(spec, event.wire)
     state.history.add_event(event.at, "", "New job initialized!")
-    if event.spec.rerun_by and supports(state.wire, Feature.AUTHORS):
-        spec = event.spec
+    if spec.rerun_by and supports(state.wire, Feature.AUTHORS):
         state.history.add_event(event.at, "", "Rerun of %s by %s", spec.rerun_of, spec.rerun_by)
-    if state.items is not None and (resumed := state.items.about_taken()):
-        state.history.add_event(event.at, "", resumed)
+    reuse = "" if state.items is None else state.items.describe_reuse()
+    if reuse:
+        state.history.add_event(event.at, "", reuse)
 
 
 def on_elected(state: JobState, event: CoordinatorElected) -> None:
-    if state.coordinator and state.coordinator != event.node:
+    if state.coordinator == event.node:
+        return
+    if state.coordinator:
         state.history.add_event(event.at, event.node, "Took over from %s", state.coordinator)
-    if state.coordinator != event.node:
-        state.coordinators = [*state.coordinators, (event.at, event.node)][-COORDINATORS_MAX:]
+    state.coordinators = [*state.coordinators, (event.at, event.node)][-COORDINATORS_MAX:]
     state.coordinator = event.node
 
 
@@ -76,8 +82,10 @@ def on_restarted(state: JobState, event: JobRestarted) -> None:
         # Results must not mix the work of two releases. Items are exempt, because their results are
         # independent of each other.
         if state.items is None:
-            state.forget_tasks()
-        state.wire, state.logged_results, state.results = event.wire, (), ()
+            discard_all_work(state)
+        state.wire = event.wire
+        state.logged_results = ()
+        state.results = ()
         state.temporary.start_over()
         state.history.add_event(event.at, "", RESTARTED)
 
@@ -88,35 +96,46 @@ def check_bad_records(state: JobState) -> None:
     An absolute limit applies to the total of all stages so far. A fractional limit applies to each
     stage separately, once that stage is complete.
     """
-    if state.spec is None or not (limit := state.spec.options.max_bad_records):
+    if state.spec is None:
+        return
+    limit = state.spec.options.max_bad_records
+    if not limit or state.fatal_error:
         return
     # A sampling run or a first round will be discarded, so its bad records do not count.
-    is_discarded = state.sampling.is_active or any(one.has_findings for one in state.stages)
-    if state.fatal_error or is_discarded:
+    if state.sampling.is_active or any(stage.has_findings for stage in state.stages):
         return
-    total = sum(_bad(stage, state.totals(n).counts) for n, stage in enumerate(state.stages))
+    total = sum(
+        _get_bad_records(stage, state.totals(number).counts)
+        for number, stage in enumerate(state.stages)
+    )
     problem = over_count(limit, total)
     if total and limit < 1:
         complete = takewhile(lambda number: state.stages[number].complete, range(len(state.stages)))
-        problem = over_share(state.spec, [_tally(state, number) for number in complete], state.wire)
+        tallies = [_tally_bad_records(state, number) for number in complete]
+        problem = over_share(state.spec, tallies, state.wire)
     if problem:
         message = f"{problem}; `peerdisco job bad-records {state.spec.name}` lists them"
         state.fatal_error = TaskError(ErrorKind.USER, message)
 
 
-def _bad(stage: StageState, counts: Mapping[int, int]) -> int:
+def _get_bad_records(stage: StageState, counts: Mapping[int, int]) -> int:
+    """Return the number of bad records, given counter values by their index in the stage."""
     names = stage.counter_names
     return counts.get(names.index(COUNTER), 0) if COUNTER in names else 0
 
 
-def _tally(state: JobState, number: int) -> Tally:
-    stage, totals = state.stages[number], state.totals(number)
+def _tally_bad_records(state: JobState, number: int) -> Tally:
+    """Return a stage's numbers of bad records and of records read, by the name of the input."""
+    stage = state.stages[number]
+    totals = state.totals(number)
     if totals.tally is None:
         totals.tally = {}
-        for task in (*(one for one in stage.tasks if one.done), *totals.reopened.values()):
-            given = task.input_numbers if task.is_scan or not number else ()
-            name = state.inputs[given[0]].name if given and state.inputs else None
-            add_to(totals.tally, name, _bad(stage, unpacked(task.counters)), task.records_in)
+        finished = [task for task in stage.tasks if task.done]
+        for task in (*finished, *totals.reopened.values()):
+            inputs = task.input_numbers if task.is_scan or number == 0 else ()
+            name = state.inputs[inputs[0]].name if inputs and state.inputs else None
+            bad_records = _get_bad_records(stage, unpacked(task.counters))
+            add_to(totals.tally, name, bad_records, task.records_in)
     return totals.tally
 
 
@@ -124,7 +143,7 @@ def offer_temporary_results(state: JobState, at: float) -> None:
     """Make a job with temporary results ready once it is complete, without ending it."""
     if state.temporary.is_awaited and not (state.fatal_error or state.ended) and state.complete:
         state.temporary.become_ready(at)
-        state.results = state.final_results()
+        state.results = list_results(state)
         _announce_ready(state, at)
 
 
@@ -134,18 +153,20 @@ def on_ended(state: JobState, event: JobEnded) -> None:
     has_failed = event.error is not None and supports(state.wire, Feature.CHECKSUMS)
     was_ready = state.keeps_results and not has_failed
     state.phase = JobPhase.DEAD if event.phase is JobPhase.ACTIVE else event.phase
-    state.error, state.ended_at = event.error, event.at
+    state.error = event.error
+    state.ended_at = event.at
     for number in list(state.attempts):
-        state.retire(number, event.at, AttemptState.STOPPED, "the job ended")
+        retire_attempt(state, number, event.at, AttemptState.STOPPED, "the job ended")
     state.lost_attempts.clear()
     if was_ready or state.phase is JobPhase.READY:
         close_reopened(state)
     if event.cause and supports(state.wire, Feature.AUTHORS):
         state.history.add_event(event.at, "", "Killed %s", event.cause)
     if was_ready:  # Clients have seen the job ready, so it stays ready.
-        state.phase, state.ended_at = JobPhase.READY, state.temporary.ready_at
-        why = f": {event.error.message}" if event.error else ""
-        state.history.add_event(event.at, "", "The temporary results are deleted%s", why)
+        state.phase = JobPhase.READY
+        state.ended_at = state.temporary.ready_at
+        cause = f": {event.error.message}" if event.error else ""
+        state.history.add_event(event.at, "", "The temporary results are deleted%s", cause)
         return
     state.results = event.results
     if state.phase is not JobPhase.READY:
@@ -160,10 +181,11 @@ def on_ended(state: JobState, event: JobEnded) -> None:
             state.history.add_event(event.at, "", "ERROR: %s", reason)
 
 
-def after_end(state: JobState, event: LogEvent) -> None:
+def apply_after_end(state: JobState, event: LogEvent) -> None:
     """Apply an event to an ended job, ignoring all but `ResultsWithheld` and the end after it."""
     if state.is_withheld and isinstance(event, JobEnded):
-        state.version, state.is_withheld = state.version + 1, False
+        state.version += 1
+        state.is_withheld = False
         on_ended(state, event)
     elif state.phase is JobPhase.READY and isinstance(event, ResultsWithheld):
         state.version += 1
@@ -188,7 +210,8 @@ def _announce_reuse(state: JobState, at: float) -> None:
         return
     counts = []
     for number, stage in enumerate(state.stages):
-        totals, void = state.totals(number), sum(task.is_void for task in stage.tasks)
+        totals = state.totals(number)
+        void = sum(task.is_void for task in stage.tasks)
         run = totals.tasks - void - totals.reused
         counts.append(f"{state.stage_name(number)} {totals.reused} reused, {run} run")
     text = ". ".join(("; ".join(counts), *(state.recipe_changes or ())))

@@ -7,77 +7,102 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-import msgspec
+from msgspec.structs import replace
 
 from peerdisco.messages import Grouping, SideResults
+from peerdisco.node.coordination.state.bundled_inputs import can_bundle_outputs
 from peerdisco.node.coordination.state.bundles import TASKS_LISTED_MAX
-from peerdisco.node.coordination.state.contributions import scan_groups
+from peerdisco.node.coordination.state.contributions import list_scan_groups
 from peerdisco.node.coordination.state.grouping import InputGroup
 from peerdisco.node.coordination.state.messages import AttemptState
-from peerdisco.node.coordination.state.revision import INPUTS_CHANGED, VOID, discarded, revise
+from peerdisco.node.coordination.state.revision import (
+    INPUTS_CHANGED,
+    VOID,
+    mark_discarded,
+    plan_revision,
+)
 from peerdisco.node.coordination.state.state import JobState
 from peerdisco.node.coordination.state.tasks import JobTask, TaskKey
+from peerdisco.node.coordination.state.transitions.mutations import change_task, retire_attempt
 from peerdisco.spec.output_index import NO_OUTPUTS
 from peerdisco.spec.wire_versions import Feature, supports
 
 
-def note_outputs(state: JobState, number: int, task: JobTask) -> None:
-    """Handle a task's new outputs: bundle its stage if appropriate, and mark the sums as stale."""
+def on_new_outputs(state: JobState, number: int, task: JobTask) -> None:
+    """Bundle the stage `number` if a task's new outputs call for it, and mark its sums as stale."""
     stage = state.stages[number]
-    is_large = len(stage.tasks) > TASKS_LISTED_MAX or any(one.count for one in task.outputs)
-    if stage.is_bundled or ((is_large or state.has_auto_partitions) and state.may_bundle(number)):
-        stage.is_bundled, stage.changes = True, stage.changes + 1
+    is_large = len(stage.tasks) > TASKS_LISTED_MAX or any(output.count for output in task.outputs)
+    wants_bundles = is_large or state.has_auto_partitions
+    if stage.is_bundled or (wants_bundles and can_bundle_outputs(state, number)):
+        stage.is_bundled = True
+        stage.changes += 1
         stage.lacks_sums = state.grouping(number + 1) is Grouping.GROUP_LABEL
 
 
-def compare(
+def outdate_readers(
     state: JobState, key: TaskKey, digest: str, side_results: SideResults | None, at: float
 ) -> None:
-    """Mark all later stages as outdated if a task's outputs or side results have changed."""
-    earlier, later = state.task(key), state.stages[key[0] + 1 :]
-    if not earlier.digest or (digest, side_results) == (earlier.digest, earlier.side_results):
+    """Mark all later stages as outdated if a task's outputs or side results have changed.
+
+    Call this before the new `digest` and `side_results` are stored in the task.
+    """
+    earlier = state.task(key)
+    have_outputs_changed = digest != earlier.digest
+    have_side_results_changed = side_results != earlier.side_results
+    if not earlier.digest or not (have_outputs_changed or have_side_results_changed):
         return
-    if later and digest != earlier.digest:
-        state.change_task(*key, is_changed=True)
-    for stage in later:
+    later_stages = state.stages[key[0] + 1 :]
+    if later_stages and have_outputs_changed:
+        change_task(state, *key, is_changed=True)
+    for stage in later_stages:
         stage.is_outdated = True
-        stage.runs_again |= side_results != earlier.side_results
-    versions = side_results, earlier.side_results
-    if side_results != earlier.side_results and any(one and one.contributed for one in versions):
+        stage.runs_again |= have_side_results_changed
+    versions = filter(None, (side_results, earlier.side_results))
+    if have_side_results_changed and any(version.contributed for version in versions):
         # The assignments of later stages describe contributions that no longer exist.
-        _stop_after(state, key[0], at)
+        _stop_later_attempts(state, key[0], at)
 
 
 def revise_stage(state: JobState, number: int, at: float) -> None:
     """Regroup a stage for the previous stage's current outputs, and reset the affected tasks."""
-    before, stage = state.stages[number - 1], state.stages[number]
-    scans = scan_groups(state, number)
-    revision = revise(state.steps[number], before, stage, scans, auto=state.has_auto_partitions)
-    affected = dict.fromkeys((*revision.outdated, *revision.void))
-    begun = sum(stage.tasks[one].done or bool(stage.tasks[one].running) for one in affected)
-    for lost, attempt in list(state.lost_attempts.items()):
+    previous = state.stages[number - 1]
+    stage = state.stages[number]
+    scans = list_scan_groups(state, number)
+    spec = state.stage_specs[number]
+    revision = plan_revision(spec, previous, stage, scans, auto=state.has_auto_partitions)
+    affected = {task: stage.tasks[task] for task in (*revision.outdated, *revision.void)}
+    started = sum(task.done or bool(task.running) for task in affected.values())
+    for attempt_number, attempt in list(state.lost_attempts.items()):
         if attempt.stage == number and attempt.task in affected:
             # A late success of this attempt would be based on the old inputs.
-            del state.lost_attempts[lost]
-    if any((put := stage.tasks[one].side_results) and put.keys for one in revision.outdated):
-        _stop_after(state, number, at)
-    for task, found in revision.outdated.items():
-        _undo(state, (number, task), at)
-        reads = {"sources": found.sources, "last_label": found.last_label}
-        state.change_task(number, task, **reads, is_outdated=True, is_void=False)
+            del state.lost_attempts[attempt_number]
+    side_results = filter(None, (stage.tasks[task].side_results for task in revision.outdated))
+    if any(stored.keys for stored in side_results):
+        _stop_later_attempts(state, number, at)
+    for task, input_group in revision.outdated.items():
+        _undo_task(state, (number, task), at)
+        change_task(
+            state,
+            number,
+            task,
+            sources=input_group.sources,
+            last_label=input_group.last_label,
+            is_outdated=True,
+            is_void=False,
+        )
     for task in revision.void:
         _make_void(state, (number, task), at)
-    _append(state, number, revision.added)
+    _append_tasks(state, number, revision.added)
     stage.order = tuple(revision.order)
-    state.invalidate(number)
-    changed = [task for task, one in enumerate(before.tasks) if one.is_changed]
+    state.cached.invalidate_stage(number)
+    changed = [index for index, producer in enumerate(previous.tasks) if producer.is_changed]
     for task in changed:
-        state.change_task(number - 1, task, is_changed=False)
-    if begun:
-        state.history.warn(at, (_why_again(state, number, changed, begun),), "")
+        change_task(state, number - 1, task, is_changed=False)
+    if started:
+        state.history.warn(at, (_explain_rerun(state, number, changed, started),), "")
 
 
-def _stop_after(state: JobState, stage: int, at: float) -> None:
+def _stop_later_attempts(state: JobState, stage: int, at: float) -> None:
     """Stop the attempts of all stages after `stage`, because its side results are changing.
 
     Their `get` calls would otherwise miss the values of the outdated tasks.
@@ -85,54 +110,57 @@ def _stop_after(state: JobState, stage: int, at: float) -> None:
     if supports(state.wire, Feature.REVISED_PUTS):
         for number, attempt in sorted((state.attempts | state.lost_attempts).items()):
             if attempt.stage > stage:
-                state.retire(number, at, AttemptState.STOPPED, INPUTS_CHANGED)
+                retire_attempt(state, number, at, AttemptState.STOPPED, INPUTS_CHANGED)
                 state.lost_attempts.pop(number, None)
 
 
-def _undo(state: JobState, key: TaskKey, at: float) -> None:
+def _undo_task(state: JobState, key: TaskKey, at: float) -> None:
     """Discard a task's work, but keep its digest for comparison with the next run."""
+    stage, number = key
     for attempt in state.task(key).running:
-        state.retire(attempt, at, AttemptState.STOPPED, INPUTS_CHANGED)
+        retire_attempt(state, attempt, at, AttemptState.STOPPED, INPUTS_CHANGED)
     if state.task(key).is_skipped:  # Its input is retried, here or in another stage.
-        state.change_task(*key, is_skipped=False)
-        state.stages[key[0]].skipped -= 1
-        state.failed_inputs.retry_one()
+        change_task(state, stage, number, is_skipped=False)
+        state.stages[stage].skipped -= 1
+        state.failed_inputs.remove()
     if state.task(key).done:
-        past = tuple(map(discarded, state.task(key).past))
-        state.change_task(*key, done=False, available=False, outputs=(), holder="", past=past)
-        state.stages[key[0]].done -= 1
-        state.idle[key[0]].put_back(key[1])
+        past = tuple(map(mark_discarded, state.task(key).past))
+        change_task(state, *key, done=False, available=False, outputs=(), holder="", past=past)
+        state.stages[stage].done -= 1
+        state.idle[stage].put_back(number)
 
 
 def _make_void(state: JobState, key: TaskKey, at: float) -> None:
     """Neutralize a task whose input group no longer exists: it is done and has no outputs."""
-    _undo(state, key, at)
-    compare(state, key, NO_OUTPUTS, None, at)
-    note_outputs(state, key[0], state.change_task(key[0], key[1], **VOID))
-    state.idle[key[0]].take(key[1])
-    state.stages[key[0]].done += 1
+    stage, number = key
+    _undo_task(state, key, at)
+    outdate_readers(state, key, NO_OUTPUTS, None, at)
+    task = change_task(state, stage, number, **VOID)
+    on_new_outputs(state, stage, task)
+    state.idle[stage].remove(number)
+    state.stages[stage].done += 1
 
 
-def _append(state: JobState, stage: int, groups: Sequence[InputGroup]) -> None:
+def _append_tasks(state: JobState, stage: int, groups: Sequence[InputGroup]) -> None:
     """Add a task to a stage for each of the new input groups."""
     tasks = state.stages[stage].tasks
-    state.blocks.grows(stage, len(tasks))
-    for found in groups:
+    state.blocks.on_tasks_added(stage, len(tasks))
+    for input_group in groups:
         state.idle[stage].untried[len(tasks)] = None
-        # With this digest, `compare` treats the task's first outputs as a change, so that the next
-        # stage is revised too.
-        new = {"passed_on": True, "digest": NO_OUTPUTS, "is_outdated": True}
-        tasks.append(msgspec.structs.replace(found.task(), **new))
+        # With this digest, `outdate_readers` treats the task's first outputs as a change, so that
+        # the next stage is revised too.
+        task = input_group.make_task()
+        tasks.append(replace(task, passed_on=True, digest=NO_OUTPUTS, is_outdated=True))
 
 
-def _why_again(state: JobState, stage: int, changed: Sequence[int], begun: int) -> str:
+def _explain_rerun(state: JobState, stage: int, changed: Sequence[int], started: int) -> str:
     """Return the warning that tasks of a stage run again because their inputs have changed."""
-    what = "side results of an earlier stage"
+    cause = "side results of an earlier stage"
     if changed:
         others = f" and {len(changed) - 1} more" if len(changed) > 1 else ""
-        what = f"the outputs of {state.task_name(stage - 1, changed[0])}{others}"
-    tasks = "1 task" if begun == 1 else f"{begun} tasks"
+        cause = f"the outputs of {state.task_name(stage - 1, changed[0])}{others}"
+    tasks = "1 task" if started == 1 else f"{started} tasks"
     return (
-        f"{what} were recomputed and differ from the first version, so the work of {tasks} of "
+        f"{cause} were recomputed and differ from the first version, so the work of {tasks} of "
         f"{state.stage_name(stage)} is discarded and done again"
     )

@@ -6,27 +6,31 @@ from peerdisco.messages import (
     ErrorKind,
     TaskError,
 )
-from peerdisco.node.coordination.state.contributions import scan_groups
+from peerdisco.node.coordination.state.contributions import list_scan_groups
+from peerdisco.node.coordination.state.dependencies import can_grow_first_stage, find_next_stage
 from peerdisco.node.coordination.state.grouping import (
+    InputGroup,
     TaskOutput,
+    add_to_tasks,
     group,
     group_bundles,
     group_inputs,
-    grow,
 )
 from peerdisco.node.coordination.state.log_events import (
     OutputsSummed,
     StageOpened,
     StageRepeated,
 )
-from peerdisco.node.coordination.state.repetition import must_start_over, stage_to_repeat
-from peerdisco.node.coordination.state.state import JobState
-from peerdisco.node.coordination.state.tasks import (
-    Idle,
-    StageState,
-    input_task,
+from peerdisco.node.coordination.state.repetition import (
+    collect_findings,
+    find_stage_to_repeat,
+    must_start_over,
 )
+from peerdisco.node.coordination.state.results import list_results
+from peerdisco.node.coordination.state.state import JobState
+from peerdisco.node.coordination.state.tasks import IdleTasks, JobTask, StageState, make_input_task
 from peerdisco.node.coordination.state.transitions.losses import reopen_lost
+from peerdisco.node.coordination.state.transitions.mutations import change_task, discard_stages
 from peerdisco.node.coordination.state.transitions.revising import revise_stage
 from peerdisco.spec.findings import BYTES_MAX, TOO_LARGE, joined, size_of
 from peerdisco.spec.sampling import sampled
@@ -38,62 +42,76 @@ STARTS_OVER = "WARNING: the inputs of stage %s have changed, so it starts over"
 
 
 def on_opened(state: JobState, event: StageOpened) -> None:
-    if event.stage != state.next_stage:
+    if event.stage != find_next_stage(state):
         return
-    if event.stage == 0 and state.grows:
-        state.stages.append(StageState([], event.at))
-        state.idle.append(Idle(()))
+    if event.stage == 0 and can_grow_first_stage(state):
+        _append_stage(state, StageState(tasks=[], opened_at=event.at))
         grow_first_stage(state, event.at)
-        return
-    if state.is_concurrent(event.stage):
-        before = state.stages[-1]
-        state.stages.append(StageState([], event.at, is_growing=not before.complete))
-        state.idle.append(Idle(()))
-        for number, task in enumerate(before.tasks):
-            if task.done:
-                pass_on(state, event.stage - 1, number)
-        _announce(state, event.stage, event.at)
-        return
-    step = state.steps[event.stage]
-    if state.stages and state.stages[-1].is_bundled:
-        groups = group_bundles(step, state.stages[-1], auto=state.has_auto_partitions)
-    elif state.stages:
-        predecessors = len(state.stages[-1].tasks)
-        groups = group(step.grouping, _parts_to_group(state), predecessors=predecessors)
+    elif state.is_concurrent(event.stage):
+        _open_concurrent_stage(state, event.stage, event.at)
     else:
-        inputs = state.inputs or ()
-        groups = group_inputs(step.grouping, _parts_to_group(state), inputs, state.file_groups)
-    tasks = [found.task() for found in (*groups, *scan_groups(state, event.stage))]
-    if event.stage == state.commit.stage:
-        tasks = state.commit.tasks()
-    state.stages.append(StageState(tasks, event.at, opened_version=state.version))
-    state.idle.append(Idle(range(len(tasks))))
-    _announce(state, event.stage, event.at)
+        _open_whole_stage(state, event.stage, event.at)
+
+
+def _append_stage(state: JobState, stage: StageState) -> None:
+    state.stages.append(stage)
+    state.idle.append(IdleTasks(range(len(stage.tasks))))
+
+
+def _open_concurrent_stage(state: JobState, number: int, at: float) -> None:
+    """Open a stage with tasks for the outputs that the previous stage has produced so far."""
+    previous = state.stages[-1]
+    _append_stage(state, StageState(tasks=[], opened_at=at, is_growing=not previous.complete))
+    for producer, task in enumerate(previous.tasks):
+        if task.done:
+            pass_on_outputs(state, number - 1, producer)
+    _announce_tasks(state, number, at)
+
+
+def _open_whole_stage(state: JobState, number: int, at: float) -> None:
+    """Open a stage whose inputs all exist, so that all its tasks are known."""
+    groups = (*_group_inputs_of_stage(state, number), *list_scan_groups(state, number))
+    tasks = [input_group.make_task() for input_group in groups]
+    if number == state.commit.stage:
+        tasks = state.commit.make_tasks()
+    _append_stage(state, StageState(tasks=tasks, opened_at=at, opened_version=state.version))
+    _announce_tasks(state, number, at)
     # If temporary results were being recomputed and the last stage now has no tasks, no task will
     # finish and update the results.
     if state.temporary.ready_at and state.complete:
-        state.results = state.final_results()
+        state.results = list_results(state)
 
 
-def _parts_to_group(state: JobState) -> list[TaskOutput]:
-    """Return the last open stage's outputs, or the job's inputs if no stage is open yet."""
-    if not state.stages:
-        inputs = state.inputs or ()
-        if state.sampling.is_active:
-            return [TaskOutput(number, 0) for number in sampled(range(len(inputs)))]
-        nodes = state.input_nodes or [""] * len(inputs)  # listed only for groupings by node
-        placed = enumerate(zip(inputs, nodes, strict=True))
-        later = read_later(state.steps)
-        return [
-            TaskOutput(number, item.label, node)
-            for number, (item, node) in placed
-            if item.urls and item.name not in later
-        ]
+def _group_inputs_of_stage(state: JobState, number: int) -> list[InputGroup]:
+    """Group the previous stage's outputs, or the job's inputs, for a stage that is being opened."""
+    spec = state.stage_specs[number]
+    if number == 0:
+        parts = _list_first_stage_parts(state)
+        return group_inputs(spec.grouping, parts, state.inputs or (), state.file_groups)
+    previous = state.stages[-1]
+    if previous.is_bundled:
+        return group_bundles(spec, previous, auto=state.has_auto_partitions)
+    parts = []
+    for producer in previous.numbers:
+        parts += _list_parts(producer, previous.tasks[producer])
+    return group(spec.grouping, parts, predecessors=len(previous.tasks))
+
+
+def _list_parts(number: int, task: JobTask) -> list[TaskOutput]:
+    return [TaskOutput(number, label, task.holder) for label in task.labels]
+
+
+def _list_first_stage_parts(state: JobState) -> list[TaskOutput]:
+    """Return the job's inputs that the first stage reads, in the form in which they are grouped."""
+    inputs = state.inputs or ()
+    if state.sampling.is_active:
+        return [TaskOutput(number, 0) for number in sampled(range(len(inputs)))]
+    nodes = state.input_nodes or [""] * len(inputs)  # Only groupings by node list the nodes.
+    names_read_later = read_later(state.stage_specs)
     return [
-        TaskOutput(producer, label, task.holder)
-        for producer in state.stages[-1].numbers
-        for task in (state.stages[-1].tasks[producer],)
-        for label in task.labels
+        TaskOutput(number, job_input.label, node)
+        for number, (job_input, node) in enumerate(zip(inputs, nodes, strict=True))
+        if job_input.urls and job_input.name not in names_read_later
     ]
 
 
@@ -102,35 +120,46 @@ def grow_first_stage(state: JobState, at: float) -> None:
     assert state.inputs is not None
     stage = state.stages[0]
     new = range(len(stage.tasks), len(state.inputs))
-    state.blocks.grows(0, new.start)
-    stage.tasks += map(input_task, new)
+    state.blocks.on_tasks_added(0, new.start)
+    stage.tasks += map(make_input_task, new)
     state.idle[0].untried.update(dict.fromkeys(new))
     stage.is_growing = state.lacks_inputs
     if not stage.is_growing:
         if state.items is None:
-            _announce(state, 0, at)
+            _announce_tasks(state, 0, at)
         if stage.complete:
-            settle(state, 0, at)
+            on_stage_complete(state, 0, at)
 
 
-def pass_on(state: JobState, stage: int, number: int) -> None:
+def pass_on_outputs(state: JobState, stage: int, number: int) -> None:
     """If the next stage is concurrent, distribute a finished task's outputs to its tasks.
 
     Tasks are created for input groups that do not exist yet.
     """
-    following, task = stage + 1, state.task((stage, number))
+    following = stage + 1
+    task = state.task((stage, number))
     if following == len(state.stages) or not state.is_concurrent(following) or task.passed_on:
         return
-    state.change_task(stage, number, passed_on=True)
-    grouping, tasks = state.grouping(following), state.stages[following].tasks
-    parts = [TaskOutput(number, label, task.holder) for label in task.labels]
-    first = len(tasks)
-    state.blocks.grows(following, first)
-    for changed in grow(grouping, parts, tasks, state.tasks_by_group(following)):
-        if changed < first:
-            state.blocks.changed(following, changed)
+    change_task(state, stage, number, passed_on=True)
+    readers = state.stages[following].tasks
+    first_new = len(readers)
+    state.blocks.on_tasks_added(following, first_new)
+    parts = _list_parts(number, task)
+    tasks_by_group = _index_tasks_by_group(state, following)
+    for reader in add_to_tasks(state.grouping(following), parts, readers, tasks_by_group):
+        if reader < first_new:
+            state.blocks.invalidate(following, reader)
         else:
-            state.idle[following].untried[changed] = None
+            state.idle[following].untried[reader] = None
+
+
+def _index_tasks_by_group(state: JobState, stage: int) -> dict[tuple[int, str], int]:
+    """Return a stage's task numbers, keyed by the (label, node) of their input groups."""
+    if stage not in state.cached.tasks_by_group:
+        state.cached.tasks_by_group[stage] = {
+            (task.label, task.node): number for number, task in enumerate(state.stages[stage].tasks)
+        }
+    return state.cached.tasks_by_group[stage]
 
 
 def on_summed(state: JobState, event: OutputsSummed) -> None:
@@ -139,15 +168,16 @@ def on_summed(state: JobState, event: OutputsSummed) -> None:
     stage = state.stages[event.stage]
     # If a task has produced new outputs since the nodes were asked, the sums are stale.
     if stage.lacks_sums and stage.changes == event.changes:
-        stage.sums, stage.lacks_sums = event.sums, False
+        stage.sums = event.sums
+        stage.lacks_sums = False
         if stage.complete:
-            settle(state, event.stage, event.at)
+            on_stage_complete(state, event.stage, event.at)
 
 
-def settle(state: JobState, stage: int, at: float) -> None:
+def on_stage_complete(state: JobState, stage: int, at: float) -> None:
     """Finalize the next stage's task list after `stage` has become complete.
 
-    That may complete the next stage too, in which case the stages after it are settled in turn.
+    That may complete the next stage too, in which case the stages after it are handled in turn.
     """
     is_revised = False
     for number in range(stage, len(state.stages)):
@@ -155,7 +185,7 @@ def settle(state: JobState, stage: int, at: float) -> None:
         if number + 1 == len(state.stages):
             may_change = state.temporary.ready_at and supports(state.wire, Feature.CHECKSUMS)
             if may_change and state.complete:
-                state.results = state.final_results()  # The temporary results were recomputed.
+                state.results = list_results(state)  # The temporary results were recomputed.
             break
         following = state.stages[number + 1]
         if must_start_over(following):
@@ -164,7 +194,9 @@ def settle(state: JobState, stage: int, at: float) -> None:
         if following.is_outdated:
             revise_stage(state, number + 1, at)
             is_revised = True
-        following.is_growing = following.is_outdated = following.runs_again = False
+        following.is_growing = False
+        following.is_outdated = False
+        following.runs_again = False
         if was_complete or not following.complete:
             break
     if is_revised:  # The tasks that run again may need outputs that have been lost.
@@ -173,25 +205,27 @@ def settle(state: JobState, stage: int, at: float) -> None:
 
 def on_repeated(state: JobState, event: StageRepeated) -> None:
     """Discard a stage and all later stages, and open the stage again. See `repetition.py`."""
-    number, at = event.stage, event.at
-    if stage_to_repeat(state) != number:
+    number = event.stage
+    at = event.at
+    if find_stage_to_repeat(state) != number:
         return
     stage = state.stages[number]
-    found = () if stage.is_outdated else joined(task.findings for task in stage.tasks)
-    if size_of(joined([found, state.findings_for(number - 1)])) > BYTES_MAX:
+    findings = () if stage.is_outdated else joined(task.findings for task in stage.tasks)
+    if size_of(joined([findings, collect_findings(state, number - 1)])) > BYTES_MAX:
         state.fatal_error = state.fatal_error or TaskError(ErrorKind.USER, TOO_LARGE)
         return
-    state.forget_stages(number)
+    discard_stages(state, number)
     state.logged_results = ()
-    state.history.add_event(at, "", REPEATED if found else STARTS_OVER, state.stage_name(number))
+    message = REPEATED if findings else STARTS_OVER
+    state.history.add_event(at, "", message, state.stage_name(number))
     on_opened(state, StageOpened(number, at))
     stage = state.stages[number]
-    stage.findings = found
+    stage.findings = findings
     stage.released = state.attempts_given  # Lets nodes delete the earlier round's outputs.
     reopen_lost(state, at)  # The stage's tasks need their inputs again.
 
 
-def _announce(state: JobState, stage: int, at: float) -> None:
+def _announce_tasks(state: JobState, stage: int, at: float) -> None:
     """Add the stage's number of tasks to the job's event history."""
     tasks = len(state.stages[stage].tasks)
     message = "Stage %s scheduled with %d tasks"

@@ -1,4 +1,7 @@
-"""`Turn`: the decisions that `CoordinatorCore.turn` returns to its driver. This module is pure."""
+"""The results of scheduling: a `Choice` of one task, and the `Decisions` of a whole turn.
+
+This module is pure.
+"""
 
 from __future__ import annotations
 
@@ -6,6 +9,22 @@ from dataclasses import dataclass
 
 from peerdisco.node.coordination.state.log_events import LogEvent
 from peerdisco.node.coordination.state.messages import HeartbeatResponse
+from peerdisco.node.coordination.state.tasks import TaskKey
+
+
+@dataclass(frozen=True, slots=True)
+class Choice:
+    """The result of choosing a task for a node.
+
+    Attributes:
+        task: The chosen task, or None if the node can have no task now.
+        is_speculative: True if the new attempt duplicates a running attempt that is slow.
+        again_at: If no task was chosen, the time at which one may become available.
+    """
+
+    task: TaskKey | None = None
+    is_speculative: bool = False
+    again_at: float | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -19,7 +38,7 @@ class DueResponse:
 
 
 @dataclass(frozen=True, slots=True)
-class Turn:
+class Decisions:
     """Lists what the driver must do: commit the events, then send the responses and offers.
 
     Attributes:
@@ -28,8 +47,8 @@ class Turn:
             later commit.
         offers: The nodes to send an offer of work to.
         again_at: When to run the next turn even if no request arrives, or None for never.
-        faulty: The nodes that failed a task which then succeeded elsewhere. Each node is reported
-            only once.
+        faulty_nodes: The nodes that failed a task which then succeeded elsewhere. Each node is
+            reported only once.
         is_ahead: Whether the job's submission is still uncommitted, so that nothing may be
             acknowledged.
     """
@@ -38,5 +57,5 @@ class Turn:
     responses: tuple[DueResponse, ...]
     offers: tuple[str, ...]
     again_at: float | None
-    faulty: tuple[str, ...] = ()
+    faulty_nodes: tuple[str, ...] = ()
     is_ahead: bool = False

@@ -8,7 +8,7 @@ commit with later events (group commit):
   of the log, so that a trivial job needs a single commit, which includes its end. Nothing is
   acknowledged before that commit.
 
-This module is pure, and is used by `core.py`.
+This module is pure.
 """
 
 from __future__ import annotations
@@ -52,7 +52,7 @@ class CommitBatcher:
         self._draft = draft
         self._config = config
         self._is_successor = bool(draft.coordinator)
-        self._since: float | None = None
+        self._pending_since: float | None = None
         self.events: list[LogEvent] = []
         self.due_at: float | None = None
         self.is_first = False
@@ -60,33 +60,39 @@ class CommitBatcher:
     @property
     def next_attempt(self) -> int:
         """The next attempt number, which no earlier attempt of the job can have used."""
-        skips = self._is_successor and supports(self._draft.wire, Feature.SMALL_JOBS)
-        return max(self._draft.attempts_given, AHEAD_MAX if skips else 0) + 1
+        highest_used = self._draft.attempts_given
+        if self._is_successor and supports(self._draft.wire, Feature.SMALL_JOBS):
+            highest_used = max(highest_used, AHEAD_MAX)
+        return highest_used + 1
 
     def take_due(self, now: float) -> tuple[LogEvent, ...]:
         """Remove and return the events to commit now, or an empty tuple if they can all wait."""
         if not self.events:
             return ()
-        self._since = now if self._since is None else self._since
-        self.due_at = self._since + self._wait_s()
+        if self._pending_since is None:
+            self._pending_since = now
+        self.due_at = self._pending_since + self._compute_delay()
         if now < self.due_at:
             return ()
-        events, self.events = tuple(self.events), []
-        self._since, self.due_at, self.is_first = None, None, False
+        events = tuple(self.events)
+        self.events = []
+        self._pending_since = None
+        self.due_at = None
+        self.is_first = False
         return events
 
-    def _wait_s(self) -> float:
+    def _compute_delay(self) -> float:
         """Return how long the pending events may be delayed, counted from the oldest."""
         if self._draft.complete or len(self.events) >= GATHERED_MAX:
             return 0.0
-        if self.is_first and self._runs_ahead():
+        if self.is_first and self._can_run_ahead():
             return self._config.run_ahead_s
         # A client is waiting for the results of each batch.
         if self._draft.items is not None and not self.is_first:
             return 0.0
-        return self._config.gather_s if all(map(_may_wait, reversed(self.events))) else 0.0
+        return self._config.gather_s if all(map(_can_wait, reversed(self.events))) else 0.0
 
-    def _runs_ahead(self) -> bool:
+    def _can_run_ahead(self) -> bool:
         """Return True if the job may keep running on its coordinator without a commit.
 
         This requires that all attempts were assigned to the coordinator's node, and none failed.
@@ -100,15 +106,15 @@ class CommitBatcher:
         # Side results are also read from committed state.
         if draft.with_side_results:
             return False
-        return all(
-            event.node == draft.coordinator and event.attempt <= AHEAD_MAX
-            if isinstance(event, Assigned)
-            else isinstance(event, JobSubmitted | InputsListed | StageOpened) or _may_wait(event)
-            for event in self.events
-        )
+        return all(map(self._allows_running_ahead, self.events))
+
+    def _allows_running_ahead(self, event: LogEvent) -> bool:
+        if isinstance(event, Assigned):
+            return event.node == self._draft.coordinator and event.attempt <= AHEAD_MAX
+        return isinstance(event, JobSubmitted | InputsListed | StageOpened) or _can_wait(event)
 
 
-def _may_wait(event: LogEvent) -> bool:
+def _can_wait(event: LogEvent) -> bool:
     """Return True if no work would be lost if this event were never committed."""
     if isinstance(event, AttemptEnded):
         return isinstance(event.outcome, Finished)

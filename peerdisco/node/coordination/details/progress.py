@@ -1,0 +1,134 @@
+"""`LiveProgress`: the information that a coordinator keeps outside the replicated log.
+
+Heartbeats report the progress of running attempts, and how many slots other jobs occupy. This is
+only for display, so it is not committed, and a new coordinator starts without it. This module is
+pure.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+
+from msgspec.structs import replace
+
+from peerdisco.messages import Capacity
+from peerdisco.node.coordination.details.messages import JobSurvey, Span
+from peerdisco.node.coordination.scheduling.eligibility import ALL_ELIGIBLE, NodeEligibility
+from peerdisco.node.coordination.state.messages import Heartbeat, JobStatus, LiveAttempt
+from peerdisco.node.coordination.state.state import JobState
+from peerdisco.node.coordination.state.tasks import Attempt
+from peerdisco.spec.counters import summed, visible
+from peerdisco.spec.resources import tasks_at_once
+
+
+class LiveProgress:
+    """Adds information from heartbeats to the status and the statistics of one job."""
+
+    def __init__(self, get_capacities: Callable[[], Mapping[str, Capacity]]) -> None:
+        self._get_capacities = get_capacities
+        self._live_attempts: dict[str, tuple[LiveAttempt, ...]] = {}
+        self._foreign_attempts: dict[str, int] = {}
+        """For each node that runs attempts of other jobs, their number."""
+        self._alive: Collection[str] = ()
+        self._eligibility = ALL_ELIGIBLE
+        self._lost_s = 0.0
+        """The wall time that was lost to other jobs until `_measured_at`."""
+        self._loss_rate = 0.0
+        self._measured_at = 0.0
+
+    def on_heartbeat(self, node: str, heartbeat: Heartbeat) -> None:
+        self._live_attempts[node] = heartbeat.live
+        self._foreign_attempts.pop(node, None)
+        if heartbeat.others:
+            self._foreign_attempts[node] = heartbeat.others
+
+    def on_turn(
+        self, state: JobState, alive: Sequence[str], eligibility: NodeEligibility, wall: float
+    ) -> None:
+        """Add up the time lost to other jobs so far, and measure the current rate of loss."""
+        self._lost_s = self._compute_lost_s(wall)
+        self._measured_at = wall
+        self._alive = alive
+        self._eligibility = eligibility
+        self._loss_rate = self._measure_loss_rate(state)
+
+    def _measure_loss_rate(self, state: JobState) -> float:
+        """Return the fraction of the slots that this job could use now but other jobs occupy."""
+        unfinished = (number for number, stage in enumerate(state.stages) if not stage.is_done)
+        stage = next(unfinished, None)
+        if not self._foreign_attempts or stage is None or state.spec is None or state.ended:
+            return 0.0
+        if state.spec.run is not None:  # A run needs no slot.
+            return 0.0
+        running = len(state.attempts)
+        waiting = len(state.idle[stage].untried)
+        # Batches are cut only just before they are needed, so count the remaining items instead.
+        if state.items is not None:
+            started = sum(state.item_range(attempt.task)[1] for attempt in state.attempts.values())
+            waiting = state.items.total - state.totals(0).records_in - started
+        if max_cores := state.spec.options.max_cores:
+            waiting = min(waiting, max_cores - running)
+        foreign = sum(self._foreign_attempts.get(node, 0) for node in self._list_nodes(stage))
+        blocked = min(waiting, foreign)
+        return blocked / (blocked + running) if blocked > 0 else 0.0
+
+    def add_to_status(self, status: JobStatus, state: JobState) -> JobStatus:
+        """Return `status` with the counters of the running tasks added.
+
+        Only each task's oldest running attempt is included, so that a task with a speculative
+        attempt is not counted twice.
+        """
+        if state.sampling.is_active:
+            return status
+        counters_by_stage: dict[int, list[tuple[str, int]]] = {}
+        for attempt, live in self._iterate_running(state):
+            task = state.task(attempt.task_key)
+            if live.counters and task.running[0] == live.attempt and not task.is_reopened:
+                counters_by_stage.setdefault(attempt.stage, []).extend(live.counters)
+        stages = list(status.stages)
+        for number, counters in counters_by_stage.items():
+            totals = summed([*stages[number].counters, *visible(counters).items()])
+            stages[number] = replace(stages[number], counters=tuple(totals.items()))
+        return replace(status, stages=tuple(stages))
+
+    def add_to_statistics(self, statistics: JobSurvey, state: JobState) -> JobSurvey:
+        """Return `statistics` with live timings, each stage's `room` and the time lost."""
+        timings = {
+            (attempt.stage, attempt.task, attempt.node): live.timing
+            for attempt, live in self._iterate_running(state)
+        }
+        capacities = self._get_capacities()
+
+        def add_timing(span: Span) -> Span:
+            timing = None if span.until else timings.get((span.stage, span.task, span.node))
+            return replace(span, timing=timing) if timing else span
+
+        def compute_room(stage: int) -> int:
+            need = state.resources(stage)
+            nodes = [node for node in self._list_nodes(stage) if node in capacities]
+            tasks = sum(tasks_at_once(need, capacities[node]) for node in nodes)
+            return min(tasks, state.placed_spec.options.max_cores or tasks)
+
+        stages = enumerate(statistics.stages)
+        return replace(
+            statistics,
+            stages=tuple(replace(stage, room=compute_room(number)) for number, stage in stages),
+            spans=tuple(map(add_timing, statistics.spans)),
+            held_s=self._compute_lost_s(statistics.at),
+        )
+
+    def _compute_lost_s(self, wall: float) -> float:
+        return self._lost_s + self._loss_rate * max(0.0, wall - self._measured_at)
+
+    def _list_nodes(self, stage: int) -> Collection[str]:
+        """Return the nodes that can run the tasks of a stage."""
+        if self._eligibility.stages:
+            return self._eligibility.stages[stage].nodes
+        return [node for node in self._alive if node not in self._eligibility.excluded]
+
+    def _iterate_running(self, state: JobState) -> Iterator[tuple[Attempt, LiveAttempt]]:
+        """Yield each running attempt that has reported progress, together with that progress."""
+        for reports in self._live_attempts.values():
+            for live in reports:
+                if live.attempt in state.attempts:
+                    yield state.attempts[live.attempt], live

@@ -1,0 +1,96 @@
+"""The checks in each turn that warn about a job, or fail a job that cannot make progress.
+
+Each check consults one of the coordinator's trackers, and records the resulting events. This module
+is pure.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Sequence
+
+from peerdisco.messages import ErrorKind, Input, TaskError
+from peerdisco.node.coordination.scheduling.context import Context
+from peerdisco.node.coordination.scheduling.heartbeats import ResponseBuilder
+from peerdisco.node.coordination.state.log_events import NodesLacking
+from peerdisco.spec.wire_versions import Feature, supports
+from peerdisco_common.urls import blob_url
+
+ANY_BLOB = Input((blob_url(f"b3-{0:064}"),))
+"""A placeholder input. Locating it shows how many replicas a result blob would have."""
+
+
+def check_readiness(
+    context: Context, responses: Sequence[ResponseBuilder], now: float
+) -> tuple[str, ...]:
+    """Record which nodes have the job's libraries, and fail the job if no node can run a stage.
+
+    Returns the warnings that explain why the job is waiting, if it is.
+    """
+    eligibility = context.eligibility
+    if not eligibility.candidates:  # The job requires no libraries and no environment.
+        return ()
+    heartbeats = (response.heartbeat for response in responses)
+    for event in context.readiness.take_events(heartbeats, now, context.wall):
+        context.record(event)
+    for response in responses:
+        if response.node in eligibility.excluded:  # Offer it work as soon as it is eligible.
+            context.peers[response.node].unserved = response.heartbeat.slots
+    error, warnings = context.readiness.check_stages(eligibility.candidates, now)
+    if error is not None and not eligibility.can_restart:
+        context.fail_job(error)
+    return warnings
+
+
+def check_node_faults(context: Context, now: float) -> None:
+    """Fail the job if its attempts keep failing on every node and nothing else may succeed."""
+    faults = context.trackers.node_faults
+    eligibility = context.eligibility
+    nodes = context.placement.get_nodes(faults.stage, context.eligible_nodes)
+    error = faults.find_error(nodes, now, context.config.all_failing_s)
+    if error is None or eligibility.may_gain_node or eligibility.can_restart:
+        return
+    # An attempt that has been running for a long time may still succeed, so wait for it.
+    oldest = next(iter(context.draft.attempts.values()), None)
+    if oldest is None or context.wall - oldest.at < context.config.rest_max_s:
+        context.fail_job(error)
+
+
+def check_disk_space(context: Context, now: float) -> Collection[str]:
+    """Release outputs or warn if disk space is short. Return the nodes that must delete files."""
+    draft = context.draft
+    disk_space = context.trackers.disk_space
+    if draft.ended or draft.sampling.is_active or not supports(draft.wire, Feature.FORECASTS):
+        return ()
+    if not disk_space.has_large_stage:
+        return ()
+    replicas = len(context.locate(ANY_BLOB)) or 1
+    release = disk_space.plan_release(context.eligible_nodes, replicas, now, context.wall)
+    if release is not None:
+        context.record(release)
+        return draft.segments_on
+    usable_bytes = disk_space.estimate_usable_bytes(context.eligible_nodes, now)
+    if usable_bytes is not None:
+        warnings = context.trackers.forecasts.check_disk_space(usable_bytes, replicas)
+        context.record_forecasts(warnings)
+    return ()
+
+
+def explain_waiting(context: Context, readiness_warnings: tuple[str, ...], now: float) -> None:
+    """Record the most specific reason why the job's tasks cannot start, if that has changed."""
+    # The starvation timer must be updated in every turn, even if its warning is not shown.
+    slot_warnings = context.starvation.check(context.eligible_nodes, now)
+    resource_warnings = context.placement.list_warnings(context.draft.idle)
+    warnings = readiness_warnings or resource_warnings or slot_warnings
+    if context.reusable.is_queued and context.reusable.queue_reason:
+        warnings = (context.reusable.queue_reason,)
+    if warnings != context.draft.lacks:
+        context.record(NodesLacking(texts=warnings, at=context.wall))
+
+
+def check_deadlock(context: Context) -> None:
+    """Fail the job if it is deadlocked with runs, unless another node may become available."""
+    if context.eligibility.may_gain_node:
+        return
+    message = context.starvation.find_deadlock()
+    if message:
+        context.fail_job(TaskError(ErrorKind.USER, message))

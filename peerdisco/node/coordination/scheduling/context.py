@@ -1,0 +1,145 @@
+"""`Context`: the state that the steps of a coordinator's turn share. This module is pure."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Sequence
+from dataclasses import dataclass, field
+
+from peerdisco.messages import Input, TaskError
+from peerdisco.node.coordination.scheduling.batches import BatchCutter
+from peerdisco.node.coordination.scheduling.commit_batcher import CommitBatcher
+from peerdisco.node.coordination.scheduling.config import CoordinationConfig
+from peerdisco.node.coordination.scheduling.eligibility import ALL_ELIGIBLE, NodeEligibility
+from peerdisco.node.coordination.scheduling.offers import Offers, Peer
+from peerdisco.node.coordination.scheduling.placement import Placement
+from peerdisco.node.coordination.scheduling.readiness import NodeReadiness
+from peerdisco.node.coordination.scheduling.reuse import Reusable
+from peerdisco.node.coordination.scheduling.scheduler import Scheduler
+from peerdisco.node.coordination.scheduling.starvation import Starvation
+from peerdisco.node.coordination.state.bundled_inputs import get_bundles
+from peerdisco.node.coordination.state.bundles import Bundles
+from peerdisco.node.coordination.state.dependencies import can_gain_inputs
+from peerdisco.node.coordination.state.disks import DiskSpace
+from peerdisco.node.coordination.state.forecasts import Forecasts
+from peerdisco.node.coordination.state.giving_up import NodeFaults
+from peerdisco.node.coordination.state.log_events import ForecastMade, JobEnded, JobPhase, LogEvent
+from peerdisco.node.coordination.state.state import JobState
+from peerdisco.node.coordination.state.transitions.apply import apply
+from peerdisco.spec.wire_versions import Feature, supports
+
+
+@dataclass(slots=True)
+class Trackers:
+    """What a coordinator has observed about the job's current tasks.
+
+    None of this is replicated. It refers to tasks and stages by their numbers, so it is discarded
+    whenever the job discards stages: on a restart, after sampling, and when a stage is repeated.
+
+    Attributes:
+        failed_sums: How many times in a row summing a stage's outputs has failed.
+        assigned_bundles: For each stage, the bundles that its latest assignment named.
+        stages_awaiting_inputs: The stages with running attempts that still wait for inputs.
+    """
+
+    scheduler: Scheduler
+    offers: Offers
+    forecasts: Forecasts
+    disk_space: DiskSpace
+    node_faults: NodeFaults = field(default_factory=NodeFaults)
+    failed_sums: int = 0
+    assigned_bundles: dict[int, Bundles] = field(default_factory=dict)
+    stages_awaiting_inputs: dict[int, None] = field(default_factory=dict)
+
+
+class Context:
+    """Holds one coordinator's draft and its knowledge of the nodes, and records its events.
+
+    Attributes:
+        draft: The job's state, including the events that are not committed yet.
+        locate: Returns the nodes that hold an input.
+        peers: The nodes that have received an offer or sent a heartbeat.
+        cutter: Splits the job's items into batches. It is None unless the job has items.
+        trackers: The observations about the current tasks. `reset_trackers` replaces this object.
+        wall: The wall time of the latest turn, which is the timestamp of its events.
+        eligibility: The nodes' eligibility in the latest turn.
+        eligible_nodes: The live nodes that could run the job in the latest turn.
+    """
+
+    def __init__(
+        self,
+        job: str,
+        draft: JobState,
+        locate: Callable[[Input], Sequence[str]],
+        config: CoordinationConfig,
+        name_of: Callable[[str], str],
+    ) -> None:
+        self.job = job
+        self.draft = draft
+        self.locate = locate
+        self.config = config
+        self.batcher = CommitBatcher(draft, config)
+        self.peers: dict[str, Peer] = {}
+        self.placement = Placement()
+        self.readiness = NodeReadiness(draft, self.peers, config, name_of)
+        self.starvation = Starvation(draft, name_of, self.placement)
+        self.reusable = Reusable(draft, locate)
+        self.cutter: BatchCutter | None = None
+        self.wall = 0.0
+        self.eligibility = ALL_ELIGIBLE
+        self.eligible_nodes: Collection[str] = ()
+        self.reset_trackers()
+        self.create_cutter()
+
+    def reset_trackers(self) -> None:
+        """Forget all observations about tasks, because the job has discarded stages."""
+        scheduler = Scheduler(self.config.scheduler, self.locate, self.placement, self.reusable)
+        self.trackers = Trackers(
+            scheduler=scheduler,
+            offers=Offers(self.job, self.draft, self.peers, scheduler, self.config),
+            forecasts=Forecasts(self.draft, self.config.sizes),
+            disk_space=DiskSpace(self.draft, self.config.sizes),
+        )
+
+    def create_cutter(self) -> None:
+        """Create the batch cutter, if the draft describes a job over items."""
+        if self.draft.items is not None:
+            self.cutter = BatchCutter(self.draft)
+
+    def begin_turn(self, alive: Sequence[str], wall: float, eligibility: NodeEligibility) -> None:
+        self.wall = wall
+        self.eligibility = eligibility
+        self.eligible_nodes = dict.fromkeys(
+            node for node in alive if node not in eligibility.excluded
+        )
+        self.placement.stages = eligibility.stages
+
+    def record(self, event: LogEvent) -> None:
+        """Apply an event to the draft immediately, and queue it to be committed."""
+        apply(self.draft, event)
+        self.batcher.events.append(event)
+
+    def record_forecasts(self, warnings: Sequence[str]) -> None:
+        if supports(self.draft.wire, Feature.FORECASTS):
+            for warning in warnings:
+                self.record(ForecastMade(text=warning, at=self.wall))
+
+    def fail_job(self, error: TaskError) -> None:
+        """End the job with an error, unless it has ended already."""
+        if not self.draft.ended:
+            self.record(JobEnded(JobPhase.DEAD, results=(), error=error, at=self.wall))
+
+    def time_attempt(self, attempt: int, stage: int, now: float) -> None:
+        """Start timing an attempt for speculative execution, unless it is waiting for inputs."""
+        if can_gain_inputs(self.draft, stage):
+            self.trackers.stages_awaiting_inputs[stage] = None
+        else:
+            self.trackers.scheduler.speculator.start_timing(attempt, now)
+
+    def time_running_attempts(self, now: float) -> None:
+        """Start timing the attempts that are already running, as if they had begun now."""
+        for number, attempt in self.draft.attempts.items():
+            self.time_attempt(number, attempt.stage, now)
+
+    def get_assigned_bundles(self, stage: int) -> Bundles:
+        """Return the bundles that a stage's attempts refer to in their requests and reports."""
+        return self.trackers.assigned_bundles.get(stage) or get_bundles(self.draft, stage)

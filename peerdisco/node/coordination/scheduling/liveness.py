@@ -1,0 +1,66 @@
+"""`Liveness`: decides when a job has lost a node. This module is pure.
+
+Gossip detects failures. The coordinator records a `NodeLost` event for each dead node that runs
+attempts or holds outputs of the job, so that those tasks can run elsewhere.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from peerdisco.node.coordination.scheduling.absences import Absences
+from peerdisco.node.coordination.scheduling.context import Context
+from peerdisco.node.coordination.state.log_events import NodeLost
+
+
+class Liveness:
+    """Compares the nodes that gossip reports as alive with the nodes that a job depends on.
+
+    Attributes:
+        alive: The nodes that were alive at the latest check.
+        check_at: When the next check is due, even if the live nodes do not change.
+        absences: Tracks how long the holders of temporary results have been away.
+    """
+
+    def __init__(self, context: Context, now: float) -> None:
+        self._context = context
+        self._began_at = now
+        self._ever_alive: dict[str, None] = {}
+        self.alive: dict[str, None] = {}
+        self.check_at = now
+        self.absences = Absences(context.draft, context.batcher, context.config)
+
+    def record_dead_nodes(self, alive: Sequence[str], now: float) -> None:
+        """Record the loss of dead nodes that run attempts or hold outputs of the job.
+
+        A node that this coordinator has never seen alive is given a grace period, because the job's
+        log or a heartbeat may mention a node before gossip does.
+        """
+        context = self._context
+        alive_now = dict.fromkeys(alive)
+        if alive_now == self.alive and now < self.check_at:
+            return
+        for node in alive_now:
+            # A node that has come back may have restarted, and then needs a new offer.
+            if node not in self.alive and node in context.peers:
+                context.peers[node].offered_at = float("-inf")
+        self.alive = alive_now
+        self.check_at = now + context.config.unseen_grace_s
+        self._ever_alive.update(alive_now)
+        self.absences.update(alive_now, now)
+        # No node could recompute the results, so wait for their holders (see `absences.py`).
+        if not context.eligible_nodes and context.draft.complete and self.absences.should_wait(now):
+            return
+        for node in context.draft.holders():
+            if self.is_dead(node) or (node not in alive_now and self._is_silent(node, now)):
+                context.record(NodeLost(node=node, at=context.wall))
+
+    def is_dead(self, node: str) -> bool:
+        """Return True if this coordinator has seen the node alive, and gossip no longer does."""
+        return node in self._ever_alive and node not in self.alive
+
+    def _is_silent(self, node: str, now: float) -> bool:
+        """Return True if the node has sent this coordinator no heartbeat for `unseen_grace_s`."""
+        peer = self._context.peers.get(node)
+        heard_at = self._began_at if peer is None else max(peer.heard_at, self._began_at)
+        return now - heard_at >= self._context.config.unseen_grace_s

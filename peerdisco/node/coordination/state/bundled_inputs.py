@@ -1,0 +1,65 @@
+"""Builds and caches the bundles through which a stage reads a large stage's outputs.
+
+`bundles.py` explains what a bundle is. This module is pure.
+"""
+
+from __future__ import annotations
+
+from peerdisco.messages import Grouping
+from peerdisco.node.coordination.state.bundles import Bundles
+from peerdisco.node.coordination.state.state import JobState
+from peerdisco.node.coordination.state.tasks import READING_ALL, TaskKey
+from peerdisco.spec.bundle_messages import Bundled
+from peerdisco.spec.wire_versions import Feature, supports
+
+
+def can_bundle_outputs(state: JobState, stage: int) -> bool:
+    """Return True if the next stage could read this stage's outputs as bundles."""
+    assert state.spec is not None
+    is_last = stage + 1 == len(state.spec.stages)
+    if is_last or state.is_final(stage) or not supports(state.wire, Feature.BUNDLES):
+        return False
+    return state.grouping(stage + 1) in READING_ALL and not state.is_concurrent(stage + 1)
+
+
+def prepare_bundles(state: JobState) -> bool:
+    """Do one step of building the bundles for idle tasks, and return True if more steps remain."""
+    return any(
+        _build_step(state, stage)
+        for stage, idle in enumerate(state.idle)
+        if idle and state.reads_bundles(stage) and state.stages[stage - 1].complete
+    )
+
+
+def get_bundles(state: JobState, stage: int) -> Bundles:
+    """Return the up-to-date bundles that a stage reads, building them first if necessary."""
+    while _build_step(state, stage):
+        pass
+    bundles, finished_since = state.cached.bundles[stage]
+    if finished_since:
+        bundles.update(state.stages[stage - 1], finished_since)
+        finished_since.clear()
+    return bundles
+
+
+def describe_bundled_inputs(state: JobState, key: TaskKey) -> Bundled | None:
+    """Return the bundled inputs of a ready task, or None if the task does not read bundles."""
+    stage = key[0]
+    task = state.task(key)
+    if not state.reads_bundles(stage) or task.is_scan:
+        return None
+    previous = state.stages[stage - 1]
+    encoded = get_bundles(state, stage).encoded
+    if state.grouping(stage) is Grouping.GROUP_LABEL:
+        _, records = previous.sums.between(*task.label_range)
+        return Bundled(encoded, task.label_range, records)
+    records = sum(output.records for producer in previous.tasks for output in producer.outputs)
+    return Bundled(encoded, None, records)
+
+
+def _build_step(state: JobState, stage: int) -> bool:
+    """Do one step of building a stage's bundles, and return True if more steps remain."""
+    if stage not in state.cached.bundles:
+        state.cached.bundles[stage] = (Bundles(state.stages[stage - 1], state.stages[stage]), {})
+    bundles, _ = state.cached.bundles[stage]
+    return bundles.build()
