@@ -85,7 +85,7 @@ class Job:
         return await LiveDetails().list_tasks(self.state, 100.0, request)
 
 
-async def test_a_task_tells_what_it_read_and_wrote_and_how_often_it_was_tried():
+async def test_task_details_list_inputs_outputs_and_attempts():
     job = Job(2)
     job.fail(job.begin(0, "n1", 1.0), 2.0)
     job.finish(job.begin(0, "n2", 3.0), 9.0, since=4.0)
@@ -116,7 +116,7 @@ async def test_the_task_that_ended_its_job_has_failed():
 
 
 @pytest.mark.quick
-async def test_tasks_are_found_by_what_became_of_them():
+async def test_tasks_can_be_filtered_by_state():
     job = Job(4)
     job.finish(job.begin(0, "n1", 0.0), 3.0)
     job.finish(job.begin(1, "n1", 0.0), 9.0)
@@ -144,7 +144,7 @@ async def test_a_reduce_task_names_its_partition():
 
 
 @pytest.mark.quick
-async def test_a_survey_tells_who_ran_what_and_who_coordinated():
+async def test_statistics_list_attempts_by_node_and_the_coordinators():
     job = Job(2)
     job.fail(job.begin(0, "n1", 1.0), 2.0)
     job.begin(0, "n2", 3.0)
@@ -160,7 +160,7 @@ async def test_a_survey_tells_who_ran_what_and_who_coordinated():
     ) == found.spans
 
 
-async def test_a_stage_that_opens_during_a_survey_is_left_for_the_next():
+async def test_a_stage_that_opens_during_a_collection_is_left_for_the_next():
     job = Job(1)
     steps = StatisticsCollector().collect(job.state, 5.0)
     attempt = job.begin(0, "n1", 1.0)
@@ -217,7 +217,7 @@ async def test_a_stage_has_quantiles_and_names_the_tasks_that_read_too_much():
 
 
 @pytest.mark.quick
-async def test_following_a_job_gives_what_one_look_at_its_end_gives():
+async def test_incremental_statistics_equal_those_collected_at_the_end():
     job, details = Job(1200), LiveDetails()
     for task in range(1200):
         if task % 97 == 0:
@@ -232,7 +232,7 @@ async def test_following_a_job_gives_what_one_look_at_its_end_gives():
     assert (1213, set(fresh.spans)) == (len(followed.spans), set(followed.spans))
 
 
-async def test_a_second_survey_looks_only_at_what_has_changed():
+async def test_a_second_collection_examines_only_changed_tasks():
     job, collector = Job(5000), StatisticsCollector()
     for task in range(4999):
         job.finish(job.begin(task, "n1", task), task + 1.0)
@@ -241,7 +241,7 @@ async def test_a_second_survey_looks_only_at_what_has_changed():
 
 
 @pytest.mark.quick
-async def test_what_is_too_much_to_see_is_joined_but_no_failure_is_lost(monkeypatch):
+async def test_excess_spans_are_merged_without_losing_failures(monkeypatch):
     monkeypatch.setattr("peerdisco.node.coordination.details.lanes.SPANS_MAX", 100)
     job = Job(400)
     for task in range(400):
@@ -258,7 +258,7 @@ async def test_what_is_too_much_to_see_is_joined_but_no_failure_is_lost(monkeypa
 
 
 @pytest.mark.quick
-async def test_attempts_of_thousands_of_slots_are_joined_although_they_overlap():
+async def test_attempts_of_thousands_of_slots_are_merged_although_they_overlap():
     job = Job(6000)
     for task in range(6000):
         attempt = job.begin(task, f"n{task % 20}", task / 6000)

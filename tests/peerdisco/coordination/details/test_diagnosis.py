@@ -64,7 +64,7 @@ def each(seconds):
 
 
 @pytest.mark.parametrize("spread", [0.0, 0.3, 1.0])
-async def test_healthy_jobs_get_no_sentence_however_their_tasks_vary(spread):
+async def test_healthy_jobs_get_no_diagnosis_however_their_tasks_vary(spread):
     draw = random.Random(1)
     for _ in range(40):
         run = Run(draw.choice([6, 12, 40]))
@@ -116,7 +116,7 @@ async def test_tasks_that_wait_long_for_something_outside_are_named(work_s, cpu_
     assert "map mostly wait" in said and "2.4 s of CPU in 4 min 0 s" in said if waits else not said
 
 
-async def test_one_task_that_waits_does_not_speak_for_its_stage():
+async def test_one_waiting_task_does_not_make_its_stage_count_as_waiting():
     run = Run().stage(lambda task, _: 0.1 if task else 300, cpu=MICROSECONDS // 10)
     assert not waiting(run.progress.add_to_statistics(await run.survey(run.now), run.state))
 

@@ -141,7 +141,7 @@ def test_very_many_slow_items_leave_the_slots_idle_only_for_a_moment():
     assert {0, 1, 2} <= {one.first for one in cluster.state.items.done}
 
 
-def test_what_a_trial_leaves_is_one_batch_if_its_items_fit():
+def test_the_remainder_of_a_trial_is_one_batch_if_its_items_fit():
     cluster = Cluster([10_000], lambda _: 0.005).run()
     cluster.check(10_000)
     assert sum(one.first < batches.TRIAL_ITEMS for one in cluster.begun) == 2
@@ -160,7 +160,7 @@ def test_all_slots_finish_together():
     assert cluster.now < 1.05 * 2000 * 0.02 / WIDTH
 
 
-def test_slow_items_after_quick_ones_are_spread_once_one_has_shown_it():
+def test_slow_items_after_quick_ones_are_spread_after_the_first_slow_batch():
     cluster = Cluster([50_000 + WIDTH], lambda item: 1e-6 if item < 50_000 else 3600).run()
     cluster.check(50_000 + WIDTH)
     assert cluster.now < 2 * 3600 + 10
@@ -174,7 +174,7 @@ def test_the_tasks_of_a_long_job_are_bounded(monkeypatch):
     assert cluster.now < 1.02 * 100_000 * 10 / WIDTH
 
 
-def test_max_cores_holds():
+def test_max_cores_limits_the_running_batches():
     assert Cluster([500], lambda _: 0.1, max_cores=2).run().widest == 2
 
 

@@ -138,7 +138,7 @@ def test_a_small_job_asks_no_more_nodes_than_it_has_tasks_and_a_spare_one():
 
 
 def test_a_node_that_is_busy_with_other_jobs_gets_few_offers():
-    """With hundreds of jobs, offers once a second kept the nodes from doing any work."""
+    """Regression: with hundreds of jobs, offers once a second kept the nodes from working."""
     lead = Lead()
     offers = 0
     for _ in range(30):
@@ -188,7 +188,7 @@ def test_a_node_that_was_never_needed_is_offered_the_backup_of_a_slow_attempt():
         (RunOptions(gpus=500, backups=True), 2),
     ],
 )
-def test_slow_attempts_get_copies_only_with_backups(options, copies):
+def test_slow_attempts_are_duplicated_only_if_backups_are_enabled(options, copies):
     lead = Lead(started=False)
     lead.core.start(replace(SPEC, options=options), "b3-pack", 100.0)
     lead.core.inputs.set_all([Input(urls) for urls in SPEC.inputs], ["", ""], 100.0)
@@ -256,8 +256,8 @@ def test_an_attempt_that_waited_for_inputs_is_slow_only_long_after_it_has_them(l
     assert attempts(lead.turn()) == {"n1": [4]}
 
 
-def test_tasks_that_are_too_long_for_one_answer_come_with_the_next():
-    """A reduce names all its inputs: an answer with many of them was too long to be received."""
+def test_tasks_beyond_the_size_limit_of_a_response_come_with_the_next():
+    """Regression: a response with many reduces, each listing all its inputs, was too large."""
     lead = Lead(config=dataclasses.replace(CONFIG, answer_inputs_max=1))
     lead.ask("n0", 2)
     first = lead.turn(["n0"])
@@ -266,7 +266,7 @@ def test_tasks_that_are_too_long_for_one_answer_come_with_the_next():
     assert attempts(lead.turn(["n0"])) == {"n0": [2]}
 
 
-def test_exchanges_that_arrive_together_share_the_work_and_the_commit():
+def test_heartbeats_that_arrive_together_share_the_work_and_the_commit():
     lead = Lead()
     lead.ask("n0", 2)
     lead.ask("n1", 2)
@@ -300,7 +300,7 @@ def test_the_last_report_ends_the_job_in_its_own_commit():
     assert lead.state.results == (("segment://n0/3",),)
 
 
-def test_a_success_from_which_nothing_follows_is_kept_by_its_node_until_it_is_committed():
+def test_a_node_keeps_its_report_while_the_commit_is_delayed():
     lead = Lead()
     lead.ask("n0", 1)
     lead.ask("n1", 1)
@@ -318,7 +318,7 @@ def test_a_success_from_which_nothing_follows_is_kept_by_its_node_until_it_is_co
     assert turn.responses[0].response == HeartbeatResponse()
 
 
-def test_a_success_that_waits_is_committed_with_whatever_comes_next():
+def test_a_delayed_success_is_committed_with_the_next_event():
     lead = Lead()
     lead.ask("n0", 1)
     lead.ask("n1", 1)
@@ -344,7 +344,7 @@ def test_a_success_that_was_never_committed_is_taken_by_the_next_leader():
     assert kinds(lead.turn()) == names(AttemptEnded, AttemptEnded, StageOpened)
 
 
-def test_what_a_node_was_given_and_does_not_mention_is_lost_and_given_out_again():
+def test_an_attempt_missing_from_a_heartbeat_is_lost_and_reassigned():
     lead = Lead()
     lead.ask("n0", 2)
     lead.turn()
@@ -374,7 +374,7 @@ def reduce_on(lead, node):
 
 
 def test_a_bad_link_makes_no_map_run_again():
-    """All maps whose outputs lay behind it did, for each reduce that met it."""
+    """Regression: all maps whose outputs lay behind it did, for each reduce that met it."""
     lead = with_two_maps_done_on_n0()
     cut_off = InputsLost((0, 1), unreached=(0, 1))
     lead.ask("n1", 1, failed={reduce_on(lead, "n1"): cut_off})
@@ -385,7 +385,7 @@ def test_a_bad_link_makes_no_map_run_again():
     assert lead.state.stages[0].done == 0, "no node reaches n0"
 
 
-def test_what_the_only_free_node_cannot_reach_is_made_again_in_the_end():
+def test_outputs_that_the_only_free_node_cannot_reach_are_eventually_recomputed():
     lead = with_two_maps_done_on_n0()
     for _ in range(CONFIG.unreached_max + 1):
         assert lead.state.stages[0].complete
@@ -395,7 +395,7 @@ def test_what_the_only_free_node_cannot_reach_is_made_again_in_the_end():
     assert [task.done for task in lead.state.stages[0].tasks] == [True, False]
 
 
-def test_an_older_exchange_of_the_same_session_is_ignored():
+def test_an_older_heartbeat_of_the_same_session_is_ignored():
     lead = Lead()
     lead.ask("n0", 1)
     assert not lead.core.queue_heartbeat("n0", Heartbeat("j", "s", 1, 1), lead.now)
@@ -408,7 +408,7 @@ def test_attempts_that_somebody_else_finished_are_unwanted():
     assert lead.turn().responses[0].response == HeartbeatResponse(unwanted=(7,))
 
 
-def test_a_hungry_node_is_offered_what_a_dead_one_leaves():
+def test_an_unserved_node_is_offered_the_tasks_of_a_dead_node():
     lead = Lead()
     lead.ask("n1", 2)
     lead.turn()
@@ -420,7 +420,7 @@ def test_a_hungry_node_is_offered_what_a_dead_one_leaves():
 
 
 def test_a_node_that_gossip_calls_dead_gets_work_when_it_is_back():
-    """Its attempts were given up as soon as it had them, until the job died of that."""
+    """Regression: its attempts were given up as soon as it had them, until the job died of that."""
     lead = Lead()
     lead.turn()
     lead.now += 0.1
@@ -431,7 +431,7 @@ def test_a_node_that_gossip_calls_dead_gets_work_when_it_is_back():
     assert attempts(lead.turn()) == {"n1": [1]}
 
 
-def test_a_node_with_another_python_gets_no_work_and_is_asked_about_what_it_had():
+def test_an_ineligible_node_gets_no_work_but_is_asked_about_its_attempts():
     lead = Lead()
     lead.ask("n1", 1)
     lead.turn()

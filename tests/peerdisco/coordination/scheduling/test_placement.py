@@ -393,7 +393,7 @@ async def test_the_status_says_for_what_a_job_waits_only_while_it_does(site, wor
     assert not (await site.status("a")).lacks, "its last task runs"
 
 
-async def test_slots_that_were_asked_for_before_a_stage_needed_more_get_none_of_its_tasks(site):
+async def test_a_heartbeat_with_an_outdated_memory_need_gets_no_task_of_that_stage(site):
     evicted = [Failed(TaskError(ErrorKind.WORKER_LOST, "ended", reserve_bytes=3 * GB))]
     site.world.misbehave = lambda _node, _task: evicted.pop() if evicted else None
     await site.start("n0", slots=4, memory_bytes=4 * GB)

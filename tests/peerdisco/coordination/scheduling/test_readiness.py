@@ -138,7 +138,7 @@ async def test_a_job_fails_at_once_if_no_node_has_its_library(site):
     assert not site.used()
 
 
-async def test_a_node_that_cannot_tell_what_it_has_gets_tasks(site):
+async def test_a_node_that_cannot_list_its_libraries_gets_tasks(site):
     await site.start(n0="")
     site.installed["n0"] = None
     await site.submit()

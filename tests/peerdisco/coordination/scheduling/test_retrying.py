@@ -74,7 +74,7 @@ def end(state, task, outcome, stage=0):
     ("error", "retries", "attempts"),
     [(BUG, 5, 1), (BUSY, None, 6), (BUSY, 0, 1), (BUSY, 2, 3), (CRASH, None, 6), (FULL, 0, 16)],
 )
-def test_only_failures_that_may_pass_are_retried(error, retries, attempts):
+def test_only_transient_failures_are_retried(error, retries, attempts):
     state = job(retries=retries)
     for _ in range(attempts):
         assert state.fatal_error is None
@@ -99,7 +99,7 @@ def test_a_server_that_is_down_has_two_minutes_to_come_back():
 
 
 @pytest.mark.parametrize(("error", "attempts"), [(BUG, 1), (BUSY, 6), (HUNGRY, 3)])
-def test_a_job_may_do_without_some_inputs_and_says_which(error, attempts):
+def test_a_job_may_skip_failed_inputs_and_names_them(error, attempts):
     state = job(inputs=4, max_failed_inputs=0.25)
     for _ in range(attempts):
         end(state, 2, Failed(error))
@@ -116,7 +116,7 @@ def test_a_job_may_do_without_some_inputs_and_says_which(error, attempts):
     assert state.fatal_error is None
 
 
-def test_a_job_that_lacks_more_inputs_than_it_allows_fails():
+def test_a_job_fails_beyond_max_failed_inputs():
     state = job(inputs=4, max_failed_inputs=0.25)
     end(state, 0, Failed(BUG))
     assert state.fatal_error is None
@@ -126,7 +126,7 @@ def test_a_job_that_lacks_more_inputs_than_it_allows_fails():
     assert ("map", 1) == (state.fatal_error.stage, state.fatal_error.task)
 
 
-def test_the_share_of_inputs_that_a_job_allows_to_fail_may_fail():
+def test_a_job_survives_exactly_max_failed_inputs():
     state = job(inputs=100, max_failed_inputs=0.29)
     for task in range(29):
         end(state, task, Failed(BUG))
@@ -152,7 +152,7 @@ def test_failed_inputs_are_compared_with_all_inputs_once_these_are_listed():
     assert state.fatal_error is not None
 
 
-def test_a_reduce_that_fails_ends_a_job_that_may_lack_inputs():
+def test_a_failed_reduce_ends_the_job_despite_max_failed_inputs():
     state = job(max_failed_inputs=0.9)
     end(state, 0, Finished(()))
     apply(state, StageOpened(1, 0.0))
@@ -167,7 +167,7 @@ def test_a_task_that_reads_all_inputs_ends_the_job_whatever_the_cluster_allows()
     assert BUG.message == state.fatal_error.message
 
 
-def test_no_more_tasks_run_than_the_job_may_have():
+def test_max_cores_limits_the_running_tasks():
     state = job(inputs=3, max_cores=2)
     scheduler = Scheduler(SchedulerConfig(), lambda _: ())
     for number in (1, 2):

@@ -118,7 +118,7 @@ def test_a_reduce_runs_again_when_inputs_are_gone_or_in_another_order(cache, inp
 
 
 @pytest.mark.parametrize("change", [{"origin": "x.txt"}, {"name": "left"}, {"split": Split(2)}])
-def test_an_input_under_another_name_or_in_part_is_another_one(cache, change):
+def test_a_renamed_or_split_input_is_not_reused(cache, change):
     assert Run([replace(A, **change)], cached=cache).to_end().reused[0] == [False]
 
 

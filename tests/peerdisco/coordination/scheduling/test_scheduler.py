@@ -99,7 +99,7 @@ def test_a_failed_task_goes_to_another_node():
 
 @pytest.mark.parametrize("kind", [ErrorKind.NODE, ErrorKind.WORKER_LOST])
 def test_one_broken_node_does_not_end_a_job_while_all_others_are_busy(kind):
-    """It always has a free slot, and asked for the same task until that had failed too often."""
+    """Regression: the node, always free, took the same task until it had failed too often."""
     state, scheduler = job([["a", "b", "c"]])
     now = 0.0
     while now < 300.0:
@@ -140,7 +140,7 @@ def test_an_attempt_that_vanished_is_repeated_at_once():
 
 
 def test_a_task_whose_inputs_are_out_of_reach_is_repeated_with_growing_pauses():
-    """A job on real machines died in seconds of inputs that a cut had put out of reach for ten."""
+    """Regression: a job failed within seconds when its inputs were unreachable for ten."""
     state, scheduler = reduces(Grouping.GROUP_LABEL, {"a": {0: 1}})
     state.idle[1].remove(0)
     state.idle[1].put_back(0)
@@ -173,8 +173,8 @@ def test_a_straggler_gets_a_backup_on_another_node():
     )
 
 
-def test_a_task_whose_backup_hangs_too_gets_another_after_twice_the_patience():
-    """Two workers hung, and their job stood still for ever."""
+def test_a_task_whose_backup_hangs_too_gets_another_after_twice_the_delay():
+    """Regression: two workers hung, and their job stood still for ever."""
     state, scheduler = job([["a"], ["a"]])
     quick = assign(state, scheduler, 0, "a", 0.0)
     assign(state, scheduler, 1, "a", 0.0)
@@ -198,7 +198,7 @@ def test_a_task_whose_backup_hangs_too_gets_another_after_twice_the_patience():
 
 @pytest.mark.parametrize("slow", [200, 1000])
 def test_the_work_of_choosing_a_backup_does_not_grow_with_the_slow_attempts(slow, monkeypatch):
-    """Thousands of slow tasks among quick ones stalled their coordinator."""
+    """Regression: thousands of slow tasks among quick ones stalled their coordinator."""
     state, scheduler = job([["a"]] * (slow + 1))
     finish(state, scheduler, assign(state, scheduler, 0, "a", 0.0), 0.1)
     for task in range(1, slow + 1):
@@ -219,7 +219,7 @@ def test_the_work_of_choosing_a_backup_does_not_grow_with_the_slow_attempts(slow
 
 
 def test_a_task_that_hangs_on_every_node_is_tried_there_again():
-    """Seed 259: a job of a small cluster stood still for ever."""
+    """Regression: with seed 259, a job of a small cluster stood still for ever."""
     state, scheduler = job([["a"], ["a"]])
     quick = assign(state, scheduler, 0, "a", 0.0)
     for node in ("a", "b"):
@@ -237,7 +237,7 @@ def test_a_task_that_hangs_on_every_node_is_tried_there_again():
 
 
 def test_an_attempt_of_a_stage_of_unknown_pace_gets_a_backup_when_it_is_very_old():
-    """A user's job stood still for ever when a worker hung and the leader changed."""
+    """Regression: a user's job stood still for ever when a worker hung and the leader changed."""
     state, scheduler = job([["a"], ["a"]])
     quick = assign(state, scheduler, 0, "a", 0.0)
     hanging = assign(state, scheduler, 1, "a", 0.0)
@@ -252,7 +252,7 @@ def test_an_attempt_of_a_stage_of_unknown_pace_gets_a_backup_when_it_is_very_old
 
 
 def test_a_slow_task_gets_a_backup_before_tasks_that_would_wait_for_it():
-    """Each of them took the free slot in turn, and left it for the backup again."""
+    """Regression: each of them took the free slot in turn, and left it for the backup again."""
     stages = (
         StageSpec("map", Grouping.SPLIT),
         StageSpec("reduce", Grouping.GROUP_LABEL, concurrent=True),
@@ -296,7 +296,7 @@ def make(state, scheduler, task, node, sizes):
 
 
 def test_a_label_is_reduced_where_most_of_its_bytes_lie():
-    """Every output of every map was located for each node that held few of them."""
+    """Regression: every output of every map was located for each node that held few of them."""
     made = {"a": {0: 10, 1: 100}, "b": {0: 100, 1: 60}, "c": {0: 1, 1: 1}}
     state, scheduler = reduces(Grouping.GROUP_LABEL, made)
     due = 1.0 + CONFIG.locality_delay_s
@@ -308,7 +308,7 @@ def test_a_label_is_reduced_where_most_of_its_bytes_lie():
 
 @pytest.mark.parametrize("grouping", [Grouping.GROUP_LABEL, Grouping.GROUP_NODE_LABEL])
 def test_a_task_with_more_input_than_others_may_take_longer_before_it_gets_a_backup(grouping):
-    """The largest tasks of a stage were all run twice."""
+    """Regression: the largest tasks of a stage were all run twice."""
     state, scheduler = reduces(grouping, {"a": {0: 100, 1: 100, 2: 1000}})
     for task in range(3):
         apply(state, Assigned(1, task, task + 2, "a", 1.0))
@@ -331,7 +331,7 @@ def test_what_was_grouped_by_node_is_reduced_there():
     assert scheduler.choose(state, "a", eligible_nodes=ALIVE, now=1.0) == Choice((1, 0))
 
 
-def test_outputs_that_were_made_again_are_looked_for_where_they_are_now():
+def test_locality_follows_recomputed_outputs_to_their_new_node():
     state, scheduler = reduces(Grouping.GROUP_LABEL, {"a": {0: 1}})
     assert scheduler.choose(state, "a", eligible_nodes=ALIVE, now=1.0) == Choice((1, 0))
     apply(state, Assigned(1, 0, 2, "a", 1.0))
@@ -358,7 +358,7 @@ def test_there_are_no_backups_while_anything_waits():
 
 
 def test_a_task_whose_inputs_are_lost_gets_no_backup_until_they_are_back():
-    """Found by seed 3: the backup read what was left, and the job's result lacked records."""
+    """Regression: the backup read only the remaining inputs, so the result lacked records."""
     spec = JobSpec(
         "j",
         "me",
@@ -423,8 +423,8 @@ def test_a_task_that_hangs_gets_a_backup_where_it_failed_when_there_is_nowhere_e
     assert scheduler.choose(state, "b", eligible_nodes=[*ALIVE, "d"], now=now) == Choice()
 
 
-def test_a_task_waits_for_hours_while_another_job_makes_its_input_again():
-    """After some minutes the job was given up."""
+def test_a_task_waits_for_hours_while_another_job_recomputes_its_input():
+    """Regression: after some minutes the job was given up."""
     state, scheduler = job([["a"]])
     now = 0.0
     while now < 3 * 3600 and state.fatal_error is None:

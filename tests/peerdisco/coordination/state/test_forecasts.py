@@ -43,9 +43,7 @@ async def warnings(world, node):
     ("size", "records", "amount"),
     [(1000, 1_000_000, "100 million records"), (20 << 20, 1000, "stored in 2.0 GB")],
 )
-async def test_a_single_reduce_that_will_get_too_much_is_announced(
-    world, pack, size, records, amount
-):
+async def test_forecast_warns_of_an_overloaded_single_reduce(world, pack, size, records, amount):
     (warning,) = await first_maps(world, pack, SINGLE, size, records)
     assert f"3 of {MAPS} map tasks" in warning
     assert amount in warning
@@ -73,7 +71,7 @@ async def test_the_heaviest_keys_of_a_later_stage_are_named(world, pack):
 
 
 @pytest.mark.parametrize(("stages", "records"), [(SINGLE, 100_000), (MANY, 1_000_000)])
-async def test_nothing_is_said_if_no_task_gets_too_much(world, pack, stages, records):
+async def test_no_forecast_if_no_task_is_overloaded(world, pack, stages, records):
     assert not await first_maps(world, pack, stages, 1000, records, (("'the'", 100_000),))
 
 

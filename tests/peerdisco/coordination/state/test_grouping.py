@@ -71,7 +71,7 @@ def test_every_part_goes_to_exactly_one_group(parts, grouping):
 
 
 @given(parts=PARTS, grouping=st.sampled_from(list(Grouping)))
-def test_groups_differ_by_what_the_grouping_looks_at(parts, grouping):
+def test_each_group_has_a_distinct_grouping_key(parts, grouping):
     groups = group(grouping, parts, predecessors=6)
     keys = [(found.label, found.node) for found in groups]
     if grouping is not Grouping.SPLIT:

@@ -31,7 +31,7 @@ def test_a_print_loop_pushes_out_neither_events_nor_warnings():
     assert "MSG: [map:0] 50" == lines[0][1]
 
 
-def test_a_warning_is_told_once_and_of_too_many_kinds_only_that():
+def test_warnings_are_deduplicated_and_their_overflow_is_reported():
     history = JobHistory()
     for task in range(3):
         history.warn(1.0, [f"file {n}" for n in range(WARNINGS_MAX + task)], f"n{task}")
@@ -47,7 +47,7 @@ def test_events_are_bounded():
     assert EVENTS_MAX + 5 == history.events_total == history.events[-1].number
 
 
-def test_events_that_the_first_release_kept_are_numbered_by_their_place():
+def test_events_of_the_first_release_are_numbered_by_position():
     events = (Event(1.0, "", "a"), Event(1.0, "", "b"), Event(1.0, "", "c", 9))
     status = JobStatus("j", "me", JobPhase.ACTIVE, 1, events=events, events_total=9)
     assert [7, 8, 9] == [number for number, _ in numbered(status)]

@@ -68,7 +68,7 @@ def test_a_stage_is_not_complete_before_all_inputs_are_listed():
     assert replica.state.ended
 
 
-def test_a_new_coordinator_lists_the_inputs_anew_and_forgets_what_ran():
+def test_a_new_coordinator_restarts_an_incomplete_input_list_and_discards_its_tasks():
     """The tag that they come from may have changed meanwhile."""
     replica = JobReplica()
     first = lead(replica)
@@ -89,8 +89,8 @@ def test_a_new_coordinator_lists_the_inputs_anew_and_forgets_what_ran():
     assert second.inputs.spec_to_list is None
 
 
-def test_a_job_whose_inputs_are_listed_anew_can_be_described():
-    """What forgotten tasks had `put` broke the status, and the list of all jobs."""
+def test_status_works_after_the_input_list_is_restarted():
+    """Regression: what forgotten tasks had `put` broke the status, and the list of all jobs."""
     replica = JobReplica()
     first = lead(replica)
     first.inputs.append(INPUTS[:2], (), 100.0, is_last=False)

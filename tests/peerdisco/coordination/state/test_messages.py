@@ -155,7 +155,7 @@ def test_released_messages_are_understood_and_only_grow(message, golden):
     assert has_grown(cbor2.loads(released), cbor2.loads(encode(message)))
 
 
-def test_an_answer_of_a_node_that_never_lets_reports_wait_acknowledges_them():
+def test_a_response_without_the_keep_field_acknowledges_the_reports():
     assert decode(bytes.fromhex("838080f4"), m.HeartbeatResponse) == m.HeartbeatResponse(keep=False)
 
 
@@ -176,6 +176,6 @@ def test_junk_is_a_bad_message_and_nothing_else(junk):
             pass
 
 
-def test_a_fact_of_an_unknown_kind_is_a_bad_message():
+def test_a_log_event_of_an_unknown_kind_is_a_bad_message():
     with pytest.raises(BadMessage):
         decode(bytes.fromhex("8181656f74686572"), f.EventBatch)

@@ -42,7 +42,7 @@ def test_the_time_for_which_a_job_had_no_slots_does_not_count():
     assert (3700.0, 3640.0) == (found.ends_at, found.expires_at)
 
 
-def test_the_first_tasks_to_end_say_nothing_of_many_that_still_run():
+def test_no_estimate_while_more_tasks_are_running_than_have_finished():
     job = Job(100)
     for attempt in [job.begin(task, "n1", 0.0) for task in range(50)][:5]:
         job.finish(attempt, 10.0)

@@ -305,9 +305,7 @@ def scattering(seed, stages, temporary):
 
 @settings(max_examples=40)
 @given(seed=st.integers(0, 2**32), stages=pipelines, temporary=st.booleans())
-def test_whatever_is_handed_out_has_each_record_once_and_one_version_of_each_task(
-    seed, stages, temporary
-):
+def test_listed_outputs_have_each_record_once_and_one_version_of_each_task(seed, stages, temporary):
     job = scattering(seed, stages, temporary)
     job.put = lambda attempt: SideResults(f"blob:{attempt}", 1, ("ab"[attempt % 2],))
     storm(job, random.Random(seed), 200)
@@ -348,14 +346,14 @@ def warnings(job):
     return [event.message for event in job.state.history.list_all() if "differ" in event.message]
 
 
-def test_a_task_that_writes_the_same_again_makes_no_other_run_again():
+def test_a_rerun_with_identical_outputs_reruns_no_reader():
     job = half_reduced(lambda attempt, record: record % 2)
     job.tell(NodeLost("n0", 5.0))
     assert [(0, 0), (1, 1)] == job.run_out()
     assert [] == warnings(job)
 
 
-def test_a_task_that_writes_something_else_makes_its_readers_run_again_and_an_event_says_why():
+def test_a_rerun_with_different_outputs_reruns_its_readers_and_warns():
     job = half_reduced(lambda attempt, record: (record + (attempt > INPUTS)) % 2)
     job.tell(NodeLost("n0", 5.0))
     assert [(0, 0), (1, 0), (1, 1)] == sorted(job.run_out())
@@ -418,7 +416,7 @@ def test_an_attempt_that_may_have_missed_a_side_result_does_not_count(is_lost):
     assert (2, 2) in job.run_out()
 
 
-def test_a_task_that_repeats_itself_does_not_become_the_last_that_has_put_a_key():
+def test_a_rerun_with_identical_side_results_does_not_become_the_last_writer():
     job = Job(MAP_REDUCE, lambda attempt, record: record % 2)
     job.put = lambda attempt: SideResults(f"blob:side-{attempt}", 1, ("key",))
     for key in (0, 0), (0, 1), (0, 2), (1, 0):
@@ -599,7 +597,7 @@ def test_a_skipped_input_counts_once_when_its_scan_moves():
 
 
 @pytest.mark.quick
-def test_a_task_is_told_the_total_of_its_own_stage_so_far_which_is_not_in_its_key():
+def test_contributions_of_the_own_stage_are_in_the_assignment_but_not_in_the_cache_key():
     job = contributing(Job(MAP_REDUCE, lambda attempt, record: 0, wire=5), lambda attempt: 5)
     key = compute_cache_key(job.state, (0, 2))
     job.run((0, 0))

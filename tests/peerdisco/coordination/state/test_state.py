@@ -203,7 +203,7 @@ def expected_answer():
     return calm.answer()
 
 
-def test_a_calm_job_counts_every_word_once():
+def test_a_job_without_faults_counts_every_word_once():
     assert expected_answer() == ["a a a c c c", "b b d"]
 
 
@@ -286,7 +286,7 @@ def test_an_output_that_is_recomputed_after_it_was_read_counts_once():
     assert expected_answer() == play.answer()
 
 
-def test_a_task_that_gave_way_begins_again_when_all_its_inputs_are_there():
+def test_a_task_that_yielded_its_slot_restarts_when_all_its_inputs_exist():
     play, slow, early = overlapping()
     attempt = play.state.attempts[early]
     play.tell(AttemptLost(slow, "silence", 5.0))
@@ -297,7 +297,7 @@ def test_a_task_that_gave_way_begins_again_when_all_its_inputs_are_there():
     assert (attempt.stage, attempt.task) in play.ready()
 
 
-def test_temporary_results_that_are_lost_are_made_again():
+def test_lost_temporary_results_are_recomputed():
     play = Play(spec_of(temporary=True))
     play.run_out()
     before = play.answer()
@@ -321,7 +321,7 @@ def test_a_job_that_was_ready_stays_so_when_its_temporary_results_are_given_up()
     assert play.state.history.events[-1].message == "The temporary results are deleted"
 
 
-def test_all_of_a_state_is_in_its_snapshot_or_derived():
+def test_every_state_field_is_in_the_snapshot_or_derived():
     """A field that is forgotten there would be reset on a voter that restarts, and on no other."""
     derived = {
         *("idle", "attempts_on", "segments_on", "with_side_results", "blocks", "cached", "commit"),
@@ -368,7 +368,7 @@ def test_replay_and_snapshots_give_the_same_state(seed, cut):
 
 
 @given(seed=st.integers(0, 2**32))
-def test_a_draft_goes_on_without_its_original(seed):
+def test_a_draft_is_independent_of_its_original(seed):
     play = storm(seed, 40)
     original, before = play.state, encode_snapshot(play.state)
     play.state = original.draft()
@@ -382,8 +382,8 @@ def test_a_draft_goes_on_without_its_original(seed):
     assert encode_snapshot(original) == before
 
 
-def test_a_draft_costs_nothing_for_each_output():
-    """New leaders of a large job encoded all of them, and were deposed before they had done so."""
+def test_the_cost_of_a_draft_does_not_grow_with_the_outputs():
+    """Regression: new leaders encoded all outputs, and were deposed before they finished."""
     play = Play(spec_of())
     play.finish(play.assign((0, 0), "n0"))
     outputs = play.state.task((0, 0)).outputs
@@ -522,7 +522,7 @@ def test_a_repeated_report_does_not_bring_back_outputs_that_were_lost():
     assert not play.state.task((0, 0)).done
 
 
-def test_lost_outputs_that_nobody_needs_any_more_are_not_made_again():
+def test_lost_outputs_that_nobody_needs_are_not_recomputed():
     play = Play(spec_of())
     play.run_out()
     play.tell(NodeLost("n0", 5.0))
@@ -588,7 +588,7 @@ def failure(kind, message="boom"):
     return Failed(TaskError(kind, message))
 
 
-def test_the_same_user_error_twice_dooms_the_job():
+def test_the_same_user_error_twice_fails_the_job():
     play = Play(spec_of())
     play.tell(AttemptEnded(play.assign((0, 0), "n0"), failure(ErrorKind.USER), 4.0))
     assert play.state.fatal_error is None
@@ -619,7 +619,7 @@ def test_each_kind_of_failure_is_counted_by_itself(kind, allowed):
     assert play.state.fatal_error is not None
 
 
-def test_a_task_whose_attempts_keep_vanishing_dooms_the_job():
+def test_a_task_whose_attempts_keep_getting_lost_fails_the_job():
     play = Play(spec_of())
     for _ in range(LOSSES_MAX):
         assert play.state.fatal_error is None
@@ -628,7 +628,7 @@ def test_a_task_whose_attempts_keep_vanishing_dooms_the_job():
     assert play.state.fatal_error.kind is ErrorKind.NODE
 
 
-def test_a_task_whose_inputs_stay_out_of_reach_dooms_the_job_after_many_tries():
+def test_a_task_whose_inputs_stay_unreachable_fails_the_job_after_many_attempts():
     play = Play(spec_of())
     for _ in range(STARVED_MAX):
         assert play.state.fatal_error is None
@@ -647,7 +647,7 @@ def test_inputs_of_the_job_that_no_replica_serves_are_an_input_failure():
     assert play.state.fatal_error.kind is ErrorKind.INPUT
 
 
-def test_after_the_last_fact_nothing_changes():
+def test_nothing_changes_after_the_job_has_ended():
     play = Play(spec_of())
     number = play.assign((0, 0), "n0")
     play.tell(JobEnded(JobPhase.KILLED, (), None, 9.0))
@@ -689,13 +689,13 @@ def test_the_history_is_bounded():
     assert play.state.history.events_total > EVENTS_MAX
 
 
-def test_facts_survive_their_encoding():
+def test_log_events_survive_their_encoding():
     play = storm(7, 60)
     batch = EventBatch(tuple(play.log))
     assert decode(encode(batch), EventBatch) == batch
 
 
-def test_facts_that_are_too_many_for_one_entry_travel_as_several():
+def test_a_large_batch_of_events_is_split_into_several_log_entries():
     lost = [AttemptLost(number, "x" * 1000, 0.0) for number in range(10_000)]
     entries = commands(lost)
     assert max(map(len, entries)) <= ENTRY_BYTES_MAX

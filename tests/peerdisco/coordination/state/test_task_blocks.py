@@ -49,7 +49,7 @@ def run(state, task, node="a"):
 
 
 @given(seed=st.integers(0, 2**32))
-def test_a_restored_job_is_the_job_whatever_ran_while_its_inputs_came(seed):
+def test_snapshots_restore_a_job_whose_tasks_ran_while_its_inputs_were_listed(seed):
     rng = random.Random(seed)
     state = begun([rng.randrange(1, 250)])
     apply(state, StageOpened(0, 0.0))
@@ -73,7 +73,7 @@ def test_a_restored_job_is_the_job_whatever_ran_while_its_inputs_came(seed):
 
 
 def test_a_snapshot_encodes_no_task_that_never_ran_or_finished_with_its_block(monkeypatch):
-    """One of 100,000 tasks held its node's event loop for 2.5 s."""
+    """Regression: one of 100,000 tasks held its node's event loop for 2.5 s."""
     state = begun([1000])
     apply(state, StageOpened(0, 0.0))
     for task in range(250):

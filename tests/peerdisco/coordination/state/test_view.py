@@ -49,7 +49,7 @@ def running_job():
     return state
 
 
-def test_the_five_counts_are_discos():
+def test_stage_status_has_the_five_task_counts_of_disco():
     state = running_job()
     map_stage, reduce_stage = view(state).stages
     assert map_stage == StageStatus("map", 0, 1, 1, 1, 0, 5, 1, 0.5, opened=True, bytes_out=1)
@@ -60,7 +60,7 @@ def test_the_five_counts_are_discos():
     )
 
 
-def test_a_status_says_what_runs_where_since_when():
+def test_status_lists_running_attempts_with_node_and_start_time():
     status = view(running_job())
     assert status.running == (RunningAttempt("map", 1, 2, "n1", 11.0),)
     assert (status.records, status.inputs, status.submitted) == (5, 3, 10.0)
