@@ -1,4 +1,4 @@
-"""The settings that a node starts with: values only, nothing is read here."""
+"""Defines the settings that a node starts with. `node/startup/` reads them from the outside."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ TASK_MEMORY_BYTES = 256 << 20
 
 
 class UdpLibrary(enum.StrEnum):
-    """The library of the UDP port; both behave the same."""
+    """The library that implements the UDP port. Both choices behave the same."""
 
     AIOUDP = "aioudp"
     ASYNCIO = "asyncio"
@@ -31,7 +31,7 @@ class LocalUsers(enum.StrEnum):
 
 
 class DiscoClients(enum.StrEnum):
-    """Which of Disco's clients are served; they send no token."""
+    """Which legacy Disco clients are served. Such clients cannot send a token."""
 
     LOCAL = "local"
     """Clients on this machine, with the rights of their users."""
@@ -41,36 +41,37 @@ class DiscoClients(enum.StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class NodeConfig:
-    """Settings of one node.
+    """The settings with which one node was started.
 
     Attributes:
-        name: The display name; never used as identity.
-        listen_host: Interface of the peer port; None for all of them.
-        peer_port: UDP and TCP port for other nodes.
-        advertise: Where other nodes reach this one.
-        names: Further host names by which clients may reach this node.
-        http_host: Interface of the client port.
-        http_port: Port for REST and the web UI.
-        slots: Tasks that run at the same time.
-        policy: Which job gets free slots: `priority`, `fair` or `first-come`.
-        stores: Whether the node offers its disk to DDFS.
-        zone: Failure domain; empty when none is configured.
-        capacity: Share of the data relative to other nodes.
-        seeds: Addresses of nodes to find the cluster through.
-        may_found: Whether the cluster of the seeds may not exist yet; see `joining/bootstrap.py`.
-        local: Timings for a cluster on one machine instead of a network.
-        task_memory_bytes: Memory that one task may use for records before it spills to disk.
-        record_memory_bytes: Limit on the sum of `task_memory_bytes` if slots are added at run time.
-        memory_bytes: What tasks may reserve together; 0 if it is unknown.
+        name: The node's display name, which is never used as its identity.
+        advertise: The address at which other nodes reach this node.
+        listen_host: The interface of the peer port, or None for all interfaces.
+        peer_port: The UDP and TCP port for other nodes.
+        names: Additional host names under which clients may reach this node.
+        http_host: The interface of the client port.
+        http_port: The client port, which serves the REST API and the web UI.
+        slots: The number of tasks that may run at the same time.
+        policy: How free slots are divided among jobs: `priority`, `fair` or `first-come`.
+        stores: True if the node offers its disk to DDFS.
+        zone: The node's failure domain, or "" if none is configured.
+        capacity: The node's share of the stored data, relative to other nodes.
+        seeds: The addresses of the nodes through which to find the cluster.
+        local: True to use the timings for a cluster on one machine instead of a network.
+        task_memory_bytes: The memory that one task may use for records before it spills to disk.
+        local_users: The users that need no token on the loopback interface.
+        disco_clients: Whether Disco clients on other machines are served.
+        local_token: The token for programs of the node's own user, or "" if there is none.
+        record_memory_bytes: The limit on the sum of `task_memory_bytes` over all slots. It applies
+            when slots are added at run time.
+        memory_bytes: The total memory that tasks may reserve, or 0 if it is unknown.
         gpus: The node's GPUs, as `CUDA_VISIBLE_DEVICES` names them.
-        labels: `name` or `name=value`, for jobs that ask for them.
-        local_users: Users that need no token on loopback.
-        disco_clients: Whether Disco's clients on other machines are served.
-        deploy_hosts: Patterns of the hosts to which the node may deploy; see `host_names.py`.
-        local_token: Stored in a file for programs of the node's user; empty for none.
-        is_ephemeral: Whether the node only runs tasks and may vanish; `stores` is false then.
-        exit_when_idle_s: The node exits when no job has needed it for this long; None for never.
-        exit_after_s: The node exits this long after its start; None for never.
+        labels: The labels that jobs can require, each `name` or `name=value`.
+        deploy_hosts: Patterns for the hosts to which the node may deploy; see `host_names.py`.
+        is_ephemeral: True if the node only runs tasks and may vanish. `stores` is then False.
+        exit_when_idle_s: If set, the node exits when no job has needed it for this long.
+        exit_after_s: If set, the node exits this long after it started.
+        may_found: True if the seeds may have to create their cluster; see `joining/bootstrap.py`.
     """
 
     name: str
@@ -104,7 +105,7 @@ class NodeConfig:
 
     @property
     def udp_host(self) -> str:
-        """The interface of the UDP port; all of them when none was named."""
+        """The interface of the UDP port: `listen_host` if it is set, or else all interfaces."""
         if self.listen_host:
             return self.listen_host
         return "::" if ":" in self.advertise[0] else "0.0.0.0"  # noqa: S104 - it is encrypted

@@ -1,11 +1,11 @@
-"""The seam between a node and the machine it runs on.
+"""The interfaces between a node and the machine that it runs on.
 
-The asyncio event loop already is a node's clock and its network. What asyncio does not
-virtualise is passed in as one frozen value, `Machine`: files, the metadata store, worker processes,
-movers, randomness, transport security and the calendar. `peerdisco.host` makes the real one;
-`peerdisco_sim` makes a simulated one, and the node cannot tell them apart.
+A node uses the asyncio event loop as its clock and its network. Everything else that it needs from
+the outside is passed to it in one frozen object, the `Machine`. This includes files, the metadata
+store, worker processes, data transfer processes, randomness, TLS and the wall clock.
 
-This module holds the interfaces. Start reading the real side in `peerdisco/host/`.
+`peerdisco.host` builds the real `Machine`, and `peerdisco_sim` builds a simulated one. The node
+cannot tell them apart, which is why the simulator can run the real node's code deterministically.
 """
 
 from __future__ import annotations
@@ -34,16 +34,16 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 C = TypeVar("C", bound="DataclassInstance")
 Write = tuple[bytes, bytes | None]
-"""One change of a store: a key and its new value, or None to delete the key."""
+"""One change to a `MetadataStore`: a key and its new value, or None to delete the key."""
 
 
 @dataclass(frozen=True, slots=True)
 class Space:
-    """How full the file system under a data directory is.
+    """The free and total space of the file system that holds a data directory.
 
     Attributes:
-        free_bytes: Space left for data, without the reserve for metadata.
-        where: The data directory, for messages.
+        free_bytes: The space that is left for data, excluding the reserve for metadata.
+        where: The path of the data directory, for messages.
     """
 
     free_bytes: int
@@ -52,94 +52,99 @@ class Space:
 
 
 class FileWriter(Protocol):
-    """A new file that is being written from its beginning."""
+    """Writes a new file sequentially."""
 
     async def write(self, chunks: Sequence[bytes]) -> None:
-        """Append the chunks. Raises OSError and leaves the file unusable on failure."""
+        """Append the chunks. On failure, this raises OSError and leaves the file unusable."""
 
     async def skip(self, size: int) -> None:
-        """Go on behind bytes that a mover has written. Raises OSError as `sync` does."""
+        """Advance the write position past `size` bytes that a mover has written to the file.
+
+        Raises OSError if a background sync of the file has failed.
+        """
 
     async def sync(self) -> None:
-        """Make every byte written so far survive a power cut. Never retried after OSError."""
+        """Make every byte written so far survive a power cut. Do not retry after an OSError."""
 
     async def close(self) -> None:
-        """Release the file. Idempotent; does not imply `sync`."""
+        """Close the file without syncing it. Calling this again has no effect."""
 
 
 class Disk(Protocol):
-    """Files under one node's data directory, named by relative POSIX paths.
+    """Gives access to the files in one node's data directory, by relative POSIX paths.
 
-    Every method raises OSError as the operating system would, and refuses a path that would leave
-    the data directory with ValueError. Parent directories are created on demand.
+    Every method raises OSError as the operating system would, and raises ValueError for a path that
+    leaves the data directory. Parent directories are created on demand.
     """
 
     async def read(self, path: str, offset: int = 0, size: int | None = None) -> bytes:
-        """Up to `size` bytes from `offset`; everything to the end when size is None."""
+        """Read up to `size` bytes starting at `offset`, or to the end if `size` is None."""
 
     async def write(self, path: str, data: bytes) -> None:
-        """Replace a small file atomically and durably: temporary file, sync, rename, sync."""
+        """Create or replace a small file atomically, so that it survives a power cut."""
 
     async def save(self, path: str, data: bytes) -> None:
-        """Do in one step what `create` and a write do; nothing is synced."""
+        """Create or overwrite a file with `data`. Unlike `write`, this is not atomic or durable."""
 
     async def create(self, path: str, *, durable: bool = False, cached: bool = True) -> FileWriter:
-        """Create an empty file, replacing any existing one, and return its writer.
+        """Create an empty file, replacing any existing file, and return its writer.
 
-        A `durable` file will be synced, so syncing may begin while it is still being written. A
-        `cached` one is likely to be read soon, and should stay in the page cache.
+        Args:
+            path: The path of the file, relative to the data directory.
+            durable: True if the caller will sync the file, so that syncing may start early.
+            cached: True if the file will probably be read soon, and should stay in the page cache.
         """
 
     async def sync(self, path: str) -> None:
-        """Make the bytes of an existing file survive a power cut; for its name see `rename`."""
+        """Make a file's contents survive a power cut. Only `rename` makes its name durable."""
 
     async def rename(self, source: str, target: str) -> None:
-        """Rename durably: the directories are synced before this returns."""
+        """Rename a file, and sync its directories so that the new name survives a power cut."""
 
     async def link(self, source: str, target: str) -> None:
-        """Give a file a second name, which must be new; neither is synced."""
+        """Create a hard link at `target`, which must not exist. Nothing is synced."""
 
     async def remove(self, path: str) -> None:
         """Delete a file, if it exists."""
 
     async def remove_tree(self, *paths: str) -> None:
-        """Delete the directories that exist, and their contents."""
+        """Delete these directories and their contents. Missing directories are ignored."""
 
     async def size(self, path: str) -> int | None:
-        """Length in bytes, or None if the file does not exist."""
+        """Return a file's size in bytes, or None if the file does not exist."""
 
     async def list(self, directory: str) -> list[str]:
-        """Sorted names in a directory; empty if it does not exist."""
+        """Return the sorted names in a directory, or an empty list if it does not exist."""
 
     async def space(self) -> Space:
-        """How full the file system is.
+        """Return the free and total space of the file system.
 
-        Commits and small files still work when it is full, as long as the metadata's reserve
-        lasts (`peerdisco/spec/disk_space.py`).
+        Even when no space is free, commits and `write` keep working until the reserve for metadata
+        is used up (`peerdisco/spec/disk_space.py`).
         """
 
 
 class MetadataStore(Protocol):
-    """A durable ordered map from bytes to bytes with atomic batches.
+    """A durable ordered map from bytes to bytes, which is changed in atomic batches.
 
-    Reads see committed batches only. The first commit or read that the disk fails poisons the
-    store: it and all later commits raise OSError, because the state of the disk is unknown.
+    Reads see only committed batches. The first disk error in a commit or a read *poisons* the
+    store. All later commits then raise OSError, because the state of the disk is unknown.
     """
 
     @property
     def failure(self) -> OSError | None:
-        """The disk error that poisoned the store; None while it works."""
+        """The disk error that poisoned the store, or None while the store works."""
 
     def get(self, key: bytes) -> bytes | None:
-        """The value of a key, or None."""
+        """Return the value of a key, or None if the key does not exist."""
 
     def scan(
         self, start: bytes, end: bytes, *, limit: int = 1000, reverse: bool = False
     ) -> list[tuple[bytes, bytes]]:
-        """Up to `limit` pairs with start <= key < end, in key order or in reverse."""
+        """Return up to `limit` (key, value) pairs with start <= key < end, sorted by key."""
 
     async def commit(self, writes: Sequence[Write]) -> None:
-        """Apply all writes or none; durable when this returns.
+        """Apply a batch of writes atomically, and return once the batch is durable.
 
         Batches that arrive while another is being synced share the next sync (group commit) and
         are applied in the order in which `commit` was called. Cancelling the caller does not
@@ -147,76 +152,83 @@ class MetadataStore(Protocol):
         """
 
     async def close(self) -> None:
-        """Finish what was accepted and release the files. Idempotent."""
+        """Finish all accepted commits and close the files. Calling this again has no effect."""
 
 
 class PrintSink(Protocol):
-    """Receives what a process prints."""
+    """Receives the standard output and standard error of a process."""
 
     def write(self, data: bytes, /) -> object:
-        """Receive the next bytes."""
+        """Accept the next bytes of output."""
 
 
 class Process(Protocol):
-    """A process for tasks of one job, which exchanges length-framed messages with the node."""
+    """A worker process that runs tasks of one job, and exchanges messages with the node."""
 
     async def send(self, frame: bytes, output: PrintSink) -> None:
-        """Hand a frame to the worker; `output` gets what is printed from now on.
+        """Send an encoded message to the worker, and direct what it prints from now on to `output`.
 
         Raises ConnectionError if the worker has exited.
         """
 
     async def receive(self) -> bytes | None:
-        """The worker's next frame, or None once it has ended. Earlier output is delivered first."""
+        """Return the worker's next message, or None if the worker has exited.
+
+        Whatever the worker printed before the message is passed to the `PrintSink` first.
+        """
 
     def kill(self) -> None:
-        """End the process and all that it started, at once. Idempotent."""
+        """Kill the process and its descendants immediately. Calling this again is harmless."""
 
     def terminate(self) -> None:
-        """Send SIGTERM to the process alone, unless it has ended."""
+        """Send SIGTERM to the process, but not to its descendants, unless it has exited."""
 
     async def wait(self) -> int:
-        """The exit status; negative signal number when a signal ended it."""
+        """Wait for the process to exit, and return its status, or -N if signal N killed it."""
 
     def ran_out_of_memory(self) -> bool:
-        """Whether the system ended the process because memory ran out."""
+        """Return True if the operating system killed the process because memory ran out."""
 
     def memory_bytes(self) -> int:
-        """The memory that it holds now, with all that it started; 0 if that is unknown."""
+        """Return the current memory usage of the process and its descendants, or 0 if unknown."""
 
     async def stacks(self) -> bytes:
-        """Its Python stacks as `faulthandler` writes them; empty if it does not respond soon."""
+        """Return the process's stack traces in `faulthandler` format, or b"" after a timeout."""
 
 
 class Processes(Protocol):
     """Starts worker processes."""
 
     async def prepare(self) -> None:
-        """Do the set-up of the first `start_worker` in advance. Raises OSError."""
+        """Do the one-time setup now, so that the first `start_worker` is fast. Raises OSError."""
 
     async def start_worker(
         self, pack: str, path: str, variables: Variables = (), inherited: Variables = ()
     ) -> Process:
-        """Start a worker for the job whose pack has that id and path. Raises OSError.
+        """Start a worker for a job. Raises OSError if that fails.
 
-        Its environment is `inherited`, or else that of the node, with the `variables` added.
+        Args:
+            pack: The ID of the job pack, which contains the job's code.
+            path: The path of the job pack's file.
+            variables: Additional environment variables for the worker.
+            inherited: If not empty, the base environment to use instead of the node's own.
         """
 
     def forget(self, pack: str) -> None:
-        """Release the job's resources: it needs no more processes."""
+        """Release what is kept for starting workers of a job pack that needs no more of them."""
 
     async def close(self) -> None:
-        """End all processes."""
+        """Kill all worker processes."""
 
 
 class Exporter(Protocol):
-    """A process that makes one preview or download; see `export_messages.py`."""
+    """A process that produces one preview or download; see `spec/export_messages.py`."""
 
     async def send(self, frame: bytes) -> None:
-        """Hand a frame to the exporter, unless it has ended."""
+        """Send an encoded message to the exporter. This does nothing if the exporter has exited."""
 
     async def receive(self) -> bytes | None:
-        """The exporter's next frame, or None once it has ended."""
+        """Return the exporter's next message, or None if the exporter has exited."""
 
 
 StartExporter = Callable[[int], AbstractAsyncContextManager[Exporter]]
@@ -224,42 +236,45 @@ StartExporter = Callable[[int], AbstractAsyncContextManager[Exporter]]
 
 
 def no_exporter(memory_bytes_max: int) -> AbstractAsyncContextManager[Exporter]:
-    """The `StartExporter` of a machine that has none."""
+    """Raise OSError. This is the `start_exporter` of a machine that cannot run exporters."""
     del memory_bytes_max
     raise OSError("this node makes no previews and downloads")
 
 
 class Installation(Protocol):
-    """The libraries that this node's workers have, unless their job has an environment.
+    """Reports which libraries are installed for jobs that do not bring their own environment.
 
-    Nothing is imported, answers are cached, and they change when something is installed. Methods
-    raise OSError, also TimeoutError, if the answer is unknown.
+    No library is imported. Results are cached until something is installed or removed. The methods
+    raise OSError, which includes TimeoutError, if the lookup fails.
     """
 
     async def find(self, libraries: Sequence[Library]) -> Mapping[str, str]:
-        """Return the version of each installed module, by name; empty if it has no metadata."""
+        """Return the versions of those libraries that are installed, by module name.
+
+        The version is "" for a module without package metadata.
+        """
 
     async def versions(self, libraries: Sequence[Library]) -> Mapping[str, str]:
-        """The versions of these libraries, of all that they require, and of `python`.
+        """Return the versions of these libraries, of their dependencies, and of `python`.
 
-        The keys are distribution names. `Prepared.versions` has the same for an environment.
+        The keys are distribution names, as in `Prepared.versions`.
         """
 
 
 class SameInstallation:
-    """The `Installation` of a machine that has whatever a client has."""
+    """An `Installation` that claims to have every library, in the version that the client has."""
 
     async def find(self, libraries: Sequence[Library]) -> Mapping[str, str]:
-        return {one.module: one.version for one in libraries}
+        return {library.module: library.version for library in libraries}
 
     async def versions(self, libraries: Sequence[Library]) -> Mapping[str, str]:
-        return {one.name: one.version for one in libraries if one.name}
+        return {library.name: library.version for library in libraries if library.name}
 
 
 ReadBlob = Callable[[str], AbstractAsyncContextManager[AsyncIterator[bytes]]]
-"""Opens a blob of DDFS, by its id."""
+"""A function that opens the DDFS blob with the given ID as a stream of bytes."""
 OnProgress = Callable[[str], object]
-"""Receives a line of progress, free of credentials, for the job's events."""
+"""A callback that receives a progress message for the job's events, with credentials masked."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -291,17 +306,17 @@ class EnvironmentsConfig:
 
 
 class NoEnvironment(Exception):
-    """This node cannot have a job's environment. The message says why, and what to do."""
+    """This node cannot provide a job's environment. The message gives the reason and a remedy."""
 
 
 @dataclass(frozen=True, slots=True)
 class Prepared:
-    """An environment that is ready for tasks. It never changes.
+    """A Python environment that is ready to run tasks. Its contents never change.
 
     Attributes:
-        processes: Starts workers in it.
-        python: The full version of its interpreter, such as `3.13.1`.
-        versions: The versions of its distributions, by their normalised names (PEP 503).
+        processes: Starts workers in the environment.
+        python: The interpreter's full version, such as `3.13.1`.
+        versions: The versions of the installed distributions, by normalized name (PEP 503).
     """
 
     processes: Processes
@@ -311,7 +326,7 @@ class Prepared:
 
 @dataclass(frozen=True, slots=True)
 class EnvironmentState:
-    """The state of an environment that is being prepared, or whose workers' parent is running."""
+    """The status of one environment that is being prepared or is ready to start workers."""
 
     name: str
     is_ready: bool
@@ -319,26 +334,27 @@ class EnvironmentState:
 
 
 class Environments(Protocol):
-    """The Python environments that jobs bring."""
+    """Builds and caches the Python environments that jobs request with `packages=`."""
 
     async def run(self) -> None:
-        """Build and remove environments until cancelled; then end their processes."""
+        """Build and remove environments until cancelled, and then stop their processes."""
 
     def prepare(
         self, environment: Environment, read_blob: ReadBlob, on_progress: OnProgress
     ) -> AbstractAsyncContextManager[Prepared]:
-        """Build or reuse an environment, and keep it for the block. Raises NoEnvironment on entry.
+        """Build or reuse an environment, and protect it from removal while the block runs.
 
-        Concurrent callers share one build, and its failure; a later call tries again. If the
-        environment was used recently, entering neither waits nor reports progress.
+        Entering the block raises NoEnvironment if the build fails. Concurrent callers share one
+        build and its failure, but a later call tries again. If the environment was used recently,
+        entering neither waits nor reports progress.
         """
 
     def states(self) -> Sequence[EnvironmentState]:
-        """The states of the environments that are warm or being prepared."""
+        """Return the status of each environment that is being prepared or ready for workers."""
 
 
 class NoEnvironments:
-    """The `Environments` of a machine that builds none: every request fails with `reason`."""
+    """An `Environments` that builds nothing, and refuses every request with `reason`."""
 
     def __init__(self, reason: str = "this node builds no environments") -> None:
         self._reason = reason
@@ -360,72 +376,76 @@ class DeployRun(Protocol):
     """One run of `peerdisco deploy --json`."""
 
     def poll(self) -> tuple[int | None, bytes]:
-        """The run's exit status, None while it runs; and all that it has printed."""
+        """Return the exit status, which is None while the run continues, and its output so far."""
 
     def close(self) -> None:
-        """End the run if it is still going, and discard its output."""
+        """Stop the run if it has not finished, and discard its output."""
 
 
 class Deployer(Protocol):
     """Deploys nodes to other machines, with this node's ssh key."""
 
     def start(self, arguments: Sequence[str], client: str) -> DeployRun:
-        """Start `peerdisco deploy` for the cluster that the client string names. Raises OSError."""
+        """Start `peerdisco deploy` for the cluster in the client string. Raises OSError."""
 
 
 async def no_installer() -> AsyncGenerator[bytes, None]:
-    """The `pack_installer` of a machine that cannot pack its build: it raises OSError."""
+    """Raise OSError. This is the `pack_installer` of a machine that cannot pack its own code."""
     raise OSError("this node cannot pack its build")
     yield b""  # makes this function a generator
 
 
 class TransportSecurity(Protocol):
-    """How peers authenticate each other on TCP.
+    """Authenticates nodes to each other on TCP connections.
 
     Real nodes use mutual TLS. The simulator uses authenticated plaintext, since OpenSSL's
     randomness cannot be replayed.
     """
 
     def server_context(self) -> ssl.SSLContext | None:
-        """The context for accepting peers, or None for plaintext."""
+        """Return the TLS context for accepting peers, or None for plaintext."""
 
     def client_context(self) -> ssl.SSLContext | None:
-        """The context for calling peers, or None for plaintext."""
+        """Return the TLS context for connecting to peers, or None for plaintext."""
 
     def browser_context(self, hosts: Sequence[str]) -> ssl.SSLContext | None:
-        """The context for accepting clients under these host names, or None for plaintext."""
+        """Return the TLS context for serving clients under these names, or None for plaintext."""
 
     def request_headers(self, server: str) -> Mapping[str, str]:
-        """Headers that a caller adds so that `identify` can name it.
+        """Return the HTTP headers that let the receiver's `identify` recognize this node.
 
-        `server` is the host name of the intended node, as TLS compares it. Other nodes refuse the
-        request: one may have taken over the address of a node that is gone.
+        `server` is the TLS host name of the intended receiver. Any other node refuses the request,
+        which matters when a new node has taken over the address of an old node.
         """
 
     def identify(self, headers: Mapping[str, str], connection: ssl.SSLObject | None) -> str | None:
-        """The node id that the caller proved, or None when it proved nothing."""
+        """Return the authenticated node ID of a request's sender, or None if there is none."""
 
 
 class Movers(Protocol):
-    """Carry and hash the bytes of files, nodes, clients and web servers, away from the event loop.
+    """Hands large transfers to *movers*, which are processes that copy and hash bytes.
 
-    A mover decides nothing, and may stop anywhere: it has died or hangs, a file is gone or damaged,
-    a node is silent. That is logged and not raised. The caller does the rest in the way that it has
-    for small sizes, and so learns what is wrong, if anything is.
+    A transfer may stop at any point, for example because the mover died, a file is damaged, or a
+    node does not respond. Such a failure is logged but not raised. The caller transfers the rest
+    itself, as it does for small sizes, and thereby runs into the real error if there is one.
 
-    Only a client's connection cannot go on if its mover is lost, since nobody knows at which byte.
-    It is then aborted, as it is if the caller stops early, and ConnectionResetError is raised.
+    The exception is a mover that is lost while it uses a client's connection. Nobody then knows how
+    many bytes were transferred, so the connection is aborted and ConnectionResetError is raised.
+    The connection is also aborted if the caller stops iterating early.
     """
 
     @property
     def bytes_min(self) -> int:
-        """The size from which a transfer is worth a mover."""
+        """The smallest transfer, in bytes, that is worth handing to a mover."""
 
     def running(self) -> AbstractAsyncContextManager[None]:
-        """Movers work while the block runs."""
+        """Return a context manager that lets movers start, and stops them when its block ends."""
 
     def takes(self, client: asyncio.Transport) -> bool:
-        """Whether a mover can use this connection now. A TLS session cannot change its process."""
+        """Return True if a mover can take over this client connection now.
+
+        That is never the case with TLS, because a TLS session cannot move to another process.
+        """
 
     def copy(
         self,
@@ -434,45 +454,59 @@ class Movers(Protocol):
         target: FileWriter | asyncio.Transport | None,
         hashes: Sequence[bytes] = (),
     ) -> AsyncGenerator[int, None]:
-        """Append ranges of a node's files to a file or a client, if any; yield each gain in bytes.
+        """Copy ranges of `node`'s files to `target`, yielding the number of new bytes as it goes.
 
-        With `hashes`, the BLAKE3 of each range must begin with its own before the last MiB of the
-        range is written. A file may have more than was yielded, which its next writes replace.
-        Raises OSError if the file cannot be synced.
+        The target is a file to append to, a client's connection, or None to discard the bytes. If
+        the copy stops early, a file may contain more bytes than were yielded, and the caller's next
+        writes overwrite them. Raises OSError if the file cannot be synced.
+
+        If `hashes` is given, each range's BLAKE3 hash must start with the corresponding entry. This
+        is checked before the last MiB of the range is written.
         """
 
     async def hash(self, ranges: Sequence[FileRange]) -> bytes:
-        """The BLAKE3 of each range of this node's files, joined; fewer if the mover stops."""
+        """Return the concatenated BLAKE3 hashes of ranges of this node's files.
+
+        If the mover stops early, the last hashes are missing.
+        """
 
     def receive(
         self, client: asyncio.Transport, head: bytes, size: int, file: FileWriter
     ) -> AsyncGenerator[Written | bytes, None]:
-        """Write `size` bytes to a file: `head`, and then those of a client whose reading is paused.
+        """Write an upload of `size` bytes to a file. The caller must pause reading from `client`.
 
-        Yields what is written, which the caller must `skip`. If the mover stops, that ends with a
-        whole MiB, and the bytes that it has taken beyond it follow.
+        `head` is the start of the upload, which the caller has already read. Progress is yielded as
+        `Written`, and the caller must `skip` those bytes in the file. If the mover stops early, it
+        has written a whole number of MiB, and any further bytes that it received are yielded last.
         """
 
     def fetch(self, wanted: WebRange, file: FileWriter) -> AsyncGenerator[int, None]:
-        """Append a range of a web server's document to a file; yields and raises as `copy`."""
+        """Append a byte range from a web server to a file. This yields and raises like `copy`."""
 
     async def merge(
         self, members: Sequence[Member], starts: Sequence[int], file: FileWriter
     ) -> bytes | None:
-        """Write a `Merge` to an empty file, and return its places: none if it is of no use.
+        """Merge small task outputs into an empty file, as `spec/merges.py` describes.
 
-        None if the mover stops; the file's next writes then replace what it has.
+        Returns the encoded position of each reader's data, or b"" if merging is not worthwhile.
+        Returns None if the mover stops early. The caller's next writes then overwrite the file.
         """
 
     def serve(self, peer: str, descriptor: int) -> None:
-        """Take a copy of the socket on which a peer's mover has called. Raises OSError."""
+        """Let a mover serve the connection that another node's mover has opened.
+
+        The descriptor is duplicated, so the caller must still close it. Raises OSError.
+        """
 
     def relay(self, client: int, daemon: int) -> None:
-        """Take copies of two sockets; accept TLS on the first, and join them. Raises OSError."""
+        """Let a mover accept TLS on the socket `client`, and forward the plaintext to `daemon`.
+
+        The descriptors are duplicated, so the caller must still close them. Raises OSError.
+        """
 
 
 class NoMovers:
-    """The `Movers` of a node whose event loop does everything."""
+    """A `Movers` that transfers nothing, so that the node's event loop does all the work."""
 
     bytes_min = sys.maxsize
 
@@ -523,7 +557,7 @@ class NoMovers:
 
 
 class PeerPort(Protocol):
-    """What movers use of `Peers`: real ones its attributes, simulated its streams."""
+    """The part of `Peers` that movers need. Only simulated movers use its methods."""
 
     me: str
     security: TransportSecurity
@@ -532,25 +566,25 @@ class PeerPort(Protocol):
     def fetch(
         self, peer: str, method: str, body: bytes, *, timeout: float
     ) -> AbstractAsyncContextManager[AsyncIterator[bytes]]:
-        """Send a body, get a stream."""
+        """Send a request to a peer, and open its response as a stream of bytes."""
 
     def serve_fetch(
         self, method: str, handler: Callable[[str, bytes], AsyncIterator[bytes]]
     ) -> None:
-        """Serve the fetches of a method."""
+        """Register the handler that streams the responses to `fetch` requests for `method`."""
 
 
 @dataclass(frozen=True, slots=True)
 class MachineUsage:
-    """The CPU time and memory that a node uses; 0 where unknown.
+    """The CPU time and memory that a node uses. Unknown values are 0.
 
     Attributes:
-        node_cpu_s: CPU time of the daemon and its movers so far.
-        node_memory_bytes: Resident memory of the daemon and its movers.
-        tasks_cpu_s: CPU time of the daemon's other descendants, including ended ones.
-        tasks_memory_bytes: Resident memory of those descendants; shared pages count in each.
-        cpus, memory_bytes, memory_available_bytes: Figures of the whole machine.
-        loop_lag_s: The longest delay of a timer in the last minute.
+        node_cpu_s: The total CPU time of the daemon and its movers.
+        node_memory_bytes: The resident memory of the daemon and its movers.
+        tasks_cpu_s: The total CPU time of the daemon's other descendants, including exited ones.
+        tasks_memory_bytes: The resident memory of those descendants. Shared pages count repeatedly.
+        cpus, memory_bytes, memory_available_bytes: The figures for the whole machine.
+        loop_lag_s: The longest delay of an event loop timer in the last minute.
     """
 
     node_cpu_s: float = 0.0
@@ -565,11 +599,11 @@ class MachineUsage:
 
 @dataclass(frozen=True, slots=True)
 class MemoryLevel:
-    """How full the memory of a machine or of a control group is.
+    """The total and free memory of a machine, or of a control group with a memory limit.
 
     Attributes:
-        free_bytes: With what the kernel can take back, such as the page cache.
-        swap_bytes: How much more can be swapped out.
+        free_bytes: This includes memory that the kernel can reclaim, such as the page cache.
+        swap_bytes: The swap space that is still available.
     """
 
     total_bytes: int
@@ -578,17 +612,17 @@ class MemoryLevel:
 
 
 class Meter(Protocol):
-    """Measures the processes of a node."""
+    """Measures the resource usage of a node's processes."""
 
     async def run(self) -> None:
-        """Watch the event loop until cancelled."""
+        """Sample the event loop's lag until cancelled."""
 
     async def measure(self) -> MachineUsage:
-        """The usage now, or a moment ago."""
+        """Return the current usage. A very recent measurement may be reused."""
 
 
 class NoMeter:
-    """The `Meter` of a machine without processes."""
+    """A `Meter` that reports zeros, for a machine without real processes."""
 
     async def run(self) -> None:
         pass
@@ -614,17 +648,17 @@ class LogLine:
 
 
 class Log(Protocol):
-    """Where the node's `logging` goes."""
+    """Gives the node access to its own log output."""
 
     def recent(self) -> Sequence[LogLine]:
-        """The latest lines, oldest first; their number and length are limited."""
+        """Return a limited number of the latest lines, oldest first. Long lines are truncated."""
 
     def name_node(self, node: str, name: str) -> None:
-        """Show `name` instead of the id `node` in all later log lines."""
+        """Show `name` instead of the ID `node` in all later log lines."""
 
 
 class NoLog:
-    """The `Log` of a node that has no process to itself."""
+    """A `Log` that keeps nothing, for a node that does not control its process's logging."""
 
     def recent(self) -> Sequence[LogLine]:
         return ()
@@ -638,10 +672,10 @@ class Setting:
     """An option or a setting of a node, as `peerdisco config` lists it.
 
     Attributes:
-        name: The option without dashes; or `set.` and the name of a `--set` setting.
-        value: The configured value; None if the node chooses one itself.
-        origin: The file, the variable, `command line` or `default`.
-        default: None if the node chooses the default itself.
+        name: The option's name without leading dashes, or `set.NAME` for a `--set` setting.
+        value: The configured value, or None if the node chooses the value itself.
+        origin: The file or environment variable that set the value, `command line` or `default`.
+        default: The default value, or None if the node chooses the value itself.
     """
 
     name: str
@@ -655,48 +689,51 @@ class SettingLookup(Protocol):
     """Returns the value of a setting on this machine."""
 
     def __call__(self, name: str, default: T) -> T:
-        """The value of the setting `name`: the default, unless it was changed."""
+        """Return the value of the setting `name`, or `default` if it is not overridden."""
 
 
 def default_setting(name: str, default: T) -> T:
-    """The lookup of a machine without overrides."""
+    """Return `default`. This is the `SettingLookup` of a machine without overrides."""
     del name
     return default
 
 
 @dataclass(frozen=True, slots=True)
 class Machine:
-    """Everything a node needs from outside, beside the event loop.
+    """Everything that a node needs from the outside, except for the event loop.
 
     Attributes:
-        disk: Files under the node's data directory.
-        open_store: Opens the named metadata store ("log" or "index") of this node.
-        rng: A named random stream; equal names give equal streams in a replay. Never for keys.
+        disk: The files in the node's data directory.
+        open_store: Opens one of the node's metadata stores by name, "log" or "index".
+        rng: Returns a random generator for a name. In the simulator, the name and the seed
+            determine its values. Never use it for keys.
         entropy: Returns the given number of unpredictable bytes, for keys, salts and tokens.
-        wall_time: Seconds since the epoch. For display only: nothing is ordered by it.
-        transport_security: Makes the peers' TCP security from a cluster secret and the node's
-            private key (both raw 32 bytes).
-        from_own_user: Whether a local connection belongs to root or to the user that runs the node,
-            given the addresses of its client and its server.
+        wall_time: Returns the seconds since the epoch. Do not use this to order events.
+        transport_security: Creates the `TransportSecurity` from the cluster secret and the node's
+            private key, each 32 raw bytes.
+        from_own_user: Given the client and server addresses of a local connection, returns True if
+            the client runs as root or as the node's user.
         setting: Looks up the value of a setting; see `with_overrides`.
-        movers: Makes the movers of the node.
-        own_host: The machine's current address, given its previous one; polled regularly.
-        environments: Builds and keeps the environments of jobs.
-        installation: The libraries available to jobs that bring no environment.
+        movers: Creates the node's data transfer processes.
+        own_host: Returns the machine's current IP address, given its previous address.
+        environments: Builds and caches the Python environments of jobs.
+        installation: Reports the libraries that are available to jobs without an environment.
         installer: The command that installs a library on this node; see `host/installer.py`.
-        platform: Decides which wheels run here; see `host/hardware/own_platform.py`.
-        build: Names the node's code; see `host/own_build.py`. Empty in the simulator, where an
-            unrelated edit must not change a run.
-        memo_store: Where the remembered results of a name and an owner are, if not in a tag.
-        program_environment: For an embedded node, returns the environment of its program.
-        meter: CPU and memory of the node and its tasks.
-        memory_levels: One for each limit on the node's memory; none if they are unknown.
-        options: Lists the options that the node was started with, and the changed settings.
-        start_exporter: Starts the processes that make previews and downloads.
-        deployer: None unless the operator has given the node a key.
-        pack_installer: Yields this build as one file that installs itself. Raises OSError.
-        proxy_for: Returns the proxy for the webhook's URL, if any. Raises OSError.
-        while_slow: Repeats a step of joining while a seed is slow; see `slow_seeds.py`.
+        platform: Determines which wheels run here; see `host/hardware/own_platform.py`.
+        build: A hash of the node's source code; see `host/own_build.py`. It is empty in the
+            simulator, where an unrelated edit must not change a run.
+        memo_store: Returns the store for memoized results, given their name and owner. If this is
+            None, they are stored in tags.
+        program_environment: For an embedded node, returns its program's environment variables.
+        meter: Measures the CPU time and memory of the node and its tasks.
+        memory_levels: Returns the free memory under each limit that applies to the node. The result
+            is empty if that is unknown.
+        proxy_for: Returns the proxy for a webhook's URL, or None. Raises OSError.
+        while_slow: Retries a step of joining for as long as a seed is slow; see `slow_seeds.py`.
+        options: Returns the options that the node was started with, and the overridden settings.
+        start_exporter: Starts a process that produces a preview or a download.
+        deployer: Deploys other nodes. It is None unless the operator gave this node an ssh key.
+        pack_installer: Yields the node's code as one self-installing file. Raises OSError.
     """
 
     disk: Disk
@@ -731,21 +768,23 @@ class Machine:
 
 
 def with_overrides(setting: SettingLookup, component: str, config: C) -> C:
-    """Return a copy of a configuration in which settings override the numbers, also nested ones.
+    """Return the dataclass `config` with its numeric fields overridden by the machine's settings.
 
-    The setting is named like `raft.append_bytes_max`. A value keeps its type. The
-    configuration itself rejects conflicting values.
+    For example, the setting `raft.append_bytes_max` overrides the field `append_bytes_max` if
+    `component` is "raft". Nested dataclasses are handled recursively. A value must keep its type,
+    and the dataclass itself is responsible for rejecting invalid values.
     """
     changes: dict[str, object] = {}
-    for one in dataclasses.fields(config):
-        name, value = f"{component}.{one.name}", getattr(config, one.name)
+    for config_field in dataclasses.fields(config):
+        name = f"{component}.{config_field.name}"
+        value = getattr(config, config_field.name)
         if dataclasses.is_dataclass(value) and not isinstance(value, type):
-            chosen: object = with_overrides(setting, name, value)
+            new_value: object = with_overrides(setting, name, value)
         elif type(value) in (int, float):
-            chosen = setting(name, value)
+            new_value = setting(name, value)
         else:
             continue
-        if chosen is not value:
-            assert type(chosen) is type(value), f"{name} is a {type(value).__name__}"
-            changes[one.name] = chosen
+        if new_value is not value:
+            assert type(new_value) is type(value), f"{name} is a {type(value).__name__}"
+            changes[config_field.name] = new_value
     return dataclasses.replace(config, **changes) if changes else config

@@ -1,8 +1,11 @@
-"""The messages that describe jobs, tasks and their outcomes, on the wire and on disk. Pure.
+"""Defines the messages that describe jobs, tasks and their outcomes, on the wire and on disk.
 
-Clients write a `JobSpec`, coordinators hand out `Assignment`s, nodes respond with an `Outcome`.
-Every value is a frozen Struct carried as CBOR arrays: append fields with a default, never reorder
-them. `encode` and `decode` are the only way in and out, and the only error is `BadMessage`.
+A client submits a `JobSpec`. The job's coordinator sends an `Assignment` to a node for each attempt
+of a task, and the node responds with an `Outcome`.
+
+Every message is a frozen Struct that is encoded as a CBOR array, so a field is identified by its
+position. Add new fields at the end, with a default, and never reorder fields. Use only `encode` and
+`decode` to convert messages. Invalid data raises `BadMessage`. This module is pure.
 """
 
 from __future__ import annotations
@@ -22,7 +25,7 @@ from peerdisco.spec.wire_versions import Feature
 from peerdisco_common.codec import Message
 
 INPUTS_MAX = 100_000
-"""Maximum number of inputs of one job, tags expanded."""
+"""The maximum number of inputs of one job, after tags have been expanded."""
 
 LOGGED_BYTES_MAX = 64 << 10
 """A job pack or a job's results below this size are stored in its Raft log."""
@@ -31,26 +34,26 @@ BLOCK_LOGGED_BYTES_MAX = 8 << 10
 """A block of items below this size is stored in the job's Raft log instead of a blob."""
 
 AUTO_LABELS_MIN = 64
-"""The `partitions` of a job with `auto_partitions`; its coordinator may choose more."""
+"""The initial `partitions` of a job with `auto_partitions`. Its coordinator may choose more."""
 
 WIRE = max(feature.since for feature in Feature)
-"""The highest wire version of this release, which supports all since 1; see `wire_versions.py`."""
+"""The newest wire version. This release supports all older versions too; see `wire_versions.py`."""
 
 
 GPU = 1000
-"""One whole device in `Resources.gpus`."""
+"""The value of `Resources.gpus` that stands for one whole device."""
 
 
 class Resources(Message, frozen=True, array_like=True):
-    """What a task asks for; see `spec/resources.py`.
+    """The resources that a task requires; see `spec/resources.py`.
 
     Attributes:
-        cpus: The task's slots, and the threads of its numeric libraries. With 0 it has one slot,
-            and the libraries are left as they are.
-        memory_bytes: Memory reserved for the task.
-        gpus: In thousandths of a device: a share of one, or a multiple of `GPU` for whole ones.
-        labels: `name` or `name=value`; its node must have all of them.
-        is_run: Whether the task is the program of a run, which takes no slot.
+        cpus: The number of slots, and of threads for numeric libraries. With 0, the task takes one
+            slot and the libraries keep their configuration.
+        memory_bytes: The memory that is reserved for the task.
+        gpus: Thousandths of a device: a fraction of one GPU, or a multiple of `GPU` for whole GPUs.
+        labels: The labels that the task's node must have, each `name` or `name=value`.
+        is_run: True if the task runs a whole program (see `RunInfo`), which takes no slot.
     """
 
     cpus: int = 0
@@ -65,11 +68,11 @@ class Resources(Message, frozen=True, array_like=True):
 
 
 class Capacity(Message, frozen=True, array_like=True):
-    """What a node has for all its tasks together.
+    """The total resources that a node offers to tasks.
 
     Attributes:
-        memory_bytes: 0 if unknown, as for a node of an earlier release.
-        gpus: The number of devices; they are numbered from 0.
+        memory_bytes: This is 0 if it is unknown, for example on a node of an earlier release.
+        gpus: The number of devices, which are numbered from 0.
     """
 
     slots: int = 0
@@ -89,11 +92,13 @@ class Grouping(enum.StrEnum):
 
 
 class StageInput(Message, frozen=True, array_like=True):
-    """A named input of the job that a stage scans, if some decisions have come out so.
+    """Assigns one of the job's named inputs to a stage, possibly depending on `Decision` results.
 
     Attributes:
-        within, beyond: The names of decisions that must all be within their limits, or beyond.
-        pool: If not empty, the shares of what may fail also hold among the inputs of this pool.
+        within: The stage reads the input only if all of these decisions are within their limits.
+        beyond: The stage reads the input only if all of these decisions exceed their limits.
+        pool: If set, the allowed fractions of failed inputs and bad records also apply separately
+            to the inputs that have this pool name.
     """
 
     name: str
@@ -103,10 +108,13 @@ class StageInput(Message, frozen=True, array_like=True):
 
 
 class Decision(Message, frozen=True, array_like=True):
-    """Whether the sizes that tasks have contributed under a name are *within* a limit.
+    """A run-time choice that depends on whether a total size stays within `limit`.
+
+    The total is the sum of the sizes that tasks contribute under `name` (`spec/contributions.py`).
 
     Attributes:
-        if_within, if_beyond: Texts for users, in which `{size}` stands for the total; may be empty.
+        if_within, if_beyond: The optional message for users in each case. `{size}` is replaced with
+            the total.
     """
 
     name: str
@@ -119,7 +127,7 @@ class PlanStep(Message, frozen=True, array_like=True):
     """One step of a query's plan, for display.
 
     Attributes:
-        inputs: The positions of the earlier steps that provide its rows, the main input first.
+        inputs: The indexes of the earlier steps that provide its rows, with the main input first.
         operators: The numbers of the operators whose counters describe it; see `spec/counters.py`.
     """
 
@@ -129,20 +137,21 @@ class PlanStep(Message, frozen=True, array_like=True):
 
 
 class StageSpec(Message, frozen=True, array_like=True):
-    """One step of a job's pipeline.
+    """The definition of one stage of a job's pipeline.
 
-    The fields from `cpus` to `labels` are those of `Resources`; None stands for the job's value.
+    The fields from `cpus` to `labels` are as in `Resources`. If one is None, the job's value holds.
 
     Attributes:
-        name: Unique within the job.
-        grouping: How the outputs of the stage before become its tasks.
-        concurrent: Whether its tasks may begin while the stage before runs.
-        inputs: It has a *scan task* for each part of these; see `spec/stage_inputs.py`.
-        decisions: They are made when the stage is complete.
-        tasks_min, divides: How its labels become tasks; see `coordination/state/partitions.py`.
-        subject: Of a first stage: what its job reads or writes, shown beside the name in lists.
-        calls: Its functions whose calls have limits.
-        beside: The stages whose records also count towards its fraction of bad records.
+        name: The stage's name, which is unique within the job.
+        grouping: How the outputs of the previous stage are grouped into this stage's tasks.
+        concurrent: True if tasks may start while the previous stage is still running.
+        inputs: The job inputs that this stage reads with *scan tasks*; see `spec/stage_inputs.py`.
+        decisions: The decisions that are made when this stage is complete.
+        tasks_min: The desired minimum number of tasks; see `coordination/state/partitions.py`.
+        divides: True if a skewed label may be split among several tasks.
+        subject: In the first stage, a description of what the job reads or writes, for job lists.
+        calls: The limits on calls of the stage's functions.
+        beside: The other stages whose records count towards this stage's fraction of bad records.
         plan: In the first stage of a query, the steps of the whole query.
     """
 
@@ -167,21 +176,21 @@ class StageSpec(Message, frozen=True, array_like=True):
 class RunOptions(Message, frozen=True, array_like=True):
     """A job's retries, limits, priority and requested resources.
 
-    None stands for the cluster's default until the job is accepted.
+    A value of None means the cluster's default, which is filled in when the job is accepted.
 
     Attributes:
-        retries: How often a failed task is tried again.
-        timeout_s: An attempt that takes longer is ended and counts as failed; 0 for no limit.
-        memory_bytes: What the process of a task may take; 0 for no limit.
-        max_failed_inputs: The share of the inputs whose tasks may fail permanently.
-        max_cores: How many of its tasks may run at the same time; 0 for no limit.
-        priority: Jobs with a higher priority get free slots first, if the nodes' policy says so.
-        cpus, gpus, labels: What each task asks for (`Resources`), unless its stage has its own.
-        backups: Whether slow attempts get speculative copies; None leaves it to each stage.
-        is_nested: Whether a task has submitted the job; see `resources_of`.
-        has_default_memory: Whether `memory_bytes` is the cluster's default.
-        env: The environment variables of its tasks.
-        secrets: Further variables, each with the name of the secret that holds its value.
+        retries: The number of times that a failed task is retried.
+        timeout_s: An attempt that takes longer is killed and counts as failed. 0 means no limit.
+        memory_bytes: The memory limit of each task's process. 0 means no limit.
+        max_failed_inputs: The fraction of the inputs whose tasks may fail permanently.
+        max_cores: The number of the job's tasks that may run at the same time. 0 means no limit.
+        priority: Under the priority policy, jobs with a higher value receive free slots first.
+        cpus, gpus, labels: The `Resources` of each task, unless its stage overrides them.
+        backups: Whether slow attempts are executed speculatively. With None, each stage decides.
+        is_nested: True if the job was submitted by a task; see `resources_of`.
+        has_default_memory: True if `memory_bytes` came from the cluster's default.
+        env: The environment variables of the job's tasks, as (name, value) pairs.
+        secrets: Further environment variables, as pairs of a variable's name and a secret's name.
     """
 
     retries: int | None = None
@@ -196,39 +205,39 @@ class RunOptions(Message, frozen=True, array_like=True):
     backups: bool | None = None
     is_nested: bool = False
     has_default_memory: bool = False
-    max_bad_records: float = 0.0  # a share if it is below 1
+    max_bad_records: float = 0.0  # a fraction if it is below 1, and otherwise a count
     env: tuple[tuple[str, str], ...] = ()
     secrets: tuple[tuple[str, str], ...] = ()
 
 
 KEYS_APART = "rows that a join should match may never meet"
-"""Begins the warning of `worker/inputs/key_kinds.py`."""
+"""The start of the warning from `worker/inputs/key_kinds.py`."""
 NOT_REUSED = "some tasks ran again although their outputs were stored, since "
 NOT_CACHED = "the outputs of some tasks are not cached, since "
-"""The beginnings of the warnings about a cache miss and about a failure to cache."""
+"""The starts of the warnings about a cache miss and about a failure to cache."""
 FILES_LEFT = "items have left files in their working directory"
-"""Begins the warning of `worker/items/files.py`."""
+"""The start of the warning from `worker/items/files.py`."""
 COLUMN_LEFT_OUT = "a wanted column is left out"
-"""Begins the warning of `dataflow/columns/parquet.py`."""
+"""The start of the warning from `dataflow/columns/parquet.py`."""
 FIRST_ITEMS = 100
 FIRST_FAILED = f"the first {FIRST_ITEMS} items have all failed in the same way"
-"""Begins the warning of `coordination/state/announcements.py`."""
+"""The start of the warning from `coordination/state/announcements.py`."""
 ALWAYS_SHOWN = tuple(
     f"WARNING: {one}" for one in (KEYS_APART, NOT_REUSED, NOT_CACHED, COLUMN_LEFT_OUT, FIRST_FAILED)
 )
-"""The beginnings of the warnings that clients always show."""
+"""Clients always show the warnings that start with one of these strings."""
 NO_SLOT = "has had no slot for a minute"
-"""A part of the warning of `coordination/scheduling/starvation.py`."""
+"""A phrase in the warning from `coordination/scheduling/starvation.py`."""
 
 
 class Split(Message, frozen=True, array_like=True):
-    """One of the parts of a file that several tasks read; see `splits.py`.
+    """One part of a large file that is divided among several tasks; see `splits.py`.
 
     Attributes:
-        count: How many parts the file has.
-        checksum: Identifies the version that all tasks must read; empty for a blob.
-        validator: The server's identifier of the file's version, such as an ETag; may be empty.
-        number: Which part this is, from 0.
+        count: The number of parts of the file.
+        checksum: Identifies the file's version, which all tasks must read. It is empty for a blob.
+        validator: The server's identifier for that version, such as an ETag, if there is one.
+        number: The index of this part, starting at 0.
     """
 
     count: int
@@ -238,12 +247,12 @@ class Split(Message, frozen=True, array_like=True):
 
 
 class Block(Message, frozen=True, array_like=True):
-    """Consecutive items of a job, pickled together.
+    """A sequence of consecutive items of a job, which are pickled together.
 
     Attributes:
-        url: The URL of the blob with the items; empty if they are in `data`.
-        values: URLs of further blobs that the items need, such as large values.
-        taken: How many of the items reuse their result from an earlier map, and so are quick.
+        url: The URL of the blob that contains the items, or "" if they are in `data`.
+        values: The URLs of further blobs that the items need, such as large values.
+        taken: The number of items that reuse a result from an earlier map, and so finish quickly.
     """
 
     count: int
@@ -259,12 +268,12 @@ class Block(Message, frozen=True, array_like=True):
 
 
 class ItemBatch(Message, frozen=True, array_like=True):
-    """The items of one task, which are in one block; see `coordination/scheduling/batches.py`.
+    """The items that one task processes, all from one block; see `scheduling/batches.py`.
 
     Attributes:
-        first: The number of the batch's first item within the job.
-        skip: How many items of the block precede the batch.
-        slice_s: After this time the task begins no further item, and others get the rest.
+        first: The index of the batch's first item within the job.
+        skip: The number of items in the block that precede the batch.
+        slice_s: After this time the task starts no more items, and the rest goes to other tasks.
     """
 
     first: int
@@ -275,11 +284,11 @@ class ItemBatch(Message, frozen=True, array_like=True):
 
 
 class Recipe(Message, frozen=True, array_like=True):
-    """Hashes of everything that determines a stage's outputs, except its inputs.
+    """A stage's fingerprint, which hashes everything that determines its outputs but its inputs.
 
     Attributes:
-        key: The hash of the whole recipe.
-        parts: The name and the hash of each part, to say which one has changed.
+        key: The hash of all parts together.
+        parts: The name and hash of each part, so that a cache miss can say which part changed.
     """
 
     key: str
@@ -287,16 +296,16 @@ class Recipe(Message, frozen=True, array_like=True):
 
 
 class Reuse(Message, frozen=True, array_like=True):
-    """Which stored outputs a job may take in place of running tasks.
+    """Specifies which stored outputs a job may reuse instead of running tasks.
 
     Attributes:
-        recipes: One for each stage that is cached, from the first on.
-        cache_s: How long cached outputs stay after their last use.
-        resumes: The earlier job whose finished tasks are taken over.
-        resumed_stages: The number of leading stages whose tasks are taken over.
-        labels: With `auto_partitions`, a number of labels that does not depend on the inputs.
-        ranges: With `by_ranges`, the key ranges of the resumed job; None to sample the keys.
-        earlier: The jobs that the resumed one has resumed in turn, newest first.
+        recipes: The fingerprints of the cached stages, starting with the first stage.
+        cache_s: How long cached outputs are kept after their last use.
+        resumes: The name of the earlier job whose finished tasks are reused.
+        resumed_stages: The number of leading stages whose tasks are reused.
+        labels: With `auto_partitions`, a fixed number of labels that is independent of the inputs.
+        ranges: With `by_ranges`, the key ranges of the resumed job, or None to sample the keys.
+        earlier: The jobs that the resumed job itself resumed, newest first.
     """
 
     recipes: tuple[Recipe, ...] = ()
@@ -309,14 +318,14 @@ class Reuse(Message, frozen=True, array_like=True):
 
 
 EARLIER_MAX = 32
-"""The most jobs in `Reuse.earlier`. Parts of older ones may be removed, and are written again."""
+"""The maximum length of `Reuse.earlier`. Parts from older jobs may be removed and written again."""
 
 LIBRARIES_MAX = 200
-"""The most libraries of one job; those that it needs least are left out."""
+"""The maximum number of libraries that a job lists. The least essential libraries are left out."""
 
 
 class Need(enum.IntEnum):
-    """What a job needs a library for, and so what becomes of a node without it."""
+    """How much a job depends on a library. This decides whether a node without it gets tasks."""
 
     RUN = 0
     """A function may import the library when it runs. A node without it still gets tasks."""
@@ -327,12 +336,12 @@ class Need(enum.IntEnum):
 
 
 class Library(Message, frozen=True, array_like=True):
-    """An installed module that a job imports, as its client has it; see `program/libraries.py`.
+    """A library that a job imports, in the client's version; see `program/libraries.py`.
 
     Attributes:
-        module: Its top-level package; within a namespace package, the first real one.
-        name: Its distribution's normalised name (PEP 503). Empty, like `version`, if the client has
-            no such module, or no metadata of it. Several modules may have the same.
+        module: The top-level package, or the first regular package inside a namespace package.
+        name: The distribution's normalized name (PEP 503), which several modules may share. Both
+            `name` and `version` are empty if the client lacks the module or its metadata.
     """
 
     module: str
@@ -342,10 +351,10 @@ class Library(Message, frozen=True, array_like=True):
 
 
 class Wheel(Message, frozen=True, array_like=True):
-    """A wheel that travels through DDFS.
+    """A wheel that the client has uploaded to DDFS for the nodes to install.
 
     Attributes:
-        name: Its file name, which says for which platforms it is.
+        name: The wheel's file name, which includes its platform tags.
     """
 
     name: str
@@ -354,20 +363,21 @@ class Wheel(Message, frozen=True, array_like=True):
 
 
 class Environment(Message, frozen=True, array_like=True):
-    """The Python and the packages in which a job's workers run; see `client/packages/`.
+    """The Python version and packages that a job's workers need; see `client/packages/`.
 
-    `python`, `lock` and `unasked` identify the environment; the other fields say how to get it.
+    `python`, `lock` and `unasked` identify the environment. The other fields say how to build it.
 
     Attributes:
-        python: `major.minor`.
-        lock: A requirements file to install with `--no-deps --require-hashes`: sorted lines
-            `name==version[ ; marker] --hash=sha256:HEX[ --hash=...]`, with normalised names, and
-            without URLs, paths, options or comments. It never has peerdisco. What workers
-            need and it lacks, a node of that Python takes from its own installation.
-        wheels: Files of the lock that no index of a node is expected to have.
-        is_complete: Whether `wheels` has all files, so that a node must ask no index.
-        instead_of: The nodes' Python versions, if the job has this only because its own differs.
-        unasked: Packages of the lock that only workers need, so that a node may take its own.
+        python: The Python version, as `major.minor`.
+        lock: A requirements file to install with `--no-deps --require-hashes`. Its sorted lines are
+            `name==version[ ; marker] --hash=sha256:HEX[ --hash=...]`, with normalized names. It has
+            no URLs, paths, options or comments, and never lists peerdisco. If it lacks a library
+            that workers need, a node with the same Python version copies its own.
+        wheels: The files of those packages that a node's index is not expected to have.
+        is_complete: True if `wheels` covers all packages, so that a node must not use an index.
+        instead_of: The nodes' Python versions, if the job needs an environment only because the
+            client's Python version differs from them.
+        unasked: The packages in the lock that only workers need. A node may use its own copies.
     """
 
     python: str
@@ -379,13 +389,15 @@ class Environment(Message, frozen=True, array_like=True):
 
 
 class Cut(Message, frozen=True, array_like=True):
-    """How the client has cut the files of an input into tasks; None where it had none to cut.
+    """Records how the client divided the files of one input into tasks.
+
+    A size is None if the input has no files of that kind, and 0 if the files were left whole.
 
     Attributes:
         name: The input's name in `Job.run(inputs=...)`.
-        chunk_bytes: The size of the chunks of its local files; 0 if they are whole.
-        is_growing: Whether the first chunks of each file are smaller.
-        split_bytes: The size of the splits of Parquet files; 0 if they are whole.
+        chunk_bytes: The size of the chunks of local files.
+        is_growing: True if the first chunks of each file are smaller.
+        split_bytes: The size of the splits of Parquet files.
     """
 
     name: str = ""
@@ -400,7 +412,7 @@ class FileGroups(Message, frozen=True, array_like=True):
     Attributes:
         length: The average number of files in a group.
         large: The URLs of the files that are not grouped.
-        files: How many small files the client has found.
+        files: The number of small files that the client found.
     """
 
     name: str
@@ -410,13 +422,14 @@ class FileGroups(Message, frozen=True, array_like=True):
 
 
 class TableSnapshot(Message, frozen=True, array_like=True):
-    """The version of a table from which a write has computed its rows.
+    """The state of a table at the time when a write read it to compute the new rows.
 
     Attributes:
-        listed: The paths of its parts.
-        partly_listed: Those that one of the query's reads has listed, and another one has not.
+        listed: The paths of the table's parts.
+        partly_listed: The parts that some of the query's reads listed, but others did not.
         rewritten: For an upsert or `replace_where`, the parts to remove.
-        within: For these, folder names that the path of every part with a matching row contains.
+        within: For an upsert or `replace_where`, the folder names that occur in the path of every
+            part with a matching row.
     """
 
     listed: tuple[str, ...]
@@ -426,21 +439,24 @@ class TableSnapshot(Message, frozen=True, array_like=True):
 
 
 class TableChange(Message, frozen=True, array_like=True):
-    """How a job changes the table in its `output`; see `spec/table_changes.py`.
+    """Describes how a job changes the table in its `output`; see `spec/table_changes.py`.
+
+    A part's file name includes a *kind*, which identifies its columns and partitioning, and a
+    *mark*, which identifies the job that wrote it.
 
     Attributes:
-        kind: The kind that the new parts have unless they change the table's schema; empty if the
-            client could not know.
-        fitting: The kinds in the target that have the same schema as `kind`.
-        earlier: The jobs that this one resumes, from the first on.
+        kind: The kind of the new parts, unless they change the table's schema. It is empty if the
+            client could not determine it.
+        fitting: The kinds in the table that have the same schema as `kind`.
+        earlier: The jobs that this job resumes, oldest first.
         wire: The lowest wire version whose nodes apply this change correctly.
         checked: If the schema may evolve, the marks of the parts that the client has checked.
-        depends_on_values: Whether a new schema is right only for the values in those parts.
-        snapshot: What the write has read of its target; None if it has not read it.
-        database_table: The table that the job itself changes, if that table is in a database.
-        is_repeatable: Whether the rows of an append in a scheduled run were computed from its own
-            target, so that a later run would not add them again.
-        keeps_all_rows: Whether a scheduled run replaces a table by all its rows and further rows,
+        depends_on_values: True if the new schema is valid only for the values in the checked parts.
+        snapshot: The state of the table that the write read, or None if it did not read the table.
+        database_table: The name of the table, if the job changes a table in a database.
+        is_repeatable: True if a scheduled run appends rows that it computed from the target itself,
+            so that a later run would not add them again.
+        keeps_all_rows: True if a scheduled run replaces a table with all its rows and further rows,
             which amounts to an append.
     """
 
@@ -458,7 +474,7 @@ class TableChange(Message, frozen=True, array_like=True):
 
 
 class RunInfo(Message, frozen=True, array_like=True):
-    """What distinguishes a *run*, which is a job whose only task runs a whole program.
+    """The details of a *run*, which is a job whose only task executes a whole program.
 
     Attributes:
         command: The program and its arguments, for display.
@@ -478,51 +494,51 @@ class RunInfo(Message, frozen=True, array_like=True):
 
 
 class JobSpec(Message, frozen=True, array_like=True):
-    """What the cluster must know of a job without unpickling anything.
+    """Everything that the cluster must know about a job without unpickling its code.
 
-    The wire fixes the order of the fields, which is that of their age. Here they are by subject.
+    The fields are declared in the order in which they were added, and are listed here by topic.
 
     Identity:
-        name: The submission's unique name, made by the client: repeating it is the same job.
-        owner: Who submitted it, `user@host`.
-        submitted_at: Wall time at the client, for display.
-        worker: The program in another language that runs the tasks, for display.
-        function: The name of a map's function, or of that of an open job's first call, for display.
-        run: Set if the job is a run.
-        parent_run: The name of the run whose program has submitted the job, if any.
-        parent_has_interval: Whether that run is scheduled, or was given the start of an interval.
-        rerun_of, rerun_by: The job of which this job is a copy, and the user who asked for that.
+        name: A unique name from the client. Submitting the same name again refers to the same job.
+        owner: The submitter, as `user@host`.
+        submitted_at: The client's wall-clock time, for display.
+        worker: The non-Python program that runs the tasks, if any, for display.
+        function: The name of a map's function, or of an open job's first function, for display.
+        run: Set if the job executes a whole program.
+        parent_run: The name of the run whose program submitted the job, if any.
+        parent_has_interval: True if that run is scheduled, or was given the start of an interval.
+        rerun_of, rerun_by: The job of which this job is a copy, and the user who requested it.
     Input, which is either `inputs` (see `listed_inputs`) or `blocks`:
-        inputs: For each input, the URLs of its replicas; `tag://` stands for all blobs of a tag.
-        origins, labels, input_names: The `origin`, `label` and `name` of each Input; may be empty.
-        splits: The files that become several inputs, also if a tag lists them, each with the name
-            of its input and its URL.
-        file_groups: The named inputs of which one task reads several files.
-        temporary_tag: A tag that the client pushed its own files to, deleted with the job.
-        protected_tags: Tags that were read with a token, and whose entries are among the inputs.
-        blocks: The items of a job over items.
-        is_open: Whether further items may be added.
+        inputs: The replica URLs of each input. A `tag://` URL stands for all blobs of the tag.
+        origins, labels, input_names: The `origin`, `label` and `name` of each `Input`, if given.
+        splits: (input name, URL, split) for each file that is divided into several inputs. This
+            includes files that a tag lists.
+        file_groups: The named inputs for which one task reads several files.
+        temporary_tag: The tag that holds the client's uploaded files. It is deleted with the job.
+        protected_tags: The tags that were read with a token, and whose entries are inputs.
+        blocks: The items, if the job maps a function over items.
+        is_open: True if further items may be added.
     Stages:
-        partitions: How many labels the first stage may write; 0 means unpartitioned.
-        by_ranges: Whether its partitions are ranges of keys; see `spec/sampling.py`.
-        auto_partitions: Whether the reduces are sized by the data; see `state/partitions.py`.
-        attempts_max: How often one task may fail before a job of wire version 1 fails.
-    What nodes must have:
-        python: The `major.minor` that pickled the functions; only such workers may run it.
-        wire: The lowest wire version whose nodes understand all that was asked for.
-        environment: Where its workers run; None for the node's own installation.
-        libraries: What its functions import, by module.
+        partitions: The number of labels that the first stage may write, or 0 if unpartitioned.
+        by_ranges: True if the partitions are key ranges; see `spec/sampling.py`.
+        auto_partitions: True if the data size determines the reduce tasks (`state/partitions.py`).
+        attempts_max: In wire version 1, the number of failures of one task that fail the job.
+    Requirements on nodes:
+        python: The `major.minor` version that pickled the functions. Workers must have the same.
+        wire: The lowest wire version that supports all features that the job uses.
+        environment: The environment for the workers, or None for each node's own installation.
+        libraries: The libraries that the job's functions import.
     Results:
-        save_results: Whether the results also get the tag `disco:results:<name>`.
-        temporary: Whether the results stay on the nodes that made them, until the job is purged.
-        output: The tag or the folder that its tasks write, without credentials; may be empty.
+        save_results: True if the results are also tagged as `disco:results:<name>`.
+        temporary: True if the results stay on the nodes that made them, until the job is purged.
+        output: The tag or folder that the job writes to, if any, without credentials.
         output_format: The format of the files in `output`.
-        output_change: None if `output` is replaced by parts without partitions.
+        output_change: How `output` changes, or None if it is replaced with unpartitioned parts.
     After a failure:
-        keep_s: How long clients can read the outputs of finished stages.
-        resumable_s: How long its finished tasks stay, also if it is killed.
-        traits: (stage, name, value) of each property that a job must share to resume this one.
-        cuts: How the client cut the input files; a job that resumes this one must cut them alike.
+        keep_s: How long clients can still read the outputs of finished stages.
+        resumable_s: How long finished tasks are kept for a resume, even if the job was killed.
+        traits: (stage, name, value) for each property that must match to resume this job.
+        cuts: How the client divided the input files. A job that resumes this one must do the same.
     """
 
     name: str
@@ -568,11 +584,11 @@ class JobSpec(Message, frozen=True, array_like=True):
 
     @property
     def calls(self) -> dict[int, CallLimits]:
-        """The limits of calls by their steps, each of which may be in several stages."""
+        """The call limits by step number. One step may appear in several stages."""
         return {one.step: one for stage in self.stages for one in stage.calls}
 
     def listed_inputs(self) -> Iterator[Input]:
-        """The inputs as they were submitted: tags are not expanded, and files are not split."""
+        """Return the inputs as they were submitted, without expanding tags or splitting files."""
         origins, names = chain(self.origins, repeat("")), chain(self.input_names, repeat(""))
         rows = zip(self.inputs, chain(self.labels, repeat(0)), origins, names, strict=False)
         return (Input(urls, label, origin=origin, name=name) for urls, label, origin, name in rows)
@@ -582,16 +598,16 @@ class Input(Message, frozen=True, array_like=True, gc=False):
     """One input of a task.
 
     Attributes:
-        urls: Replicas, any of which will do: `blob:`, `segment:`, `file:`, `http:`, `raw:`.
-        label: The label under which its producer wrote it; 0 for a job's own inputs.
-        size: Bytes, 0 when unknown.
-        producer: The task of the previous stage that made it, or -1.
-        records: Number of records, 0 when unknown.
-        origin: Its display name, for messages; empty when its URLs are enough.
-        digest: The digest of its producer's output index; empty when there is no index.
-        name: The name of the job's input that it is a part of.
-        split: The part to read; None for all.
-        items: The first item's number and the item count; replaces `urls` in a job over items.
+        urls: Equivalent replicas, with a scheme like `blob:`, `segment:`, `file:`, `http:`, `raw:`.
+        label: The label under which its producer wrote the input, or 0 for a job's own input.
+        size: The size in bytes, or 0 if it is unknown.
+        producer: The number of the previous stage's task that produced the input, or -1.
+        records: The number of records, or 0 if it is unknown.
+        origin: The name to show in messages, or "" if the URLs are enough.
+        digest: The digest of the producer's output index, or "" if there is no index.
+        name: The name of the job input to which this input belongs.
+        split: The part of the file to read, or None for the whole file.
+        items: In a job over items, the first item's index and the item count, in place of `urls`.
     """
 
     urls: tuple[str, ...]
@@ -607,7 +623,7 @@ class Input(Message, frozen=True, array_like=True, gc=False):
 
     @property
     def described(self) -> str:
-        """The input's display name, also if a task made it; empty when its URLs are enough."""
+        """A description of the input for messages, or "" if its URLs are enough."""
         if self.items:
             first, count = self.items
             return f"items {first} to {first + count - 1}" if count > 1 else f"item {first}"
@@ -621,46 +637,47 @@ class Input(Message, frozen=True, array_like=True, gc=False):
 
 
 WHOLE = (0, 1)
-"""The `share` of a task that has its labels to itself."""
+"""The `Assignment.share` of a task that does not share its labels with other tasks."""
 
 
 class Assignment(Message, frozen=True, array_like=True):
-    """One attempt of one task, handed to one node.
+    """The coordinator's instruction to a node to run one attempt of one task.
 
-    The wire fixes the order of the fields, which is that of their age. Here they are by subject.
+    The fields are declared in the order in which they were added, and are listed here by topic.
 
     Identity:
-        pack: Id of the job pack: that of a blob, unless `Jobs.logged_pack` finds it in the log.
-        stage, task: Their numbers within the pipeline and within the stage.
-        attempt: Number of the attempt within the job; unique, so repeats are harmless.
-        label: The label that a grouped task works on, else 0.
+        pack: The ID of the job pack. It is a blob ID, unless the pack is stored in the job's log.
+        stage, task: The stage's index in the pipeline, and the task's index in the stage.
+        attempt: A number that is unique within the job, so that a repeated message is harmless.
+        label: The label that a grouped task works on, or else 0.
     Input, which is one of `inputs`, `bundled` (after a large stage) and `batch` (of items):
-        missing: Tasks of the stage before that still run: their outputs follow as `MoreInputs`.
-        is_scan: Whether it reads one of the job's inputs although its stage is not the first.
-        share: Its number among the tasks that all read the same labels, and how many these are.
-        is_alone: Whether it is the only task of a stage that is grouped by label.
-        findings: Those of the repeated stages up to its own.
-        is_repeated: Whether its stage is in its second round.
-        contributed: What earlier stages, and the finished tasks of its own, have contributed.
-        put_version: Changes with the side results of earlier stages; None if that is unknown.
+        missing: The unfinished tasks of the previous stage. Their outputs follow in `MoreInputs`.
+        is_scan: True if the task reads a job input although its stage is not the first.
+        share: The task's index among the tasks that read the same labels, and their count.
+        is_alone: True if this is the only task of a stage that is grouped by label.
+        findings: The schema updates from this and earlier stages; see `spec/findings.py`.
+        is_repeated: True if the stage is running a second time because of such updates.
+        contributed: The contributions of earlier stages, and of this stage's finished tasks.
+        put_version: A number that changes with the side results of earlier stages, if known.
     Partitioning:
-        wire: The job's wire version, which also says how keys are partitioned.
-        sample_keys: Unless 0, the job is still sampling, and a map writes at most this many keys.
-        ranges: The URL of the blob with the ranges by which a map labels its keys, if there is one.
+        wire: The job's wire version, which also determines how keys are partitioned.
+        sample_keys: If not 0, the job is still sampling, and a map writes at most this many keys.
+        ranges: The URL of the blob with the key ranges by which a map partitions, if any.
     Output:
-        final: Whether outputs go to DDFS (last stage) or stay on the node as segments.
-        indexed: Whether segments get an index (`output_index.py`).
-        outputs_listed_max: More outputs are reported as one, with their `count`; 0 for no limit.
-        logged_bytes_max: Results whose total size is smaller are reported with their bytes.
-        writes_output: Whether its stage writes or commits the job's `output`.
-    Limits, each 0 for none:
-        timeout_s, memory_bytes: How long it may run, and what its process may take.
-        has_own_memory: Whether the job has set `memory_bytes`, so that its node never evicts it.
-        queued_s_max: The node gives the attempt back if it cannot begin within this time.
+        final: True if the outputs go to DDFS. Otherwise they stay on the node as segments.
+        indexed: True if the segments need an index (`output_index.py`).
+        outputs_listed_max: If not 0, more outputs than this are reported as one summary `Output`.
+        logged_bytes_max: Results with a smaller total size are included in the outcome.
+        writes_output: True if the stage writes or commits the job's `output`.
+    Limits, where 0 means no limit:
+        timeout_s, memory_bytes: The limits on the attempt's duration and on its process's memory.
+        has_own_memory: True if the job set `memory_bytes` itself. The node then never evicts it.
+        queued_s_max: The node returns the attempt if it cannot start within this time.
     Reuse:
         stored: An earlier task's outputs for the same inputs, which the node restores if it can.
-        cache: Where the node caches the attempt's outputs.
-        partitioned_into: Unless 0, what the resumed tasks of its stage gave `partitioned_output`.
+        cache: Where the node should cache the attempt's outputs.
+        partitioned_into: If not 0, the count that the stage's resumed tasks passed to
+            `partitioned_output`.
     """
 
     job: str
@@ -703,16 +720,16 @@ class Assignment(Message, frozen=True, array_like=True):
 
     @property
     def reads_job_inputs(self) -> bool:
-        """Whether the inputs are the job's own, and not outputs of the stage before."""
+        """True if the task reads the job's own inputs, and not outputs of the previous stage."""
         return self.is_scan or not self.stage
 
 
 class MoreInputs(Message, frozen=True, array_like=True):
-    """Inputs of an attempt that began before all of them were there.
+    """Delivers further inputs to an attempt that started before all of its inputs existed.
 
     Attributes:
-        missing: The tasks of the stage before whose outputs it still lacks.
-        must_yield: The attempt must end, since tasks that it waits for need its slot.
+        missing: The tasks of the previous stage whose outputs are still outstanding.
+        must_yield: True if the attempt must stop, because the tasks it waits for need its slot.
     """
 
     inputs: tuple[Input, ...]
@@ -724,11 +741,11 @@ class Output(Message, frozen=True, array_like=True, gc=False):
     """A file that a task wrote under one label.
 
     Attributes:
-        label: Partition number.
-        url: `segment://node/path` of an intermediate, `blob:b3-...` of a result.
-        by_url: Whether a worker in another language named it by a URL, not as a local file.
-        count: Unless 0, this entry sums up all of its task's outputs, which are that many. It has
-            the label and URL of the first; the others are in the task's index.
+        label: The partition number.
+        url: `segment://node/path` for an intermediate output, or `blob:b3-...` for a result.
+        by_url: True if a non-Python worker reported the output as a URL instead of a local file.
+        count: If not 0, this entry summarizes all `count` outputs of its task. It has the label and
+            URL of the first output, and the task's index lists the others.
     """
 
     label: int
@@ -740,7 +757,7 @@ class Output(Message, frozen=True, array_like=True, gc=False):
 
 
 class ErrorKind(enum.StrEnum):
-    """Whose fault a failed attempt was."""
+    """The cause of a failed attempt: the user's code, a lost worker, an input or the node."""
 
     USER = "user"
     WORKER_LOST = "worker_lost"
@@ -752,18 +769,18 @@ class TaskError(Message, frozen=True, array_like=True):
     """Why an attempt failed, as reported to the user.
 
     Attributes:
-        message: One line.
-        traceback: The user's traceback with the frames on the node; empty when there is none.
-        input: The URL that was being read, when known.
-        record: Number of the record in that input, from 0; -1 when unknown.
-        node: Name of the node.
-        stage: Name of the stage, once the error ended the job; empty when no task is to blame.
-        task: Number of the task, once the error ended the job; -1 when no task is to blame.
+        message: A one-line description.
+        traceback: The traceback of the user's code on the node, if there is one.
+        input: The URL that was being read, if it is known.
+        record: The index of the record in that input, starting at 0, or -1 if it is unknown.
+        node: The name of the node that ran the attempt.
+        stage, task: The stage's name and the task's number. They are set only once the error has
+            ended the job, and only if a task is to blame.
         origin: The display name of the input.
-        exception: The exception of the user's code as data, see `peerdisco/worker/failure.py`.
-        is_transient: Whether a retry may succeed, as after an outage of a server or of a node.
-        is_unloadable: Whether the node cannot load the job's functions, as for a missing library.
-        reserve_bytes: If the node has ended the task for lack of memory, what it should reserve.
+        exception: The serialized exception from the user's code; see `worker/failure.py`.
+        is_transient: True if a retry may succeed, for example after an outage of a server.
+        is_unloadable: True if the node cannot load the job's functions, say for a missing library.
+        reserve_bytes: If the node killed the task for lack of memory, the amount to reserve for it.
     """
 
     kind: ErrorKind
@@ -784,14 +801,14 @@ class TaskError(Message, frozen=True, array_like=True):
 
 
 class SideResults(Message, frozen=True, array_like=True):
-    """What a task keeps beside its records: bytes under keys, in one record stream.
+    """Refers to the key-value data that a task stored in addition to its outputs.
 
     Attributes:
-        url: The URL of the stream's blob.
-        keys: In the order of the stream.
-        stage, task: Set only in a job's status.
-        bad_records: The start and end, in the blob, of the task's encoded `SetAside` records.
-        contributed: The name and size of each contribution in the stream; `keys` omits these.
+        url: The URL of the blob that contains the values, as one record stream.
+        keys: The keys, in the order of the stream.
+        stage, task: The task that stored the data. These are set only in a job's status.
+        bad_records: The start and end offsets of the task's encoded `SetAside` records in the blob.
+        contributed: The name and size of each contribution in the stream. `keys` omits these.
     """
 
     url: str
@@ -804,22 +821,22 @@ class SideResults(Message, frozen=True, array_like=True):
 
 
 class Finished(Message, frozen=True, array_like=True, tag="finished"):
-    """The attempt succeeded.
+    """The outcome of an attempt that succeeded.
 
     Attributes:
-        outputs: In label order.
+        outputs: The task's outputs, sorted by label.
         log: The last lines that the user's code printed.
-        warnings: Warnings about the input or the node; equal ones are reported once.
-        bytes_in: Size of what it read, as stored.
-        logged_results: The bytes of the outputs, if the coordinator is to make the blobs.
-        digest: The digest of the outputs' index, if the Assignment asks for one.
-        column_orders: The orders of the columns of the results' tables; see `column_orders.py`.
-        heavy_keys: The most frequent keys of a map, as texts, with their estimated records.
+        warnings: Warnings about the input or the node. Equal warnings are reported once.
+        bytes_in: The stored size of the inputs that were read.
+        logged_results: The contents of small outputs, from which the coordinator creates the blobs.
+        digest: The digest of the outputs' index, if the `Assignment` requested an index.
+        column_orders: The column orders of the result tables; see `column_orders.py`.
+        heavy_keys: A map's most frequent keys as strings, each with its estimated record count.
         work_s: How long the items of a batch took, without loading. For a batch, `records_in`
-            counts the items that are done, and `records_out` those that returned a value.
-        stamp: Facts that the outputs depend on and that only the node knows; see `StoredTask`.
-        made_by: If the outputs were restored, the job that has made them.
-        failed_items: A byte for each item, 1 if it has failed, compressed by zlib; empty if none.
+            counts the completed items, and `records_out` counts those that returned a value.
+        stamp: A fingerprint of what the outputs depend on and only the node knows (`StoredTask`).
+        made_by: If the outputs were restored instead of computed, the job that computed them.
+        failed_items: One byte per item, 1 if it failed, compressed with zlib. Empty if none failed.
     """
 
     outputs: tuple[Output, ...]
@@ -849,12 +866,12 @@ class StoredTask(Message, frozen=True, array_like=True):
 
     Attributes:
         key: A hash of the task's inputs (`coordination/state/task_keys.py`).
-        outcome: The task's outcome without its log. It is valid only while its `stamp` matches,
-            which has the versions of inputs that may change under their URLs.
-        at: Wall time at which it was made or last used.
-        blob: The URL of the blob with the intermediate outputs. Empty if the outputs are results,
-            or are still on the node where a failed job made them.
-        node: Where its task ran.
+        outcome: The task's outcome without its log. It is valid only while its `stamp` matches.
+            The stamp records the versions of inputs that can change while keeping their URLs.
+        at: The wall-clock time at which the outputs were created or last used.
+        blob: The URL of the blob with the intermediate outputs. It is empty if the outputs are
+            results, or are still on the node where a failed job created them.
+        node: The node on which the task ran.
     """
 
     key: bytes
@@ -868,7 +885,7 @@ class CachePlace(Message, frozen=True, array_like=True):
     """The tag in which a task's outputs are cached, and their key there.
 
     Attributes:
-        libraries: The job's libraries; an entry counts only where they have the same versions.
+        libraries: The job's libraries. A cache entry is valid only on nodes with the same versions.
     """
 
     tag: str
@@ -877,7 +894,7 @@ class CachePlace(Message, frozen=True, array_like=True):
 
 
 class Failed(Message, frozen=True, array_like=True, tag="failed"):
-    """The attempt failed, as opposed to losing its inputs.
+    """The outcome of an attempt that failed for any reason other than lost inputs.
 
     Attributes:
         log: The last lines that the user's code printed.
@@ -890,12 +907,12 @@ class Failed(Message, frozen=True, array_like=True, tag="failed"):
 
 
 class InputsLost(Message, frozen=True, array_like=True, tag="inputs_lost"):
-    """Inputs that no replica could serve; their producers must run again.
+    """The outcome of an attempt that could not read some inputs, whose producers must run again.
 
     Attributes:
-        producers: Task numbers of the previous stage.
-        unreached: The producers whose node did not respond; other nodes may still reach it.
-        bundles: Bundles whose node did not respond. The coordinator knows their tasks.
+        producers: The numbers of the previous stage's tasks whose outputs could not be read.
+        unreached: The producers whose node did not respond. Other nodes may still reach that node.
+        bundles: The bundles whose node did not respond. The coordinator knows their tasks.
     """
 
     producers: tuple[int, ...]
