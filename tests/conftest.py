@@ -53,7 +53,7 @@ if _worker := os.environ.get("PYTEST_XDIST_WORKER"):
     free_ports.PORTS = free_ports.PORTS[
         int(_worker.removeprefix("gw")) :: int(os.environ["PYTEST_XDIST_WORKER_COUNT"])
     ]
-free_ports._given = deque()  # never twice: clients remember which cluster was at an address
+free_ports._recent_ports = deque()  # never twice: clients remember which cluster was at an address
 
 REQUIRED = os.environ.get("PEERDISCO_EXTRAS") == "required"
 

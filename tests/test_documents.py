@@ -12,7 +12,7 @@ from docs.reference import generate
 from peerdisco.cli.map import SET_FOR_TASKS
 from peerdisco.client import resolve
 from peerdisco.disco.settings import DEFAULTS
-from peerdisco.host.processes.task_processes import MATHS_THREADS
+from peerdisco.host.processes.variables import MATHS_THREADS
 from peerdisco.node.startup.capacity import EMBEDDED_OPTIONS
 from peerdisco.node.startup.settings import known_settings
 from peerdisco.spec.resources import THREAD_VARIABLES

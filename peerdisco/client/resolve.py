@@ -167,7 +167,7 @@ def _own_node() -> Target | None:
 
 def _saved(port: int) -> list[Target]:
     found = []
-    for text in own_client.saved(port):
+    for text in own_client.read_saved(port):
         with suppress(BadPeer):
             found.append(parse_target(text))
     return [one for one in found if one.fingerprint]

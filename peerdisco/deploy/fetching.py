@@ -17,7 +17,7 @@ from pathlib import Path
 from peerdisco.client.packages.platforms import parse_platform
 from peerdisco.errors import PeerdiscoError
 from peerdisco.host import uv
-from peerdisco.host.environments.programs import shown
+from peerdisco.host.environments.programs import redact
 
 TIMEOUT_S = 1800.0
 LINES_MAX = 8
@@ -89,4 +89,4 @@ def _run(name: str, words: Sequence[str], variables: Mapping[str, str]) -> None:
         raise PeerdiscoError(f"{name} has not ended within {TIMEOUT_S:.0f} s") from None
     if done.returncode:
         lines = done.stderr.strip().splitlines()[-LINES_MAX:]
-        raise PeerdiscoError("\n  ".join([f"{name} has failed:", *map(shown, lines)]))
+        raise PeerdiscoError("\n  ".join([f"{name} has failed:", *map(redact, lines)]))

@@ -8,32 +8,37 @@ import re
 from pathlib import Path
 
 _TOKENS = re.compile(rb"pdc?1\.[^\0]+|(?<=://)[^/@\0]+(?=@)")
-"""Join tokens, client strings, and credentials in URLs."""
+"""Matches join tokens, client strings, and credentials in URLs."""
 
-_ARG_START, _ARG_END = 45, 46
-"""Fields of /proc/PID/stat with the address of the arguments, counted after the program's name."""
+# These fields of /proc/PID/stat, counted after the program's name, hold the memory addresses at
+# which the arguments start and end.
+_ARG_START = 45
+_ARG_END = 46
 
 
 def hide_secrets(*secrets: str) -> None:
-    """Replace all tokens, and these arguments, by asterisks in what `ps` shows.
+    """Replace all tokens and the given `secrets` with asterisks in the command line shown by `ps`.
 
-    Linux shows the memory that holds the arguments, of which `sys.argv` is a copy. On other systems
-    they stay visible.
+    This overwrites the memory from which Linux reads the command line. `sys.argv` is a copy and
+    does not change. On other systems the secrets stay visible.
     """
-    given = [re.compile(re.escape(os.fsencode(one)) + rb"(?=\0)") for one in secrets if one]
+    patterns = [
+        re.compile(re.escape(os.fsencode(secret)) + rb"(?=\0)") for secret in secrets if secret
+    ]
     with contextlib.suppress(OSError):
-        numbers = Path("/proc/self/stat").read_text("latin-1").rpartition(")")[2].split()
-        start, end = int(numbers[_ARG_START]), int(numbers[_ARG_END])
+        fields = Path("/proc/self/stat").read_text("latin-1").rpartition(")")[2].split()
+        start = int(fields[_ARG_START])
+        end = int(fields[_ARG_END])
         with open("/proc/self/mem", "r+b", buffering=0) as memory:
             memory.seek(start)
             arguments = memory.read(end - start)
-            hidden = arguments
-            for secret in (_TOKENS, *given):
-                hidden = secret.sub(_stars, hidden)
-            if hidden != arguments:
+            masked = arguments
+            for pattern in (_TOKENS, *patterns):
+                masked = pattern.sub(_mask, masked)
+            if masked != arguments:
                 memory.seek(start)
-                memory.write(hidden)
+                memory.write(masked)
 
 
-def _stars(secret: re.Match[bytes]) -> bytes:
+def _mask(secret: re.Match[bytes]) -> bytes:
     return b"*" * len(secret[0])

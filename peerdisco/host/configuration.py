@@ -1,8 +1,8 @@
-"""Settings from files: the machine's, then the user's, which take precedence.
+"""Reads the configuration files: the system's file, and the user's file, which overrides it.
 
-A file is TOML. Its keys are the options that start a node, without their dashes, and `peer`, the
-cluster that commands and programs use. The environment and options on the command line override
-all files; `peerdisco config` shows each value and where it comes from.
+The files are TOML. Their keys are the node's command-line options without the leading dashes, and
+`peer`, which names the cluster that commands and programs connect to. Environment variables and
+the command line override both files. `peerdisco config` shows each value and its origin.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from peerdisco.errors import ConfigurationError
 
 SYSTEM_FILE = "/etc/peerdisco/config.toml"
 VARIABLE = "PEERDISCO_CONFIG"
-"""The environment variable that names a file to read instead of the usual ones; empty for none."""
+"""The environment variable that names the only file to read. If it is empty, no file is read."""
 PEER = "peer"
 SET = "set"
 LABELS = "labels"
@@ -24,36 +24,39 @@ LABELS = "labels"
 
 @dataclass(frozen=True, slots=True)
 class FileSetting:
-    """A value and the file that it is from."""
+    """A configured value, with the path of the file that sets it."""
 
     value: str | int | float | bool
     file: str
 
 
 def read_configuration() -> Mapping[str, FileSetting]:
-    """Read all files; entries of the table `set` get names like `set.storage.low_bytes`.
+    """Return the merged settings of all configuration files, by name.
 
-    Files that this user may not read are skipped. Raises ConfigurationError.
+    Entries of the table `set` have names like `set.storage.low_bytes`. A file that is missing or
+    unreadable is skipped, unless `PEERDISCO_CONFIG` names it, in which case OSError is raised.
+    Raises ConfigurationError if a file is invalid.
     """
-    found: dict[str, FileSetting] = {}
-    for file in _files():
-        for name, value in _entries("", _read(file), file):
-            if name in found and found[name].file == file:  # TOML sees two spellings as two keys
+    settings: dict[str, FileSetting] = {}
+    for file in _list_files():
+        for name, value in _flatten("", _read(file), file):
+            # TOML accepts both `http-port` and `http_port` in one file, but they are one option.
+            if name in settings and settings[name].file == file:
                 raise ConfigurationError(f"{file}: {name} is set twice; remove one")
-            found[name] = FileSetting(value, file)
-    return found
+            settings[name] = FileSetting(value, file)
+    return settings
 
 
 def user_file() -> str:
-    """The path of this user's file."""
+    """Return the path of the current user's configuration file, which may not exist."""
     folder = os.environ.get("XDG_CONFIG_HOME") or os.path.expanduser("~/.config")
     return f"{folder}/peerdisco/config.toml"
 
 
-def _files() -> tuple[str, ...]:
-    named = os.environ.get(VARIABLE)
-    if named is not None:
-        return (named,) if named else ()
+def _list_files() -> tuple[str, ...]:
+    explicit_file = os.environ.get(VARIABLE)
+    if explicit_file is not None:
+        return (explicit_file,) if explicit_file else ()
     return tuple(dict.fromkeys((SYSTEM_FILE, user_file())))
 
 
@@ -65,18 +68,19 @@ def _read(file: str) -> Mapping[str, object]:
         if VARIABLE in os.environ:
             raise
         return {}
-    except (ValueError, RecursionError) as error:  # neither UTF-8 nor TOML
+    except (ValueError, RecursionError) as error:  # ValueError includes invalid UTF-8
         raise ConfigurationError(f"{file} is not valid TOML: {error}") from error
 
 
-def _entries(
+def _flatten(
     prefix: str, table: Mapping[str, object], file: str
 ) -> Iterator[tuple[str, str | int | float | bool]]:
+    """Validate a TOML table and yield its (name, value) pairs, joining nested names with dots."""
     for key, value in table.items():
-        # The names of settings have underscores, those of options dashes.
+        # Options are spelled with dashes, but the settings under `set` keep their underscores.
         name = prefix + key if prefix else key.lower().replace("_", "-")
         if isinstance(value, dict) and (prefix or name == SET):
-            yield from _entries(f"{name}.", value, file)
+            yield from _flatten(f"{name}.", value, file)
         elif name == SET:
             raise ConfigurationError(f"{file}: {SET} must be a table: [{SET}], then NAME = VALUE")
         elif isinstance(value, str) and "\0" in value:

@@ -1,4 +1,4 @@
-"""Where a node of this user keeps its data."""
+"""Chooses the directory in which a node keeps its data."""
 
 from __future__ import annotations
 
@@ -12,20 +12,23 @@ SYSTEM_DIRECTORY = Path("/var/lib/peerdisco")
 
 
 def data_directory(option: str | None) -> Path:
-    """The node's data directory: from the option, the environment, or the system's convention.
+    """Return the node's data directory.
 
-    Raises ConfigurationError for a user without a home directory, as many containers have.
+    In order of precedence, this is the `--data` option, `PEERDISCO_DATA`, systemd's state
+    directory, /var/lib/peerdisco for root on Linux, or a folder in the user's XDG state directory.
+    Raises ConfigurationError if that needs a home directory and the user has none, which is common
+    in containers.
     """
-    given = option or os.environ.get("PEERDISCO_DATA")
-    if not given and os.environ.get("STATE_DIRECTORY"):  # given by systemd
+    configured = option or os.environ.get("PEERDISCO_DATA")
+    if not configured and os.environ.get("STATE_DIRECTORY"):  # set by systemd
         return Path(os.environ["STATE_DIRECTORY"].split(":")[0])
-    if not given and sys.platform.startswith("linux") and os.geteuid() == 0:
+    if not configured and sys.platform.startswith("linux") and os.geteuid() == 0:
         return SYSTEM_DIRECTORY
-    state = os.environ.get("XDG_STATE_HOME") or "~/.local/state"
+    state_home = os.environ.get("XDG_STATE_HOME") or "~/.local/state"
     try:
-        return Path(given or f"{state}/peerdisco").expanduser().absolute()
+        return Path(configured or f"{state_home}/peerdisco").expanduser().absolute()
     except RuntimeError:
         raise ConfigurationError(
-            f"cannot resolve {given or 'the default data directory'}: this user has no home "
+            f"cannot resolve {configured or 'the default data directory'}: this user has no home "
             "directory. Set the data directory with --data or PEERDISCO_DATA."
         ) from None

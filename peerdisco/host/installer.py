@@ -1,4 +1,7 @@
-"""The command that installs a library on this node, for the advice in `spec/library_notes.py`."""
+"""Works out how to install a library on this node, so that error messages can suggest a command.
+
+`spec/library_notes.py` writes those messages.
+"""
 
 from __future__ import annotations
 
@@ -18,24 +21,24 @@ CONTAINER_FILES = ("/.dockerenv", "/run/.containerenv")
 
 
 def own_installer() -> str:
-    """The command that installs libraries on this node, without the package names."""
-    if host := _deployed_as():
+    """Return the command that installs libraries on this node, without the package names."""
+    if host := _deployed_host_name():
         return f"{DEPLOY} {shlex.quote(host)}"
     python = shlex.quote(sys.executable)
-    # Outside of a virtual environment, pip falls back on the user's own folder.
-    is_closed = sys.prefix != sys.base_prefix and not os.access(sys.prefix, os.W_OK)
-    before = "in its image, as root: " if is_closed and _is_in_container() else ""
-    sudo = "sudo " if is_closed and not before else ""
+    # Outside a virtual environment root is not needed, because pip falls back to the user's site.
+    needs_root = sys.prefix != sys.base_prefix and not os.access(sys.prefix, os.W_OK)
+    hint = "in its image, as root: " if needs_root and _is_in_container() else ""
+    sudo = "sudo " if needs_root and not hint else ""
     if find_spec("pip"):
-        return f"{before}{sudo}{python} -m pip install"
-    beside = os.pathsep.join([os.path.dirname(sys.executable), os.environ.get("PATH", "")])
-    if uv := shutil.which("uv", path=beside):  # as after `uv tool install`
-        return f"{before}{sudo}{shlex.quote(uv)} pip install --python {python}"
-    return f"{before}{sudo}{python} -m ensurepip && {sudo}{python} -m pip install"
+        return f"{hint}{sudo}{python} -m pip install"
+    search_path = os.pathsep.join([os.path.dirname(sys.executable), os.environ.get("PATH", "")])
+    if uv := shutil.which("uv", path=search_path):  # `uv tool install` does not install pip
+        return f"{hint}{sudo}{shlex.quote(uv)} pip install --python {python}"
+    return f"{hint}{sudo}{python} -m ensurepip && {sudo}{python} -m pip install"
 
 
-def _deployed_as() -> str:
-    """The operator's name for this host, if this is a build of `deploy/agent.py`."""
+def _deployed_host_name() -> str:
+    """Return this host's name in `peerdisco deploy`, or "" if the node was not deployed by it."""
     builds = Path(sys.prefix).resolve().parent
     with suppress(OSError, ValueError):
         if builds.name == "builds":

@@ -1,7 +1,8 @@
-"""Tokens for programs of a node's own user, where the kernel does not report a connection's user.
+"""Token files by which a program proves that it runs as the same user as the node.
 
-Each is in a file that only this user can read, named after the node's address, while the node runs.
-It is new at each start, so that another program at the same address cannot use an old one.
+They are needed on systems whose kernel does not report who owns a connection. While a node runs,
+its token is in a file that only its user can read, named after the node's address. Each start
+creates a new token, so that an old token is useless to a program that later listens there.
 """
 
 from __future__ import annotations
@@ -16,14 +17,17 @@ from peerdisco_common.addresses import Address
 
 
 @contextlib.contextmanager
-def published_token(listener: Address, token: str) -> Iterator[None]:
-    """Publish the token to programs of this user within the block. Raises OSError, RuntimeError."""
-    found = socket.getaddrinfo(*listener, type=socket.SOCK_STREAM)
-    paths = [_path((str(address[0]), listener[1])) for *_, address in found]
+def publish_token(listener: Address, token: str) -> Iterator[None]:
+    """Keep a token file for each IP address of `listener` while the block runs.
+
+    Raises OSError if a file cannot be written, and RuntimeError if there is no home directory.
+    """
+    addresses = socket.getaddrinfo(*listener, type=socket.SOCK_STREAM)
+    paths = [_token_path((str(address[0]), listener[1])) for *_, address in addresses]
     try:
         for path in paths:
             path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-            path.unlink(missing_ok=True)  # an existing file may have another mode
+            path.unlink(missing_ok=True)  # an existing file would keep its permissions
             with open(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "w") as file:
                 file.write(token)
         yield
@@ -32,15 +36,15 @@ def published_token(listener: Address, token: str) -> Iterator[None]:
             path.unlink(missing_ok=True)
 
 
-def token_for(listener: Address) -> str:
-    """The token of the node at a numeric address; empty when this user has none."""
+def read_local_token(listener: Address) -> str:
+    """Return this user's token for the node at an IP address and port, or "" if there is none."""
     try:
-        return _path(listener).read_text()
+        return _token_path(listener).read_text()
     except (OSError, RuntimeError, ValueError):
         return ""
 
 
-def _path(listener: Address) -> Path:
-    """The token's file is in the home directory, which a user's services and shells share."""
+def _token_path(listener: Address) -> Path:
+    # The home directory is the same for a user's services and shells.
     host, port = listener
     return Path.home() / ".config" / "peerdisco" / f"{host}-{port}.token"

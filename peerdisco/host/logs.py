@@ -1,4 +1,4 @@
-"""The daemon's log: text or JSON on standard error, and its latest lines in memory."""
+"""Writes the daemon's log to standard error as text or JSON, and keeps recent lines in memory."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from peerdisco_common.terminal import escape_line, escape_text
 RATE_LIMIT_S = 60.0
 RECENT_LINES_MAX = 1000
 RECENT_CHARACTERS_MAX = 2000
-"""How much of a message, and of the end of its traceback, is kept in memory."""
+"""The number of characters kept in memory of a message's start, and of a traceback's end."""
 NAMES_MAX = 4096
 
 _NODE_ID = re.compile(r"(?<!\bid=)(?<![\w/.-])[a-z2-7]{32}(?![\w/])")
@@ -37,7 +37,7 @@ _SECRET = re.compile(
 
 
 def set_up_logging(level: str, log_format: str = "text", node: str = "-") -> HostLog:
-    """Log to standard error, as the node of that name."""
+    """Send all logging to standard error, labelling each line with the node name `node`."""
     log = HostLog(node, as_json=log_format == "json", timestamps=not _is_journal(sys.stderr))
     handler = logging.StreamHandler(sys.stderr)
     handler.setFormatter(log)
@@ -51,10 +51,12 @@ def set_up_logging(level: str, log_format: str = "text", node: str = "-") -> Hos
 
 
 class HostLog(logging.Formatter):
-    """Formats each event as one line, and keeps the latest. It is the `Log` of a real machine.
+    """The `Log` of a real node: a formatter that also keeps the most recent lines.
+
+    It masks secrets, and replaces node IDs with names.
 
     Args:
-        timestamps: Whether text has the time; journald adds it itself.
+        timestamps: False to omit the time from text lines, because journald adds its own.
     """
 
     def __init__(self, node: str, *, as_json: bool = False, timestamps: bool = True) -> None:
@@ -72,47 +74,55 @@ class HostLog(logging.Formatter):
         self._names[node] = name
 
     def format(self, record: logging.LogRecord) -> str:
-        message = _NODE_ID.sub(self._name_of, _without_secrets(record.getMessage()))
-        trace = _without_secrets(self.formatException(record.exc_info)) if record.exc_info else ""
-        line = LogLine(record.created, record.levelname.lower(), record.name, message, trace)
+        message = _NODE_ID.sub(self._look_up_name, _mask_secrets(record.getMessage()))
+        trace = _mask_secrets(self.formatException(record.exc_info)) if record.exc_info else ""
+        line = LogLine(
+            at=record.created,
+            level=record.levelname.lower(),
+            logger=record.name,
+            message=message,
+            traceback=trace,
+        )
         limit = RECENT_CHARACTERS_MAX
         self._recent.append(replace(line, message=message[:limit], traceback=trace[-limit:]))
-        return self._json(line) if self._as_json else self._text(line)
+        return self._format_json(line) if self._as_json else self._format_text(line)
 
-    def _name_of(self, node: re.Match[str]) -> str:
-        return self._names.get(node[0]) or node[0]
+    def _look_up_name(self, node_id: re.Match[str]) -> str:
+        return self._names.get(node_id[0]) or node_id[0]
 
-    def _text(self, line: LogLine) -> str:
-        """A line as text, escaped so that untrusted names cannot forge another line."""
-        when = f"{_time(line)} " if self._timestamps else ""
-        first = f"{when}{line.level.upper():7} {self._node} {line.logger} {line.message}"
-        return "\n".join(filter(None, (escape_line(first), escape_text(line.traceback))))
+    def _format_text(self, line: LogLine) -> str:
+        timestamp = f"{_format_time(line)} " if self._timestamps else ""
+        text = f"{timestamp}{line.level.upper():7} {self._node} {line.logger} {line.message}"
+        # Without escaping, a newline in an untrusted name could forge another log line.
+        return "\n".join(filter(None, (escape_line(text), escape_text(line.traceback))))
 
-    def _json(self, line: LogLine) -> str:
+    def _format_json(self, line: LogLine) -> str:
         event = _EVENT.match(line.message)
         fields = {
-            "time": _time(line),
+            "time": _format_time(line),
             "level": line.level,
             "node": self._node,
             "logger": line.logger,
             "event": event[1] if event else "",
             "message": line.message,
         }
-        return json.dumps(fields | ({"traceback": line.traceback} if line.traceback else {}))
+        if line.traceback:
+            fields["traceback"] = line.traceback
+        return json.dumps(fields)
 
 
-def _time(line: LogLine) -> str:
-    """RFC 3339, in the machine's zone."""
+def _format_time(line: LogLine) -> str:
+    """Return the line's time in RFC 3339 format, in the local time zone."""
     return datetime.fromtimestamp(line.at, UTC).astimezone().isoformat(timespec="milliseconds")
 
 
-def _without_secrets(text: str) -> str:
-    """Mask tokens in a text: our own events have none, but a library's error may quote one."""
-    return _SECRET.sub(lambda found: f"{found['kept'] or ''}***", text)
+def _mask_secrets(text: str) -> str:
+    """Replace tokens and passwords with asterisks, since a library's error may quote them."""
+    return _SECRET.sub(lambda match: f"{match['kept'] or ''}***", text)
 
 
 class RateLimit(logging.Filter):
-    """Passes one event with this prefix per `RATE_LIMIT_S`: asyncio logs every retry."""
+    """Limits the log messages that start with `prefix` to one per `RATE_LIMIT_S`."""
 
     def __init__(self, prefix: str) -> None:
         super().__init__()
@@ -129,22 +139,20 @@ class RateLimit(logging.Filter):
 
 
 def _is_journal(stream: TextIO) -> bool:
-    """Whether journald reads the stream.
-
-    Child processes of a service inherit the variable too, so it has to match the stream.
-    """
+    """Return True if the stream is connected to systemd's journal."""
     try:
-        about = os.fstat(stream.fileno())
-    except OSError:  # not a file
+        status = os.fstat(stream.fileno())
+    except OSError:  # the stream has no descriptor
         return False
-    return os.environ.get("JOURNAL_STREAM") == f"{about.st_dev}:{about.st_ino}"
+    # A service's child processes inherit the variable even if their output is redirected.
+    return os.environ.get("JOURNAL_STREAM") == f"{status.st_dev}:{status.st_ino}"
 
 
 def _is_not_a_second_close(record: logging.LogRecord) -> bool:
-    """Filter out the harmless error from closing a connection twice.
+    """Return False for the harmless error that asyncio logs when it closes a connection twice.
 
     CPython closes a transport twice if a protocol closes it when writing resumes
-    (python/cpython#156512, fixed in versions from autumn 2026 on).
+    (python/cpython#156512, fixed in releases since autumn 2026).
     """
     error = record.exc_info[1] if record.exc_info else None
     if not isinstance(error, AttributeError) or error.obj is not None:
@@ -154,10 +162,11 @@ def _is_not_a_second_close(record: logging.LogRecord) -> bool:
 
 
 def _is_worth_logging(record: logging.LogRecord) -> bool:
-    """Leave out malformed HTTP, which is refused and with which any client could fill the log.
+    """Return False for the two kinds of aiohttp errors that should not be logged.
 
-    Also leave out an error of aiohttp 3 itself: while it stops, it completes a future that it has
-    cancelled before. Exceptions of handlers are logged elsewhere.
+    One is a malformed HTTP request, with which any client could flood the log. The other is a bug
+    in aiohttp 3, which completes an already cancelled future during shutdown. Exceptions from our
+    handlers are logged elsewhere.
     """
     error = record.exc_info[1] if record.exc_info else None
     if isinstance(error, asyncio.InvalidStateError):

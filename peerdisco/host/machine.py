@@ -1,4 +1,4 @@
-"""The real `Machine`: this host's disk, processes, clock and randomness."""
+"""Assembles the real `Machine` from this host's disk, processes, clock and randomness."""
 
 from __future__ import annotations
 
@@ -55,14 +55,21 @@ def host_machine(
 ) -> Iterator[Machine]:
     """Open the `Machine` of a node whose data directory is `root`, for the duration of the block.
 
-    Without `durable`, the data is temporary, and no reserve is kept for a full disk. `worker_user`
-    runs workers in other languages, if not the node's own user.
+    Args:
+        root: The data directory, which is created if necessary.
+        setting: Looks up the overrides of the node's settings.
+        durable: False if the data is temporary, so that no disk space is reserved for metadata.
+        worker_user: The user that runs non-Python workers, or None for the node's own user.
+        has_environments: False to refuse jobs that bring their own Python environment.
     """
-    _close_to_others(root)
-    metadata = _make_durably(root / "metadata")
-    wanted_bytes = reserve_of(shutil.disk_usage(metadata).total) if durable else 0
-    reserve = Reserve(metadata / "reserve", wanted_bytes)
-    disk, owners = HostDisk(root, reserve), SocketOwners()
+    _make_subdirectories_private(root)
+    metadata = root / "metadata"
+    make_private(metadata)
+    sync_directory(root)  # SQLite syncs the directory's contents, but not the directory's name
+    reserve_bytes = reserve_of(shutil.disk_usage(metadata).total) if durable else 0
+    reserve = Reserve(metadata / "reserve", reserve_bytes)
+    disk = HostDisk(root, reserve)
+    owners = SocketOwners()
     limits = with_overrides(setting, "environments", EnvironmentsConfig())
     environments = HostEnvironments(root, limits, worker_user)
     mover_pids: set[int] = set()
@@ -95,19 +102,12 @@ def host_machine(
         disk.close()
 
 
-def _close_to_others(root: Path) -> None:
-    """Remove other users' access to existing folders, which an earlier release allowed.
+def _make_subdirectories_private(root: Path) -> None:
+    """Remove other users' access to the subdirectories, which an earlier release left open.
 
     The data directory itself keeps its mode, which systemd or an administrator may have set.
     """
-    for directory in root.glob("*"):  # none if it does not exist yet
+    for directory in root.glob("*"):  # yields nothing if `root` does not exist yet
         if directory.is_dir() and directory.stat().st_mode & 0o077:
-            with contextlib.suppress(OSError):  # some file systems have no modes
+            with contextlib.suppress(OSError):  # some file systems have no permissions
                 directory.chmod(MODE)
-
-
-def _make_durably(directory: Path) -> Path:
-    """Create a directory that survives a power cut; SQLite syncs its contents."""
-    make_private(directory)
-    sync_directory(directory.parent)
-    return directory

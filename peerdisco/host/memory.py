@@ -1,9 +1,9 @@
-"""Memory settings of the daemon: it keeps freed buffers for the next stream.
+"""Tunes the daemon's memory allocator and garbage collector. Workers are not affected.
 
-By default, the C library returns freed memory to the kernel at once. A stream in parts of 256 KiB
-then costs a page fault for every page of every part: 130,000 for each GiB served under TLS, a
-quarter of its CPU. These settings, and those of the garbage collector, do not affect worker
-processes.
+By default, the C library returns freed memory to the kernel at once. A stream that is sent in
+parts of 256 KiB then causes a page fault for every page of every part. That is 130,000 faults per
+GiB served over TLS, and a quarter of the CPU time. The daemon therefore keeps freed memory for the
+next part, and returns it to the kernel only periodically.
 """
 
 from __future__ import annotations
@@ -14,67 +14,76 @@ import gc
 import sys
 
 TRIM_BYTES = 16 << 20
-"""Free memory at the end of the heap that is kept."""
+"""The amount of free memory that the allocator keeps at the end of the heap."""
 MMAP_BYTES = 4 << 20
-"""Blocks from this size on are mapped separately, and returned to the kernel when freed."""
+"""Blocks of at least this size are mapped separately, and returned to the kernel when freed."""
 YOUNG_OBJECTS_MAX = 10_000
-"""New objects after which the youngest generation is collected; the default of 700 to 2,000 is
-reached by a few requests."""
+"""The number of new objects that triggers a collection of the youngest generation. A few requests
+would reach Python's default of 700 to 2,000."""
 CYCLES_S = 10.0
+"""The interval at which a full garbage collection is considered."""
 GROWN_BLOCKS_MIN = 10_000
+"""A full collection runs only if the heap has grown by this many blocks."""
 SMALL_BLOCKS_MAX = 500_000
-"""Every CYCLES_S, a heap that has grown by some objects is collected, if it is small enough to
-pause the loop for no more than some hundredths of a second."""
+"""A full collection is skipped if the heap has grown by more blocks than this since startup,
+because it would pause the event loop for more than a few hundredths of a second."""
 RELEASE_S = 10.0
-"""How long freed memory is kept."""
+"""The interval at which free pages are returned to the kernel."""
 
-_M_TRIM_THRESHOLD, _M_MMAP_THRESHOLD = -1, -3
+# Parameters of mallopt(3).
+_M_TRIM_THRESHOLD = -1
+_M_MMAP_THRESHOLD = -3
 
 
 def reduce_gc() -> None:
-    """Exclude all current objects from garbage collection, and collect new ones less often.
+    """Exclude all current objects from garbage collection, and collect new objects less often.
 
-    Reference counting frees nearly everything. Call this when the process has started up.
+    Reference counting frees nearly everything anyway. Call this once startup is complete.
     """
     gc.freeze()
     gc.set_threshold(YOUNG_OBJECTS_MAX)
 
 
-def keep_collecting_cycles(frozen_blocks: int | None = None, blocks: int = 0) -> None:
-    """Free cycles that have grown old, for as long as the running loop does. Call after start-up.
+def keep_collecting_cycles() -> None:
+    """Schedule periodic full garbage collections on the running loop. Call this after startup.
 
-    Jobs and connections leave them, and Python lets them pile up over thousands of jobs.
+    Jobs and connections leave reference cycles in the oldest generation, where Python lets them
+    pile up over thousands of jobs.
     """
-    now = sys.getallocatedblocks()
-    frozen_blocks = now if frozen_blocks is None else frozen_blocks
-    if blocks and blocks + GROWN_BLOCKS_MIN <= now <= frozen_blocks + SMALL_BLOCKS_MAX:
-        gc.collect()
+    loop = asyncio.get_running_loop()
+    startup_blocks = sys.getallocatedblocks()
+
+    def collect_if_grown(baseline_blocks: int) -> None:
         blocks = sys.getallocatedblocks()
-    blocks = min(blocks or now, now)
-    asyncio.get_running_loop().call_later(CYCLES_S, keep_collecting_cycles, frozen_blocks, blocks)
+        if baseline_blocks + GROWN_BLOCKS_MIN <= blocks <= startup_blocks + SMALL_BLOCKS_MAX:
+            gc.collect()
+            baseline_blocks = sys.getallocatedblocks()
+        loop.call_later(CYCLES_S, collect_if_grown, min(baseline_blocks, blocks))
+
+    loop.call_later(CYCLES_S, collect_if_grown, startup_blocks)
 
 
 def keep_releasing_memory() -> None:
-    """Return free pages to the kernel now and then, for as long as the running loop does.
+    """Return free pages to the kernel now, and periodically while the event loop runs.
 
-    By itself the C library returns only the end of a heap, so the gaps that each peak leaves in
-    the heaps of all threads would add up.
+    On its own, the C library returns only the end of a heap. The gaps that each peak of usage
+    leaves in the heaps of all threads would add up.
     """
     loop = asyncio.get_running_loop()
+    libc = ctypes.CDLL(None)
 
     def release() -> None:
-        trim(0)
+        libc.malloc_trim(0)
         loop.call_later(RELEASE_S, release)
 
-    if hasattr(library := ctypes.CDLL(None), "malloc_trim"):  # only glibc has it
-        trim = library.malloc_trim
+    if hasattr(libc, "malloc_trim"):  # only glibc has this function
         release()
 
 
 def keep_freed_memory() -> bool:
-    """Make the C library keep freed memory; False where that is not supported."""
+    """Make the C library keep freed memory for reuse. Return False if that is not supported."""
     try:
         mallopt = ctypes.CDLL(None).mallopt
-    except (AttributeError, OSError, TypeError):  # only glibc has it
+    except (AttributeError, OSError, TypeError):  # only glibc has this function
         return False
     return bool(mallopt(_M_TRIM_THRESHOLD, TRIM_BYTES) and mallopt(_M_MMAP_THRESHOLD, MMAP_BYTES))

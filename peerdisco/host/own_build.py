@@ -1,4 +1,4 @@
-"""Which *build* of peerdisco this is: a version names the release, a build the exact code."""
+"""Computes the *build* ID. A version identifies a release, and a build ID the exact source code."""
 
 from __future__ import annotations
 
@@ -18,29 +18,36 @@ PACKAGES = (
     "peerdisco_sim",
 )
 SOURCES = (".py", ".c", ".h", ".html", ".css", ".js")
-"""The files of a build's hash. Compiled ones are left out, so a wheel equals its checkout."""
+"""The suffixes of the hashed files. Compiled files are left out, so that a wheel has the same build
+ID as the checkout from which it was built."""
 CHARACTERS = 12
 
 
 @functools.cache
 def own_build() -> str:
-    """Hash the source files. The first call reads them all, so never call this at import time."""
+    """Return the build ID of the running code, which is a short hash of its source files.
+
+    The first call reads all of these files, so never call this at import time.
+    """
     digest = hashlib.sha256()
-    for name, path in sorted(_sources()):
+    for name, path in sorted(_find_sources()):
         with open(path, "rb", buffering=0) as file:
             content = file.read()
         digest.update(b"%b\0%d\0%b" % (os.fsencode(name), len(content), content))
     return digest.hexdigest()[:CHARACTERS]
 
 
-def _sources() -> Iterator[tuple[str, str]]:
-    """The source files: the name of each in a wheel, and its path here."""
+def _find_sources() -> Iterator[tuple[str, str]]:
+    """Yield each source file's relative name in a wheel, and its path on this machine."""
     for package in PACKAGES:
-        if (spec := find_spec(package)) is None or spec.origin is None:
+        spec = find_spec(package)
+        if spec is None or spec.origin is None:
             continue
-        top = os.path.dirname(spec.origin)
-        for folder, inner, files in os.walk(top):
-            inner[:] = [name for name in inner if not name.startswith((".", "__pycache__"))]
+        root = os.path.dirname(spec.origin)
+        for folder, subfolders, files in os.walk(root):
+            subfolders[:] = [
+                name for name in subfolders if not name.startswith((".", "__pycache__"))
+            ]
             for name in files:
                 if name.endswith(SOURCES) and not name.startswith("."):  # skip editors' files
-                    yield f"{package}{folder.removeprefix(top)}/{name}", f"{folder}/{name}"
+                    yield f"{package}{folder.removeprefix(root)}/{name}", f"{folder}/{name}"

@@ -1,7 +1,9 @@
-"""The client string that a node with an open port keeps for its own user, in `identity/client`.
+"""Stores a node's client string, so that programs of the same user connect without configuration.
 
-Clients look in the data directory that a node started by them would use. For one given with
-`--data`, the running node leaves a link in the user's home.
+A node whose client port is open to the network writes the string to `identity/client` in its data
+directory. Clients look in the data directory that they would use to start a node themselves. They
+cannot guess a directory that was set with `--data`, so a running node also keeps a symbolic link
+in the user's home directory.
 """
 
 from __future__ import annotations
@@ -21,18 +23,21 @@ CLIENT_PATH = "identity/client"
 
 def save(root: Path, client: str) -> None:
     """Store the client string atomically, since programs may be reading it. Raises OSError."""
-    new = root / f"{CLIENT_PATH}.new"
-    with open(os.open(new, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "w") as file:
+    temporary = root / f"{CLIENT_PATH}.new"
+    with open(os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "w") as file:
         file.write(client + "\n")
-    new.replace(root / CLIENT_PATH)
+    temporary.replace(root / CLIENT_PATH)
 
 
 @contextlib.contextmanager
-def linked(root: Path, port: int) -> Iterator[None]:
-    """Keep a link to the client string in the user's home, if there is one, within the block."""
+def link_from_home(root: Path, port: int) -> Iterator[None]:
+    """Keep a link to the client string in the user's home directory while the block runs.
+
+    The block runs even if the link cannot be created.
+    """
     with contextlib.ExitStack() as stack:
         with contextlib.suppress(OSError, RuntimeError):
-            link = _link(port)
+            link = _link_path(port)
             link.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
             link.unlink(missing_ok=True)
             link.symlink_to(root / CLIENT_PATH)
@@ -40,11 +45,11 @@ def linked(root: Path, port: int) -> Iterator[None]:
         yield
 
 
-def saved(port: int) -> Iterator[str]:
-    """The client strings that this user can read; their nodes may have stopped long ago."""
+def read_saved(port: int) -> Iterator[str]:
+    """Yield the saved client strings that this user can read. Their nodes may no longer run."""
     paths = []
     with contextlib.suppress(RuntimeError):
-        paths.append(_link(port))
+        paths.append(_link_path(port))
     with contextlib.suppress(ConfigurationError, OSError):
         entry = None if os.environ.get("PEERDISCO_DATA") else read_configuration().get("data")
         paths.append(data_directory(str(entry.value) if entry else None) / CLIENT_PATH)
@@ -57,7 +62,7 @@ def saved(port: int) -> Iterator[str]:
 
 
 def is_this_machine(host: str) -> bool:
-    """Whether a name or an address belongs to this machine."""
+    """Return True if the host name or IP address belongs to this machine."""
     try:
         family, kind, _, _, address = socket.getaddrinfo(host, 0, type=socket.SOCK_DGRAM)[0]
         with socket.socket(family, kind) as probe:
@@ -67,5 +72,5 @@ def is_this_machine(host: str) -> bool:
     return True
 
 
-def _link(port: int) -> Path:
+def _link_path(port: int) -> Path:
     return Path.home() / ".config" / "peerdisco" / f"{port}.client"

@@ -1,4 +1,4 @@
-"""Tells systemd how the node is doing, by the protocol of sd_notify(3), for `Type=notify`."""
+"""Reports the node's state to systemd with the sd_notify(3) protocol, as `Type=notify` needs."""
 
 from __future__ import annotations
 
@@ -12,14 +12,14 @@ SEND_TIMEOUT_S = 1.0
 
 
 class ServiceManager:
-    """The manager that started this process; without one, nothing is sent."""
+    """Sends notifications to the service manager that started this process, if there is one."""
 
     def __init__(self) -> None:
         # Tasks must not inherit the variable: their programs would report as the service.
         self._socket = os.environ.pop("NOTIFY_SOCKET", "")
 
     def notify(self, state: str) -> None:
-        """Send a state such as `READY=1`; a failure does not stop the node."""
+        """Send a state such as `READY=1`. A failure is logged, and not raised."""
         if not self._socket:
             return
         is_abstract = self._socket.startswith("@")

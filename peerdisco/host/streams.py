@@ -1,7 +1,7 @@
-"""Standard streams that were closed when this process started, or cannot be written.
+"""Copes with standard streams that were closed when this process started, or cannot be written.
 
-Some service managers and launchers close them. The next file or socket would then get descriptor 1
-or 2, and with it everything that, for instance, a C library writes there.
+Some service managers and launchers close the standard streams. The next file or socket to be
+opened would then become descriptor 1 or 2, and receive whatever a C library prints.
 """
 
 from __future__ import annotations
@@ -14,9 +14,10 @@ from typing import NoReturn
 
 
 def open_standard_streams() -> None:
-    """Open descriptors 0, 1 and 2 if they are closed, and set `sys.stdin` and the others.
+    """Open descriptors 0, 1 and 2 if they are closed, and set any missing streams in `sys`.
 
-    Output is discarded. Reading fails, since a closed input must not look like an empty file.
+    Output to such a stream is discarded. Reading from it fails, because a closed input must not
+    look like an empty file.
     """
     for number, name in enumerate(("stdin", "stdout", "stderr")):
         try:
@@ -29,7 +30,10 @@ def open_standard_streams() -> None:
 
 
 def drop_unwritten_errors() -> None:
-    """Discard what standard error cannot take, as on a full disk: Python would exit with 120."""
+    """Discard buffered error output that cannot be written, for example on a full disk.
+
+    Python would otherwise change the exit status to 120 when its final flush fails.
+    """
     try:
         sys.stderr.flush()
     except OSError:

@@ -1,4 +1,4 @@
-"""Mutual TLS 1.3 between peers: each proves possession of the key behind its node id."""
+"""Implements mutual TLS 1.3, in which each peer proves that it holds the key behind its node ID."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from pathlib import Path
 
 from cryptography.hazmat.primitives.serialization import Encoding
 
-from peerdisco.host.tls_contexts import context_of, peer_context
+from peerdisco.host.tls_contexts import create_context, create_peer_context
 from peerdisco.security.certificates import (
     authority_certificate,
     browser_chain,
@@ -24,9 +24,12 @@ IDENTITIES_MAX = 4096
 
 
 class MutualTls:
-    """The TransportSecurity of real nodes.
+    """The `TransportSecurity` of real nodes.
 
-    `directory` is for the short-lived file with the private key; by default the temporary one.
+    Args:
+        secret: The cluster secret, from which the certificate authority is derived.
+        directory: Where the private key is briefly written so that OpenSSL can load it. The default
+            is the system's temporary directory.
     """
 
     def __init__(self, secret: bytes, private_key: bytes, directory: Path | None = None) -> None:
@@ -36,34 +39,34 @@ class MutualTls:
         self._identities: BoundedDict[bytes, str | None] = BoundedDict(IDENTITIES_MAX)
 
     def server_context(self) -> ssl.SSLContext:
-        """The peer port's context. It also accepts callers without a certificate."""
+        """Return the peer port's context, which also accepts callers without a certificate."""
         context = self._context(ssl.PROTOCOL_TLS_SERVER)
         context.verify_mode = ssl.CERT_OPTIONAL
         return context
 
     def client_context(self) -> ssl.SSLContext:
-        """The context for calling peers; the server host name must name the intended node."""
+        """Return the context for calling peers. It checks that the host name matches the node."""
         return self._context(ssl.PROTOCOL_TLS_CLIENT)
 
     def browser_context(self, hosts: Sequence[str]) -> ssl.SSLContext:
-        """The client port's context. Clients authenticate by tokens, not by certificates.
+        """Return the client port's context. Clients authenticate with tokens, not certificates.
 
-        peerdisco's own clients ask for `ANY_NODE` and check the cluster's authority. Browsers
-        cannot do that, and get a certificate of a common kind.
+        peerdisco's own clients request the server name `ANY_NODE`, and receive a certificate from
+        the cluster's authority. All other clients receive a kind that browsers support.
         """
-        ours = self._context(ssl.PROTOCOL_TLS_SERVER, hosts)
+        cluster_context = self._context(ssl.PROTOCOL_TLS_SERVER, hosts)
 
-        def choose(connection: ssl.SSLObject, name: str | None, _: ssl.SSLContext) -> None:
+        def select_context(connection: ssl.SSLObject, name: str | None, _: ssl.SSLContext) -> None:
             if name == ANY_NODE:
-                connection.context = ours
+                connection.context = cluster_context
 
         chain = browser_chain(self._private_key, hosts)
-        context = context_of(ssl.PROTOCOL_TLS_SERVER, chain, self._directory)
-        context.sni_callback = choose
+        context = create_context(ssl.PROTOCOL_TLS_SERVER, chain, self._directory)
+        context.sni_callback = select_context
         return context
 
     def request_headers(self, server: str) -> Mapping[str, str]:
-        """No headers: certificates identify nodes."""
+        """Return no headers, because the certificate already identifies the caller."""
         del server
         return {}
 
@@ -77,11 +80,11 @@ class MutualTls:
         return self._identities[certificate]
 
     def keys(self, hosts: Sequence[str] = ()) -> tuple[bytes, bytes]:
-        """The authority's certificate, and this node's key with its certificate; both as PEM."""
+        """Return the authority's certificate, and this node's key and certificate, both as PEM."""
         authority = authority_certificate(self._secret).public_bytes(Encoding.PEM)
         certificate = node_certificate(self._secret, self._private_key, hosts)
         chain = private_key_pem(self._private_key) + certificate.public_bytes(Encoding.PEM)
         return authority, chain
 
     def _context(self, protocol: ssl._SSLMethod, hosts: Sequence[str] = ()) -> ssl.SSLContext:
-        return peer_context(protocol, *self.keys(hosts), self._directory)
+        return create_peer_context(protocol, *self.keys(hosts), self._directory)

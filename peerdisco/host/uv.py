@@ -1,7 +1,8 @@
-"""The program uv, as clients and nodes call it: where it is, its settings, and what it prints.
+"""Locates and configures the package installer uv, for both clients and nodes.
 
-uv does not read pip's configuration, where most machines name their index. So that is translated:
-how to reach a host always, and the indexes unless uv has one configured.
+Most machines name their package index in pip's configuration, which uv does not read. This module
+translates it. Proxies and certificates are always translated. Indexes are translated only if uv has
+no index configured itself.
 """
 
 from __future__ import annotations
@@ -43,7 +44,7 @@ _CUT_LOGIN = re.compile(r"://[^/\s:\[]+:(?!\d+(?![\w-]))[^\s`'\"]+")
 
 
 def find_uv() -> str | None:
-    """The path of uv: the one installed with peerdisco, else one on the PATH."""
+    """Return the path of uv, or None. A uv installed with peerdisco is preferred to the PATH's."""
     try:
         from uv import find_uv_bin
 
@@ -53,92 +54,110 @@ def find_uv() -> str | None:
 
 
 class Settings:
-    """uv's options and variables for this machine's indexes. Writes to `scratch`; raises OSError.
+    """The options and environment variables that make uv use this machine's package indexes.
 
-    Credentials are in the variables only, since every user can see the arguments of a process.
+    Credentials appear only in `variables`, because every user can see a process's arguments. The
+    constructor writes a certificate bundle to the folder `scratch`, and may raise OSError.
     """
 
     def __init__(self, scratch: Path) -> None:
-        pip = _pip_settings()
+        pip = _read_pip_settings()
         self.options: list[str] = []
-        self.variables = {**os.environ, **_proxies(pip), **_identity(pip), **_trust(pip, scratch)}
+        self.variables = {
+            **os.environ,
+            **_proxy_variables(pip),
+            **_credential_variables(pip),
+            **_bundle_authorities(pip, scratch),
+        }
         self.trust(pip.get("trusted-host", "").split())
         self._indexes: list[str] = []
         self._links: list[str] = []
         if _has_own_index():
             return
         if pip.get("no-index", "").lower() not in ("1", "y", "yes", "t", "true", "on"):
-            first = _locations(pip.get("index-url") or pip.get("pypi-url", "")) or [_PYPI]
-            self._indexes = first + _locations(pip.get("extra-index-url", ""))
-        self._links = _locations(pip.get("find-links", ""))
-        self._name_sources()
-        if constraints := _locations(pip.get("constraint", "")):
+            main = _parse_locations(pip.get("index-url") or pip.get("pypi-url", "")) or [_PYPI]
+            self._indexes = main + _parse_locations(pip.get("extra-index-url", ""))
+        self._links = _parse_locations(pip.get("find-links", ""))
+        self._apply_sources()
+        if constraints := _parse_locations(pip.get("constraint", "")):
             self.variables.setdefault("UV_CONSTRAINT", " ".join(constraints))
 
     def trust(self, hosts: list[str]) -> None:
-        """Skip the check of certificates for these hosts, each `host` or `host:port`."""
+        """Disable certificate verification for these hosts, each `host` or `host:port`."""
         if hosts:
-            known = self.variables.get("UV_INSECURE_HOST", "").split()
-            self.variables["UV_INSECURE_HOST"] = " ".join([*known, *hosts])
+            trusted = self.variables.get("UV_INSECURE_HOST", "").split()
+            self.variables["UV_INSECURE_HOST"] = " ".join([*trusted, *hosts])
 
-    def skip_unreachable(self, said: str) -> str:
-        """Drop the index that uv's output reports as unreachable, as pip does; return its host.
+    def skip_unreachable(self, uv_output: str) -> str:
+        """Stop using the index that uv's output reports as unreachable, as pip would.
 
-        Nothing is dropped if PyPI would remain: a stranger may have a private package's name there.
+        Returns the host of the dropped index, or "" if nothing was dropped.
         """
-        site = _site(found[1]) if (found := _UNREACHABLE.search(said)) else ""
+        match = _UNREACHABLE.search(uv_output)
+        host = _parse_host(match[1]) if match else ""
         sources = [*self._indexes, *self._links]
-        others = [one for one in sources if _site(one) != site]
-        if not site or others in ([], sources) or _site(_PYPI) in map(_site, others):
+        remaining = [url for url in sources if _parse_host(url) != host]
+        if not host or not remaining or remaining == sources:
             return ""
-        self._indexes = [one for one in self._indexes if one in others]
-        self._links = [one for one in self._links if one in others]
-        self._name_sources()
-        return site
+        # Never fall back to PyPI, where a stranger may own the name of a private package.
+        if _parse_host(_PYPI) in map(_parse_host, remaining):
+            return ""
+        self._indexes = [url for url in self._indexes if url in remaining]
+        self._links = [url for url in self._links if url in remaining]
+        self._apply_sources()
+        return host
 
-    def leave_indexes_to(self, options: list[str]) -> None:
-        self.options, self._indexes, self._links = options, [], []
+    def replace_indexes(self, options: list[str]) -> None:
+        """Ignore this machine's indexes, and pass these command-line options to uv instead."""
+        self.options = options
+        self._indexes = []
+        self._links = []
         for name in (*_OWN_INDEX_VARIABLES, "UV_CONFIG_FILE"):
             self.variables.pop(name, None)
 
-    def leave_first_index(self) -> None:
-        """Drop pip.conf's main index: as in pip, that of a requirements file replaces it."""
+    def drop_main_index(self) -> None:
+        """Stop using pip's main index, so that a requirements file can name its own, as in pip."""
         if self._indexes:
             self._indexes[0] = _PYPI  # PyPI is uv's default, and is not passed on
-            self._name_sources()
+            self._apply_sources()
 
-    def _name_sources(self) -> None:
+    def _apply_sources(self) -> None:
+        """Update `options` and `variables` to match the current indexes and links."""
         self.options = [] if self._indexes else ["--no-index"]
+        main_index, *extra_indexes = self._indexes or [_PYPI]
         for name, value in (
-            ("UV_INDEX_URL", "".join(one for one in self._indexes[:1] if one != _PYPI)),
-            ("UV_EXTRA_INDEX_URL", " ".join(self._indexes[1:])),
-            ("UV_FIND_LINKS", ",".join(one.replace(",", "%2C") for one in self._links)),
+            ("UV_INDEX_URL", "" if main_index == _PYPI else main_index),
+            ("UV_EXTRA_INDEX_URL", " ".join(extra_indexes)),
+            ("UV_FIND_LINKS", ",".join(url.replace(",", "%2C") for url in self._links)),
         ):
             self.variables.pop(name, None)
-            self.variables |= {name: value} if value else {}
-        if self._indexes[1:]:  # pip searches all indexes, so uv must too
+            if value:
+                self.variables[name] = value
+        if extra_indexes:  # pip searches all indexes, so uv must too
             self.variables.setdefault("UV_INDEX_STRATEGY", "unsafe-best-match")
 
 
 def without_credentials(text: str) -> str:
-    """A text whose URLs have no user, password or query."""
+    """Return the text with the user name, password and query removed from every URL."""
     return _CUT_LOGIN.sub("://****", _URL.sub(r"\1\2", text))
 
 
 def uv_files() -> Iterator[Path]:
-    """Where uv looks for the settings of the machine and the user."""
-    if named := os.environ.get("UV_CONFIG_FILE"):
-        yield Path(named)
+    """Yield the paths at which uv looks for the system's and the user's configuration."""
+    if explicit_file := os.environ.get("UV_CONFIG_FILE"):
+        yield Path(explicit_file)
     for folder in ("/etc", *_config_folders()):
         yield Path(folder, "uv", "uv.toml")
 
 
 def _config_folders() -> list[str]:
-    own = os.environ.get("XDG_CONFIG_HOME") or os.path.expanduser("~/.config")
-    return [*(os.environ.get("XDG_CONFIG_DIRS") or "/etc/xdg").split(os.pathsep), own]
+    """Return the system's XDG configuration folders, followed by the user's folder."""
+    user_folder = os.environ.get("XDG_CONFIG_HOME") or os.path.expanduser("~/.config")
+    return [*(os.environ.get("XDG_CONFIG_DIRS") or "/etc/xdg").split(os.pathsep), user_folder]
 
 
 def _has_own_index() -> bool:
+    """Return True if uv's own variables or configuration files say where to find packages."""
     if any(map(os.environ.get, _OWN_INDEX_VARIABLES)):
         return True
     files = list(uv_files())
@@ -151,92 +170,111 @@ def _has_own_index() -> bool:
 
 
 def pip_files() -> list[str]:
-    """Where pip looks for its settings; later files override earlier ones."""
-    named, home = os.environ.get("PIP_CONFIG_FILE", ""), os.path.expanduser("~")
-    *shared, own = (f"{folder}/pip" for folder in _config_folders())
-    on_mac = f"{home}/Library/Application Support/pip"
-    folders = (*shared, "/etc", f"{home}/.pip", on_mac, own, sys.prefix)
-    files = [*(f"{one}/pip.conf" for one in folders), *filter(None, [named])]
-    return [] if named == os.devnull else files
+    """Return the paths of pip's configuration files. Later files override earlier files."""
+    explicit_file = os.environ.get("PIP_CONFIG_FILE", "")
+    if explicit_file == os.devnull:
+        return []
+    home = os.path.expanduser("~")
+    *system_folders, user_folder = (f"{folder}/pip" for folder in _config_folders())
+    macos_folder = f"{home}/Library/Application Support/pip"
+    folders = (*system_folders, "/etc", f"{home}/.pip", macos_folder, user_folder, sys.prefix)
+    files = [f"{folder}/pip.conf" for folder in folders]
+    return [*files, explicit_file] if explicit_file else files
 
 
-def _pip_settings() -> dict[str, str]:
+def _read_pip_settings() -> dict[str, str]:
     """Read the settings that `pip install` would use, from its files and variables."""
     parser = configparser.RawConfigParser(strict=False)
     for file in pip_files():
         try:
             parser.read(file, encoding="utf-8")
-        except (configparser.Error, ValueError):  # not logged: it may quote a password
+        except (configparser.Error, ValueError):  # not logged, because it may quote a password
             continue
-    found = [
+    items = [
         item for name in ("global", "install") if name in parser for item in parser.items(name)
     ]
-    found += [(name[4:], value) for name, value in os.environ.items() if name.startswith("PIP_")]
-    return {name.lower().replace("_", "-").lstrip("-"): value for name, value in found if value}
+    items += [(name[4:], value) for name, value in os.environ.items() if name.startswith("PIP_")]
+    return {name.lower().replace("_", "-").lstrip("-"): value for name, value in items if value}
 
 
-def _locations(setting: str) -> list[str]:
-    """The locations as URLs, without missing paths: pip ignores those, but uv does not."""
-    urls = [one if "://" in one else Path(_path(one)).as_uri() for one in _words(setting)]
-    return [url for url in urls if not url.startswith("file:") or os.path.exists(_path_of_url(url))]
+def _parse_locations(setting: str) -> list[str]:
+    """Convert a whitespace-separated list of paths and URLs to URLs.
+
+    Local paths that do not exist are dropped, because pip ignores them but uv does not.
+    """
+    urls = []
+    for word in setting.split():
+        location = re.sub(r"^file:/(?!/)", "file:///", word)
+        url = location if "://" in location else Path(_expand_path(location)).as_uri()
+        if not url.startswith("file:") or os.path.exists(unquote(urlsplit(url).path)):
+            urls.append(url)
+    return urls
 
 
-def _words(setting: str) -> list[str]:
-    return [re.sub(r"^file:/(?!/)", "file:///", one) for one in setting.split()]
+def _expand_path(path: str) -> str:
+    return os.path.abspath(os.path.expanduser(path))
 
 
-def _path_of_url(url: str) -> str:
-    return unquote(urlsplit(url).path)
-
-
-def _path(text: str) -> str:
-    return os.path.abspath(os.path.expanduser(text))
-
-
-def _site(url: str) -> str:
+def _parse_host(url: str) -> str:
     return urlsplit(url).netloc.rpartition("@")[2].lower()
 
 
-def _proxies(pip: Mapping[str, str]) -> dict[str, str]:
-    """The proxy variables in both cases: Python prefers lower case, and uv upper case."""
-    found = urllib.request.getproxies_environment()
+def _proxy_variables(pip: Mapping[str, str]) -> dict[str, str]:
+    """Return the proxy variables in lower case for Python, and in upper case for uv."""
+    proxies = urllib.request.getproxies_environment()
     if proxy := pip.get("proxy"):
-        found = {"http": proxy, "https": proxy, "no": ""}
-    elif "all" in found:
-        found = {"http": found["all"], "https": found["all"], **found}
-    small = {f"{name}_proxy": found[name] for name in ("http", "https", "no") if name in found}
-    return small | {name.upper(): value for name, value in small.items()}
+        proxies = {"http": proxy, "https": proxy, "no": ""}
+    elif "all" in proxies:
+        proxies = {"http": proxies["all"], "https": proxies["all"], **proxies}
+    lower = {f"{name}_proxy": proxies[name] for name in ("http", "https", "no") if name in proxies}
+    return lower | {name.upper(): value for name, value in lower.items()}
 
 
-def _identity(pip: Mapping[str, str]) -> dict[str, str]:
-    """The variables for this machine's credentials: its client certificate and `.netrc`."""
+def _credential_variables(pip: Mapping[str, str]) -> dict[str, str]:
+    """Return the variables that point uv to the client certificate, `.netrc` and keyring."""
     files = {
         "SSL_CLIENT_CERT": os.environ.get("SSL_CLIENT_CERT") or pip.get("client-cert"),
         "NETRC": os.environ.get("NETRC"),
     }
-    found = {name: _path(file) for name, file in files.items() if file}
+    variables = {name: _expand_path(file) for name, file in files.items() if file}
     if pip.get("keyring-provider") in ("subprocess", "import"):
-        found["UV_KEYRING_PROVIDER"] = os.environ.get("UV_KEYRING_PROVIDER", "subprocess")
-    return found
+        variables["UV_KEYRING_PROVIDER"] = os.environ.get("UV_KEYRING_PROVIDER", "subprocess")
+    return variables
 
 
-def _trust(pip: Mapping[str, str], scratch: Path) -> dict[str, str]:
-    """Bundle all authorities that pip trusts into a file; return the variables that tell uv."""
-    names = ("REQUESTS_CA_BUNDLE", "CURL_CA_BUNDLE", "SSL_CERT_FILE")
-    bundle, of_curl, of_system = map(os.environ.get, names)
-    named = [_path(one) for one in (bundle or of_curl, pip.get("cert")) if one]
-    if sys.platform == "darwin" and not named:  # the keychain is no file
+def _bundle_authorities(pip: Mapping[str, str], scratch: Path) -> dict[str, str]:
+    """Write all CA certificates that pip trusts to one file, and return the variables for uv."""
+    requests_bundle = os.environ.get("REQUESTS_CA_BUNDLE") or os.environ.get("CURL_CA_BUNDLE")
+    bundles = [_expand_path(path) for path in (requests_bundle, pip.get("cert")) if path]
+    if sys.platform == "darwin" and not bundles:  # the keychain cannot be read as a file
         return {"UV_SYSTEM_CERTS": os.environ.get("UV_SYSTEM_CERTS", "1")}
-    usual, folders = ssl.get_default_verify_paths(), os.environ.get("SSL_CERT_DIR")
-    places = [*named, of_system or usual.cafile, *(folders or usual.capath or "").split(os.pathsep)]
-    if not (of_system or folders) and (spec := find_spec("pip")) and spec.origin:
-        places.append(os.path.join(os.path.dirname(spec.origin), "_vendor/certifi/cacert.pem"))
-    found: dict[bytes, None] = {}
-    for place in map(Path, filter(None, places)):
-        for file in place.glob("*") if os.path.isdir(place) else [place]:
-            with suppress(OSError):
-                found |= dict.fromkeys(_CERTIFICATE.findall(file.read_bytes()))
-    if not found:  # uv has authorities of its own
+    certificates = _read_certificates([*bundles, *_default_certificate_paths()])
+    if not certificates:  # uv then uses its built-in authorities
         return {}
-    (file := scratch / "authorities.pem").write_bytes(b"\n".join([*found, b""]))
-    return {"SSL_CERT_FILE": str(file)}
+    bundle = scratch / "authorities.pem"
+    bundle.write_bytes(b"\n".join([*certificates, b""]))
+    return {"SSL_CERT_FILE": str(bundle)}
+
+
+def _default_certificate_paths() -> list[str]:
+    """Return the files and folders that hold the system's and pip's own CA certificates."""
+    defaults = ssl.get_default_verify_paths()
+    file = os.environ.get("SSL_CERT_FILE")
+    folders = os.environ.get("SSL_CERT_DIR")
+    paths = [file or defaults.cafile, *(folders or defaults.capath or "").split(os.pathsep)]
+    if not (file or folders):
+        spec = find_spec("pip")
+        if spec and spec.origin:
+            paths.append(os.path.join(os.path.dirname(spec.origin), "_vendor/certifi/cacert.pem"))
+    return [path for path in paths if path]
+
+
+def _read_certificates(paths: list[str]) -> list[bytes]:
+    """Return the distinct PEM certificates in these files and folders, skipping unreadable ones."""
+    certificates: list[bytes] = []
+    for path in map(Path, paths):
+        files = path.glob("*") if os.path.isdir(path) else [path]
+        for file in files:
+            with suppress(OSError):
+                certificates += _CERTIFICATE.findall(file.read_bytes())
+    return list(dict.fromkeys(certificates))

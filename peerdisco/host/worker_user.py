@@ -1,4 +1,4 @@
-"""Finds the user for foreign workers, and whether this node can run them as that user."""
+"""Looks up the `--worker-user`, and checks that the node can run non-Python workers as it."""
 
 from __future__ import annotations
 
@@ -15,23 +15,24 @@ CAPABILITIES = "CAP_CHOWN, CAP_DAC_OVERRIDE, CAP_KILL, CAP_SETGID and CAP_SETUID
 
 
 def worker_user(name: str, root: Path) -> WorkerUser:
-    """The user of that name or number, who can enter the data directory from now on.
+    """Look up a user by name or ID, and allow other users to enter the data directory `root`.
 
-    Raises ConfigurationError.
+    Raises ConfigurationError if the user does not exist, could read the node's data or cannot enter
+    `root`, or if the node lacks the privileges to run programs as that user.
     """
     try:
-        found = pwd.getpwuid(int(name)) if name.isdecimal() else pwd.getpwnam(name)
+        account = pwd.getpwuid(int(name)) if name.isdecimal() else pwd.getpwnam(name)
     except (KeyError, OverflowError):
         raise ConfigurationError(f"--worker-user: there is no user {name!r} here") from None
-    if found.pw_uid in (0, os.geteuid()):
+    if account.pw_uid in (0, os.geteuid()):
         raise ConfigurationError(
             f"--worker-user: {name} can read the node's data; name a user that owns nothing"
         )
-    groups = tuple(os.getgrouplist(found.pw_name, found.pw_gid))
-    user = WorkerUser(found.pw_uid, found.pw_gid, groups)
+    groups = tuple(os.getgrouplist(account.pw_name, account.pw_gid))
+    user = WorkerUser(account.pw_uid, account.pw_gid, groups)
     try:
         root.chmod(root.stat().st_mode & 0o777 | ENTERED)
-        can_enter = _try_out(user, root)
+        can_enter = _can_enter(user, root)
     except PermissionError:
         raise ConfigurationError(
             f"--worker-user: this node may not run programs as {name}: start it as root, or with "
@@ -45,8 +46,12 @@ def worker_user(name: str, root: Path) -> WorkerUser:
     return user
 
 
-def _try_out(user: WorkerUser, root: Path) -> bool:
-    """Whether the user can enter a task's directory, tried for real. Raises PermissionError."""
+def _can_enter(user: WorkerUser, root: Path) -> bool:
+    """Run a shell as the user, and return True if it can work in a directory below `root`.
+
+    This also tries everything that the node will do for a task: change the directory's owner, kill
+    the process, and delete its private files. Raises PermissionError if any of that is forbidden.
+    """
     with tempfile.TemporaryDirectory(prefix="worker-", dir=root) as home:
         os.chown(home, user.user, user.group)
         with subprocess.Popen(  # noqa: S603 - our own command

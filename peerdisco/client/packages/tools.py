@@ -60,9 +60,9 @@ class Tools:
         self._variables["UV_NO_WRAP"] = "1"  # a URL must stay on one line, to lose its credentials
         if isinstance(request.wheels, str):
             only = ["--no-config", "--no-index", "--find-links", request.wheels]
-            self._reach.leave_indexes_to(only)
+            self._reach.replace_indexes(only)
         elif _DEFAULT_INDEX.search(request.text):
-            self._reach.leave_first_index()
+            self._reach.drop_main_index()
         self.settings = [*map(str, _project_files()), *map(str, uv.uv_files()), *uv.pip_files()]
         for name in ("UV_CONSTRAINT", "UV_OVERRIDE"):
             named = self._variables.get(name, "").split()

@@ -28,7 +28,7 @@ from peerdisco.client.transport.liveness import (
     WatchedSocket,
     WatchedTlsSocket,
 )
-from peerdisco.host.local_tokens import token_for
+from peerdisco.host.local_tokens import read_local_token
 from peerdisco.security.names import ANY_NODE
 from peerdisco.security.names import fingerprint as fingerprint_of
 from peerdisco_common.addresses import Address, format_address, is_loopback
@@ -99,7 +99,7 @@ class Connection(http.client.HTTPConnection):
             sock = self.sock
             node = sock.getpeername()[:2]  # a host name may resolve to any address
             self._is_local = is_loopback(node[0])
-            self._local_token = token_for(node) if self._is_local else ""
+            self._local_token = read_local_token(node) if self._is_local else ""
             self.sock = WatchedSocket(sock.family, sock.type, sock.proto, sock.detach())
         else:
             self._begin_tls(self.sock)

@@ -1,7 +1,8 @@
-"""The Python environments that jobs bring: built by uv, kept up to a size, and used by workers.
+"""Builds and caches the Python environments that jobs request with `packages=`.
 
-Start reading in `service.py`. `building.py` makes one, `interpreters.py` finds its Python,
-`programs.py` runs uv, `own_libraries.py` adds what workers need, and `folders.py` knows the disk.
+Start reading in `service.py`, which decides what to build and what to remove. `building.py` builds
+one environment with uv, `interpreters.py` finds its Python, `programs.py` runs the subprocesses,
+`own_libraries.py` adds the libraries that workers need, and `folders.py` manages the disk.
 """
 
 from peerdisco.host.environments.service import HostEnvironments

@@ -1,7 +1,8 @@
-"""Makes one environment with uv, and checks that this node's workers can run in it.
+"""Builds one environment with uv, and checks that this node's workers can run in it.
 
-It is a virtual environment with the packages of the lock, and a `.pth` file that names the copy of
-the running peerdisco. So its programs can import peerdisco, and an upgrade needs no rebuild.
+The result is a virtual environment with the packages of the job's lock. peerdisco itself is not
+installed there. Instead, a `.pth` file points to a copy of the running peerdisco, so that upgrading
+the node does not require rebuilding its environments.
 """
 
 from __future__ import annotations
@@ -22,8 +23,9 @@ from peerdisco.host import uv
 from peerdisco.host.environments.folders import Folders
 from peerdisco.host.environments.interpreters import find_python
 from peerdisco.host.environments.own_libraries import copy_missing, libraries_of_workers
-from peerdisco.host.environments.programs import Ended, run_program, shown
-from peerdisco.host.processes.task_processes import mark_of, worker_variables
+from peerdisco.host.environments.programs import ProgramResult, redact, run_program
+from peerdisco.host.processes.leftovers import process_marker
+from peerdisco.host.processes.variables import worker_variables
 from peerdisco.jobpack import PYTHON
 from peerdisco.machine import NoEnvironment, OnProgress, ReadBlob
 from peerdisco.messages import Environment, Wheel
@@ -39,7 +41,7 @@ INTERFERING = re.compile(
     r"VIRTUAL_ENV|CONDA_PREFIX|PYTHON(PATH|HOME|PYCACHEPREFIX|OPTIMIZE)|UV_(CONSTRAINT|OVERRIDE"
     r"|EXCLUDE|PYTHON|SYSTEM_PYTHON|PROJECT|WORKING_DIR|NO_CACHE|NO_VERIFY_HASHES|VENV_.*)"
 )
-"""Variables of the node that would change what is installed, or where."""
+"""Matches the node's environment variables that would change what uv installs, or where."""
 
 _MINOR = re.compile(r"3\.\d{1,2}")
 _PIN = re.compile(
@@ -52,10 +54,10 @@ _CHECK = """
 import json, platform, re, sys
 import peerdisco.worker.__main__
 from importlib.metadata import distributions
-versions = {re.sub(r"[-_.]+", "-", one.name).lower(): one.version for one in distributions()}
+versions = {re.sub(r"[-_.]+", "-", dist.name).lower(): dist.version for dist in distributions()}
 print("\\n" + json.dumps({
     "python": platform.python_version(),
-    "versions": {name: one for name, one in versions.items() if name != "peerdisco"},
+    "versions": {name: version for name, version in versions.items() if name != "peerdisco"},
     "loaded": [name for name in sys.modules if "." not in name],
     "peerdisco": peerdisco.__file__,
 }))
@@ -63,13 +65,13 @@ print("\\n" + json.dumps({
 
 
 class EnvironmentFacts(msgspec.Struct, frozen=True):
-    """What an environment has, as its interpreter has reported it.
+    """The contents of an environment, as reported by its own interpreter.
 
     Attributes:
-        python: The full version.
-        versions: The versions of its distributions, by their normalised names.
-        loaded: The packages that a worker imports when it starts.
-        peerdisco: The file from which it has imported peerdisco.
+        python: The full Python version, such as `3.13.1`.
+        versions: The versions of the installed distributions, by normalized name.
+        loaded: The top-level modules that a worker imports when it starts.
+        peerdisco: The path of the `peerdisco/__init__.py` that was imported.
     """
 
     python: str
@@ -78,8 +80,11 @@ class EnvironmentFacts(msgspec.Struct, frozen=True):
     peerdisco: str
 
 
-def name_of(environment: Environment) -> str:
-    """The name of an environment's folder. Raises NoEnvironment for an invalid request."""
+def environment_name(environment: Environment) -> str:
+    """Return the name of an environment's folder: its Python version and a hash of its packages.
+
+    Raises NoEnvironment if the Python version is malformed.
+    """
     if not _MINOR.fullmatch(environment.python):
         raise NoEnvironment(f"invalid Python version {environment.python!r:.40}: expected 3.N")
     content = environment.lock + " ".join(environment.unasked)
@@ -92,8 +97,8 @@ class EnvironmentBuild:
     def __init__(
         self, environment: Environment, folders: Folders, read_blob: ReadBlob, report: OnProgress
     ) -> None:
-        self.name = name_of(environment)
-        self.folder = folders.of(self.name)
+        self.name = environment_name(environment)
+        self.folder = folders.path_of(self.name)
         self.report = report
         self._environment = environment
         self._folders = folders
@@ -112,7 +117,8 @@ class EnvironmentBuild:
         return None
 
     async def run(self) -> EnvironmentFacts:
-        pins = self._pins()
+        """Build the environment from scratch, check it, and mark it as finished on disk."""
+        pins = self._validate_pins()
         if uv.find_uv() is None:
             raise NoEnvironment(uv.MISSING)
         self.report(
@@ -122,33 +128,25 @@ class EnvironmentBuild:
         await self._folders.begin(self.name)
         try:
             self._settings = await asyncio.to_thread(uv.Settings, self._scratch)
-            await self._create(await self._interpreter())
-            wheels = [wheel for wheel in self._environment.wheels if _may_fit(wheel)]
-            await self._fetch(wheels)
-            names = {re.sub(r"[_.]+", "-", one.name.partition("-")[0]).lower() for one in wheels}
-            brought = [pin for pin in pins if pin.partition("==")[0] in names]
-            if self._environment.is_complete:
-                brought = pins
-            await self._install(brought, is_offline=True)
-            own = await asyncio.to_thread(libraries_of_workers, self._environment.python)
-            spared = own.keys() & self._environment.unasked
-            rest = [pin for pin in pins if pin.partition("==")[0] not in spared]
-            await self._install([pin for pin in rest if pin not in brought], is_offline=False)
-            await asyncio.to_thread(copy_missing, own, self._site)
-            contents = await self._check()
+            await self._create_venv(await self._find_or_download_python())
+            await self._install_packages(pins)
+            facts = await self._check()
             await self._folders.finish(self.name)
-            return contents
+            return facts
         finally:
             with suppress(OSError):  # the node's next start removes any leftovers
                 self._folders.discard(self._scratch)
 
-    def _pins(self) -> list[str]:
-        """Return the lock's lines, checked: anything but a pin could name an index or peerdisco."""
+    def _validate_pins(self) -> list[str]:
+        """Validate the request, and return the lines of its lock.
+
+        Only exact pins are allowed, because another line could add an index or replace peerdisco.
+        """
         pins = self._environment.lock.splitlines()
         for pin in pins:
             if not _PIN.fullmatch(pin):
                 raise NoEnvironment(
-                    f"invalid line in the job's lock: {shown(pin)!r:.100}; expected "
+                    f"invalid line in the job's lock: {redact(pin)!r:.100}; expected "
                     "NAME==VERSION with hashes, of another package than peerdisco"
                 )
         for wheel in self._environment.wheels:
@@ -156,27 +154,46 @@ class EnvironmentBuild:
                 raise NoEnvironment(f"invalid name of a wheel: {wheel.name!r:.100}")
         return pins
 
-    async def _interpreter(self) -> str:
+    async def _find_or_download_python(self) -> str:
         minor = self._environment.python
-        if found := await find_python(minor, self._downloads):
-            return found
+        if path := await find_python(minor, self._downloads):
+            return path
         self.report(f"downloading Python {minor}")
-        ended = await self._uv("python", "install", "--no-bin", f"cpython@{minor}")
-        if found := await find_python(minor, self._downloads):
-            return found
+        result = await self._run_uv("python", "install", "--no-bin", f"cpython@{minor}")
+        if path := await find_python(minor, self._downloads):
+            return path
         raise NoEnvironment(
             f"Python {minor} is not installed, and uv cannot download it. Install it (not a "
             f"free-threaded build) so that python{minor} is on the node's PATH, or set "
-            f"UV_PYTHON_INSTALL_MIRROR for the node. uv said:\n{ended.last_words}"
+            f"UV_PYTHON_INSTALL_MIRROR for the node. uv said:\n{result.error_text}"
         )
 
-    async def _create(self, interpreter: str) -> None:
+    async def _create_venv(self, interpreter: str) -> None:
         options = ("--no-project", "--relocatable", "--python", interpreter)
-        ended = await self._uv("venv", *options, self.folder, is_offline=True)
-        if ended.status:
-            raise NoEnvironment(f"uv cannot create an environment:\n{ended.last_words}")
-        own = os.path.relpath(self._folders.own, self._site)  # noqa: ASYNC240 - it reads nothing
-        (self._site / "peerdisco.pth").write_text(f"{own}\n")
+        result = await self._run_uv("venv", *options, self.folder, is_offline=True)
+        if result.status:
+            raise NoEnvironment(f"uv cannot create an environment:\n{result.error_text}")
+        path = os.path.relpath(self._folders.own, self._site)  # noqa: ASYNC240 - it reads nothing
+        (self._site / "peerdisco.pth").write_text(f"{path}\n")
+
+    async def _install_packages(self, pins: list[str]) -> None:
+        """Install from the job's wheels, then from the index, then from the node's own copies."""
+        wheels = [wheel for wheel in self._environment.wheels if _is_for_this_platform(wheel)]
+        await self._fetch(wheels)
+        wheel_packages = set(map(_package_of_wheel, wheels))
+        if self._environment.is_complete:
+            from_wheels = pins
+        else:
+            from_wheels = [pin for pin in pins if _package_of_pin(pin) in wheel_packages]
+        await self._install(from_wheels, is_offline=True)
+
+        node_libraries = await asyncio.to_thread(libraries_of_workers, self._environment.python)
+        from_node = node_libraries.keys() & self._environment.unasked
+        from_index = [
+            pin for pin in pins if _package_of_pin(pin) not in from_node and pin not in from_wheels
+        ]
+        await self._install(from_index, is_offline=False)
+        await asyncio.to_thread(copy_missing, node_libraries, self._site)
 
     async def _fetch(self, wheels: list[Wheel]) -> None:
         if wheels:
@@ -192,77 +209,94 @@ class EnvironmentBuild:
                 raise NoEnvironment(f"cannot fetch {wheel.name} from DDFS: {error}") from error
 
     async def _install(self, pins: Iterable[str], *, is_offline: bool) -> None:
-        if not (lock := "".join(f"{pin}\n" for pin in pins)):
+        lock = "".join(f"{pin}\n" for pin in pins)
+        if not lock:
             return
-        (file := self._scratch / "lock.txt").write_text(lock)
-        words = ["pip", "install", "--python", str(self._python), "--requirements", str(file)]
-        words += ["--no-deps", "--require-hashes", "--compile-bytecode", "--link-mode", "hardlink"]
-        local = ["--no-index", "--find-links", str(self._scratch)]
+        lock_file = self._scratch / "lock.txt"
+        lock_file.write_text(lock)
+        command = [
+            *("pip", "install", "--python", str(self._python), "--requirements", str(lock_file)),
+            *("--no-deps", "--require-hashes", "--compile-bytecode", "--link-mode", "hardlink"),
+        ]
+        offline_options = ["--no-index", "--find-links", str(self._scratch)]
         while True:  # each retry leaves out one unreachable index
-            options = local if is_offline else self._settings.options
-            ended = await self._uv(*words, *options, is_offline=is_offline)
-            site = ended.status and self._settings.skip_unreachable("\n".join(ended.lines))
-            if not site:
+            options = offline_options if is_offline else self._settings.options
+            result = await self._run_uv(*command, *options, is_offline=is_offline)
+            if not result.status:
+                return
+            skipped_host = self._settings.skip_unreachable("\n".join(result.lines))
+            if not skipped_host:
                 break
-            self.report(f"uv cannot reach {site}, and goes on without it")
-        if not ended.status:
-            return
-        if says_no_space(ended.last_words):
+            self.report(f"uv cannot reach {skipped_host}, and goes on without it")
+        if says_no_space(result.error_text):
             where = f"into {self._folders.home}; free some space there"
         elif is_offline:
             where = f"from the job's wheels on {sys.platform} {platform.machine()}"
         else:
             where = "from the node's package index; with wheels=True the job brings them"
-        raise NoEnvironment(f"cannot install the packages {where}. uv said:\n{ended.last_words}")
+        raise NoEnvironment(f"cannot install the packages {where}. uv said:\n{result.error_text}")
 
     async def _check(self) -> EnvironmentFacts:
-        """Import the worker's modules in the environment, compiling them, and return its facts."""
-        variables = worker_variables(self.folder) | mark_of(self._folders.root, "build")
+        """Check that a worker can start in the environment, and return what it finds there.
+
+        As a side effect, this compiles the worker's modules to byte code.
+        """
+        variables = worker_variables(self.folder) | process_marker(self._folders.root, "build")
         variables.pop("PYTHONDONTWRITEBYTECODE", None)
-        ended = await run_program([self._python, "-P", "-c", _CHECK], self.folder, variables)
+        result = await run_program([self._python, "-P", "-c", _CHECK], self.folder, variables)
         advice = "Submit the job with the release of peerdisco that the node has"
         if self._environment.python != PYTHON and "msgspec==" not in self._environment.lock:
             advice = f"The node has what workers need only for Python {PYTHON}: name an index"
-        reports = [line for line in ended.lines if line.startswith('{"python"')]
-        if ended.status or not reports:
-            problem = Ended(ended.status, ended.lines[-1:]).last_words
+        reports = [line for line in result.lines if line.startswith('{"python"')]
+        if result.status or not reports:
+            problem = result._replace(lines=result.lines[-1:]).error_text
             raise NoEnvironment(f"workers cannot start in the environment: {problem}. {advice}")
-        contents = msgspec.json.decode(reports[-1], type=EnvironmentFacts)
-        if not (self._folders.own / "peerdisco/__init__.py").samefile(contents.peerdisco):
+        facts = msgspec.json.decode(reports[-1], type=EnvironmentFacts)
+        if not (self._folders.own / "peerdisco/__init__.py").samefile(facts.peerdisco):
             raise NoEnvironment("one of the job's packages has a module peerdisco; leave it out")
-        needed = {name: one for name, one in contents.versions.items() if name in contents.loaded}
-        for name, least, installed in outdated(needed.get):
+        needed = {name: version for name, version in facts.versions.items() if name in facts.loaded}
+        for name, minimum, installed in outdated(needed.get):
             raise NoEnvironment(
-                f"workers need {name} {least} or later; the environment has {installed}. {advice}"
+                f"workers need {name} {minimum} or later; the environment has {installed}. {advice}"
             )
-        return contents
+        return facts
 
-    async def _uv(self, *arguments: str | Path, is_offline: bool = False) -> Ended:
-        """Run uv. Unless `is_offline`, with the node's settings for its indexes."""
+    async def _run_uv(self, *arguments: str | Path, is_offline: bool = False) -> ProgramResult:
+        """Run uv with the node's index settings, or without any configuration if `is_offline`."""
 
         def on_line(line: str) -> None:
             if _PROGRESS.match(line):
-                self.report(f"uv: {shown(line.strip())}")
+                self.report(f"uv: {redact(line.strip())}")
 
         variables = {
             name: value
             for name, value in self._settings.variables.items()
             if not (INTERFERING.fullmatch(name) or (is_offline and name.startswith("UV_")))
         }
-        variables |= mark_of(self._folders.root, "build")
+        variables |= process_marker(self._folders.root, "build")
         variables |= {
             "UV_CACHE_DIR": str(self._folders.cache),
             "UV_PYTHON_INSTALL_DIR": str(self._downloads),
             "UV_NO_WRAP": "1",  # credentials can be masked only in an unbroken URL
             "TMPDIR": str(self._scratch),
         }
-        options = ["--color", "never", *(["--offline", "--no-config"] if is_offline else [])]
+        options = ["--color", "never"]
+        if is_offline:
+            options += ["--offline", "--no-config"]
         command = [uv.find_uv() or "uv", *options, *arguments]
         return await run_program(command, self._folders.home, variables, on_line)
 
 
-def _may_fit(wheel: Wheel) -> bool:
-    """False for a wheel of another system or processor. Among the others, uv chooses."""
-    tag, machine = wheel.name.removesuffix(".whl").rpartition("-")[2], platform.machine()
+def _package_of_pin(pin: str) -> str:
+    return pin.partition("==")[0]
+
+
+def _package_of_wheel(wheel: Wheel) -> str:
+    return re.sub(r"[_.]+", "-", wheel.name.partition("-")[0]).lower()
+
+
+def _is_for_this_platform(wheel: Wheel) -> bool:
+    """Return True if the wheel matches this operating system and CPU. uv checks everything else."""
+    tag = wheel.name.removesuffix(".whl").rpartition("-")[2]
     system = "macosx" if sys.platform == "darwin" else sys.platform
-    return tag == "any" or (system in tag and (machine in tag or "universal" in tag))
+    return tag == "any" or (system in tag and (platform.machine() in tag or "universal" in tag))

@@ -1,15 +1,17 @@
-"""The folders of a node's environments: their layout, crash recovery and size limit.
+"""Manages the environments on disk: their layout, crash recovery and size limit.
 
     environments/
-        built/3.13-HASH/     a virtual environment; it counts only if it has the file `finished`
-        own/                 peerdisco as this node runs it, copied anew after each start
-        cache/               uv's; its files are hard links to those of the environments
+        built/3.13-HASH/     a virtual environment, which is valid once it has the file `finished`
+        own/                 a copy of the running peerdisco, made again after each start
+        cache/               uv's cache, whose files are hard-linked into the environments
         pythons/3.13/        an interpreter that uv has downloaded
-        trash/               what is being deleted, and the temporary files of builds
+        trash/               folders that await deletion, and the temporary files of builds
 
-uv syncs nothing, so a power cut may leave its cache with empty files. Therefore the folder of a
-build is there from before uv starts until all is synced, and a node that finds an unfinished one
-when it starts deletes the cache, too. Methods that take long are marked "Blocks".
+uv never syncs, so a power cut may leave empty files in its cache. To detect this, a build's folder
+is synced before uv starts, and is marked as finished only after everything else has been synced. A
+node that finds an unfinished folder at startup deletes the cache as well.
+
+Methods that are marked "Blocks" may take long, and should run in a thread.
 """
 
 from __future__ import annotations
@@ -39,13 +41,14 @@ FINISHED = "finished"
 """The file that marks a complete environment; its mtime is the environment's last use."""
 
 TRIMMED_SHARE = 0.75
-"""A trim leaves this share of the size limit. It empties the cache, so it should be rare."""
+"""A trim shrinks the environments to this fraction of the size limit. The slack keeps trims rare,
+which matters because each trim also empties uv's cache."""
 
 _GARBAGE = "old-"
 _NO_PROJECT = "# uv looks no further for the settings of a project.\n[tool.uv.workspace]\n"
 
 _Sizes = dict[int, int]
-"""The bytes of files by their inodes, so that hard links count once."""
+"""File sizes in bytes by inode number, so that hard links count once."""
 
 
 class Surplus(NamedTuple):
@@ -53,7 +56,7 @@ class Surplus(NamedTuple):
 
     Attributes:
         names: The environments to remove, unfinished ones included.
-        is_over: Whether the size limit is exceeded, so that the downloads should be removed too.
+        is_over: True if the size limit is exceeded, so that downloads should be removed too.
         kept_bytes: The size of the environments that stay.
     """
 
@@ -63,35 +66,43 @@ class Surplus(NamedTuple):
 
 
 class Folders:
-    """The folders below a data directory. If `is_shared`, other users may run what is in them."""
+    """The `environments/` folder in the data directory `root`.
+
+    Args:
+        is_shared: True if other users may run the programs in it, as `--worker-user` requires.
+    """
 
     def __init__(self, root: Path, *, is_shared: bool = False) -> None:
         self.root = root.absolute()
         self.home = self.root / "environments"
-        self.own, self.cache, self.pythons, self._built, self._trash = (
-            self.home / name for name in ("own", "cache", "pythons", "built", "trash")
-        )
+        self.own = self.home / "own"
+        self.cache = self.home / "cache"
+        self.pythons = self.home / "pythons"
+        self._built = self.home / "built"
+        self._trash = self.home / "trash"
         self._mode = ENTERED if is_shared else MODE
         self._setting_up = threading.Lock()
         self._is_set_up = False
 
-    def of(self, name: str) -> Path:
+    def path_of(self, name: str) -> Path:
         return self._built / name
 
     def scratch(self, name: str) -> Path:
-        """The folder for the temporary files of an environment's build."""
+        """Return the folder for the temporary files of an environment's build."""
         return self._trash / name
 
     def touch(self, name: str) -> bool:
         """Record a use of an environment; return whether it is finished and has its interpreter."""
         with suppress(OSError):
-            os.utime(self.of(name) / FINISHED)
-        return (self.of(name) / FINISHED).exists() and (self.of(name) / "bin/python").exists()
+            os.utime(self.path_of(name) / FINISHED)
+        return (self.path_of(name) / FINISHED).exists() and (
+            self.path_of(name) / "bin/python"
+        ).exists()
 
     def recover(self) -> None:
-        """Delete what an earlier run of the node has left half done. Blocks."""
+        """Delete the downloads that a crash during a build may have corrupted. Blocks."""
         try:
-            if any(not (one / FINISHED).exists() for one in self._built.glob("*")):
+            if any(not (folder / FINISHED).exists() for folder in self._built.glob("*")):
                 self.discard(self.cache)
                 self._discard_pythons()
                 sync_directory(self.home)  # the next trim deletes the unfinished folder
@@ -100,7 +111,7 @@ class Folders:
         shutil.rmtree(self._trash, ignore_errors=True)
 
     def set_up(self) -> None:
-        """Make the folders, and copy the running peerdisco, unless that is done. Blocks."""
+        """Create the folders and copy the running peerdisco, if that is not done yet. Blocks."""
         with self._setting_up:
             if self._is_set_up and self.own.exists():
                 return
@@ -117,11 +128,12 @@ class Folders:
             self._is_set_up = True
 
     async def begin(self, name: str) -> None:
-        """Make the empty folders of a build."""
-        self.discard(self.of(name))
+        """Create the empty folders for a build, discarding any earlier build of that name."""
+        self.discard(self.path_of(name))
         self.discard(self.scratch(name))
-        self.of(name).mkdir()
-        for private in (self.scratch(name), self.cache):  # these files may have the URL of an index
+        self.path_of(name).mkdir()
+        # The files in these folders may contain the URL of an index.
+        for private in (self.scratch(name), self.cache):
             make_private(private)
         await asyncio.to_thread(sync_directory, self._built)
 
@@ -129,32 +141,43 @@ class Folders:
         """Sync a build to disk, and only then mark it as finished."""
         await asyncio.to_thread(_sync_file_system, self.home)
         # Not in a thread, which might outlive a cancelled build and mark the next one.
-        (self.of(name) / FINISHED).touch()
-        await asyncio.to_thread(sync_directory, self.of(name))
+        (self.path_of(name) / FINISHED).touch()
+        await asyncio.to_thread(sync_directory, self.path_of(name))
 
     def surplus(self, in_use: Collection[str], size_bytes_max: int) -> Surplus:
-        """Choose the environments to remove: unfinished and least recently used ones. Blocks."""
-        others = [one.name for one in self._built.glob("*") if one.name not in in_use]
-        used_at = {name: at for name in others if (at := _changed_at(self.of(name) / FINISHED))}
-        unfinished = [name for name in others if name not in used_at]
+        """Choose the environments to remove, sparing those that are `in_use`. Blocks.
+
+        Unfinished environments are always chosen. If the total size exceeds `size_bytes_max`, the
+        least recently used environments are chosen too.
+        """
+        unused = [folder.name for folder in self._built.glob("*") if folder.name not in in_use]
+        used_at = {name: _read_mtime(self.path_of(name) / FINISHED) for name in unused}
+        finished = [name for name in unused if used_at[name]]
+        unfinished = [name for name in unused if not used_at[name]]
         if unfinished:
+            # Once these folders are gone, nothing would tell `recover` that the cache is unsynced.
             _sync_file_system(self.home)
         kept: _Sizes = {}
         for name in in_use:
-            kept |= self._sizes_of(name)
-        everything, beyond = dict(kept), list[str]()
-        for name in sorted(used_at, key=used_at.__getitem__, reverse=True):
-            everything |= self._sizes_of(name)
+            kept |= self._measure_environment(name)
+        everything = dict(kept)
+        evictable: list[str] = []
+        for name in sorted(finished, key=used_at.__getitem__, reverse=True):
+            everything |= self._measure_environment(name)
             if sum(everything.values()) > TRIMMED_SHARE * size_bytes_max:
-                beyond.append(name)
+                evictable.append(name)
             else:
                 kept = dict(everything)
-        everything |= _sizes(self.cache) | _sizes(self.pythons)
+        everything |= _measure_tree(self.cache) | _measure_tree(self.pythons)
         is_over = sum(everything.values()) > size_bytes_max
-        return Surplus(unfinished + (beyond if is_over else []), is_over, sum(kept.values()))
+        return Surplus(
+            names=unfinished + evictable if is_over else unfinished,
+            is_over=is_over,
+            kept_bytes=sum(kept.values()),
+        )
 
     def discard(self, folder: Path) -> None:
-        """Move a folder to the trash in one step, if it exists."""
+        """Move a folder to the trash atomically, or delete it in place if that fails."""
         if folder.exists():
             try:
                 make_private(self._trash)
@@ -164,7 +187,7 @@ class Folders:
                 shutil.rmtree(folder)
 
     def discard_downloads(self) -> None:
-        """Discard the cache, and interpreters without an environment. No build may be running."""
+        """Discard uv's cache and the unused interpreters. Call this only while no build runs."""
         self.discard(self.cache)
         self._discard_pythons()
 
@@ -181,51 +204,57 @@ class Folders:
             if not any(self._built.glob(f"{python.name}-*/{FINISHED}")):
                 self.discard(python)
 
-    def _sizes_of(self, name: str) -> _Sizes:
-        return _sizes(self.of(name)) | _sizes(self.pythons / name.partition("-")[0])
+    def _measure_environment(self, name: str) -> _Sizes:
+        """Return the file sizes of an environment, and of its interpreter if uv downloaded it."""
+        python_version = name.partition("-")[0]
+        return _measure_tree(self.path_of(name)) | _measure_tree(self.pythons / python_version)
 
 
 def _copy_peerdisco(target: Path) -> None:
-    """Copy our packages, and none of their neighbours.
+    """Copy peerdisco's packages and metadata to `target`, without any other installed package.
 
-    Links would not do: another Python needs a place for its byte code, and the installation may
-    be read-only. The compiled module has the stable ABI, so it serves every Python.
+    Links would not work, because another Python version must write its own byte code, and the
+    installation may be read-only. The C extension uses the stable ABI, so it suits every version.
     """
     target.mkdir(exist_ok=True)
     for name in OURS:
-        if (spec := find_spec(name)) is not None and spec.origin:
+        spec = find_spec(name)
+        if spec is not None and spec.origin:
             _copy_files(Path(spec.origin).parent, target / name)
-    with suppress(metadata.PackageNotFoundError):  # it runs without having been installed
-        ours = metadata.distribution("peerdisco")
-        (info := target / f"peerdisco-{ours.version}.dist-info").mkdir()
-        (info / "METADATA").write_text(ours.read_text("METADATA") or "", encoding="utf-8")
-        schemes = ours.entry_points.select(group="fsspec.specs")
-        lines = "".join(f"{one.name} = {one.value}\n" for one in schemes)
+    with suppress(metadata.PackageNotFoundError):  # peerdisco may run without being installed
+        distribution = metadata.distribution("peerdisco")
+        info = target / f"peerdisco-{distribution.version}.dist-info"
+        info.mkdir()
+        (info / "METADATA").write_text(distribution.read_text("METADATA") or "", encoding="utf-8")
+        schemes = distribution.entry_points.select(group="fsspec.specs")
+        lines = "".join(f"{scheme.name} = {scheme.value}\n" for scheme in schemes)
         (info / "entry_points.txt").write_text(f"[fsspec.specs]\n{lines}")
 
 
 def _copy_files(source: Path, target: Path) -> None:
-    """Copy files with their times, so that byte code stays valid, but without their modes."""
+    """Copy a tree without its permissions, but with its times, so that byte code stays valid."""
     for folder, _, files in os.walk(source):
-        (copy := target / os.path.relpath(folder, source)).mkdir(exist_ok=True)
+        target_folder = target / os.path.relpath(folder, source)
+        target_folder.mkdir(exist_ok=True)
         for name in files:
+            file = os.path.join(folder, name)
             with suppress(FileNotFoundError, PermissionError):  # another process writes byte code
-                status = os.stat(file := os.path.join(folder, name))
-                shutil.copyfile(file, copy / name)
-                os.utime(copy / name, ns=(status.st_atime_ns, status.st_mtime_ns))
+                status = os.stat(file)
+                shutil.copyfile(file, target_folder / name)
+                os.utime(target_folder / name, ns=(status.st_atime_ns, status.st_mtime_ns))
 
 
-def _sizes(top: Path) -> _Sizes:
+def _measure_tree(root: Path) -> _Sizes:
     sizes: _Sizes = {}
-    for folder, _, files in os.walk(top):
+    for folder, _, files in os.walk(root):
         for name in (".", *files):
-            with suppress(OSError):  # a build or a task has removed it
+            with suppress(OSError):  # a build or a task has removed the file
                 status = os.lstat(os.path.join(folder, name))
                 sizes[status.st_ino] = status.st_blocks * 512
     return sizes
 
 
-def _changed_at(file: Path) -> int:
+def _read_mtime(file: Path) -> int:
     try:
         return file.stat().st_mtime_ns
     except FileNotFoundError:
@@ -233,7 +262,7 @@ def _changed_at(file: Path) -> int:
 
 
 def _sync_file_system(folder: Path) -> None:
-    """Sync a whole file system: one call instead of some 10,000. Raises OSError."""
+    """Sync the file system that contains `folder`. This replaces about 10,000 fsync calls."""
     if sys.platform != "linux":
         os.sync()
         return

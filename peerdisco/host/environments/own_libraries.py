@@ -19,26 +19,38 @@ Files = list[metadata.PackagePath]
 
 
 def libraries_of_workers(python: str) -> dict[str, Files]:
-    """The files of each library that workers need; none for another Python. Blocks."""
-    found: dict[str, Files] = {}
-    if python == PYTHON:
-        for name in with_requirements([Library(one, one, "") for one in WORKERS_NEED]):
-            with suppress(metadata.PackageNotFoundError):
-                files = metadata.files(name) or []
-                if any(one.name == "RECORD" for one in files):  # a system's package may list none
-                    found[name] = files
-    return found
+    """Return the files of each installed library that workers need, by library name. Blocks.
+
+    The result is empty if `python` differs from the node's own Python version.
+    """
+    if python != PYTHON:
+        return {}
+    libraries: dict[str, Files] = {}
+    for name in with_requirements([Library(module=name, name=name) for name in WORKERS_NEED]):
+        with suppress(metadata.PackageNotFoundError):
+            files = metadata.files(name) or []
+            # A package from the operating system may lack the RECORD that lists its files.
+            if any(file.name == "RECORD" for file in files):
+                libraries[name] = files
+    return libraries
 
 
 def copy_missing(libraries: Mapping[str, Files], site: Path) -> None:
-    """Copy the libraries that a site-packages lacks. Blocks, and raises OSError."""
-    present = {normalised(one.name.partition("-")[0]) for one in site.glob("*.dist-info")}
-    for name in libraries.keys() - present:
-        for file in libraries[name]:
-            if file.parts[0] not in (os.pardir, os.sep) and file.suffix != ".pyc":
+    """Copy the libraries that the site-packages folder `site` lacks. Blocks, and raises OSError."""
+    installed = {normalised(info.name.partition("-")[0]) for info in site.glob("*.dist-info")}
+    for name in libraries.keys() - installed:
+        # A library may list files outside site-packages, such as its scripts.
+        files = [file for file in libraries[name] if file.parts[0] not in (os.pardir, os.sep)]
+        for file in files:
+            if file.suffix != ".pyc":
                 (site / file).parent.mkdir(0o755, parents=True, exist_ok=True)
                 shutil.copyfile(file.locate(), site / file)
-        for top in {site / file.parts[0] for file in libraries[name]} - {site / os.pardir}:
-            for path in (top, *top.rglob("*")) if top.is_relative_to(site) else ():
-                with suppress(OSError):  # for `--worker-user`, whatever the node's umask is
-                    path.chmod(0o755 if path.is_dir() else 0o644)
+        for top_level in {site / file.parts[0] for file in files}:
+            _make_readable(top_level)
+
+
+def _make_readable(root: Path) -> None:
+    """Let all users read a file or tree, whatever the node's umask is, for `--worker-user`."""
+    for path in (root, *root.rglob("*")):
+        with suppress(OSError):
+            path.chmod(0o755 if path.is_dir() else 0o644)

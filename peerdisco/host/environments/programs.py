@@ -1,4 +1,4 @@
-"""Runs uv and other programs of a build, which end with the node, and passes on what they print."""
+"""Runs the subprocesses of a build, collects their output, and ensures they die with the node."""
 
 from __future__ import annotations
 
@@ -28,22 +28,25 @@ status=$?
 kill $!; wait $! 2>/dev/null
 exit $status
 """
-"""Runs a command, and kills its process group when standard input closes: the node has died."""
+"""A shell script that runs a command, and kills its process group when standard input closes.
+
+The node holds the only writing end of that pipe, so the pipe closes when the node dies.
+"""
 
 _SECRET_NAME = re.compile(r"PASSWORD|TOKEN|SECRET", re.IGNORECASE)
 _INNER_PATH = re.compile(r"(\bhttps?://[^/\s]+)/[^\s`'\")]+(/[^/\s`'\")]+)")
 
 
-class Ended(NamedTuple):
-    """A program's exit status, and its last lines as it has printed them."""
+class ProgramResult(NamedTuple):
+    """A program's exit status and its last lines of output, which may contain credentials."""
 
     status: int
     lines: tuple[str, ...]
 
     @property
-    def last_words(self) -> str:
-        """The program's last lines without credentials, for error messages."""
-        return "\n".join(map(shown, self.lines)) or f"it ended with status {self.status}"
+    def error_text(self) -> str:
+        """The last lines of output with credentials masked, for use in error messages."""
+        return "\n".join(map(redact, self.lines)) or f"it ended with status {self.status}"
 
 
 async def run_program(
@@ -51,13 +54,16 @@ async def run_program(
     folder: Path,
     variables: Mapping[str, str],
     on_line: Callable[[str], object] = lambda _: None,
-) -> Ended:
-    """Run a program in a folder. Cancelling kills it, and all that it started. Raises OSError."""
-    theirs, lifeline = os.pipe()
+) -> ProgramResult:
+    """Run a command in `folder`, calling `on_line` for each line that it prints.
+
+    Cancellation kills the command's whole process group. Raises OSError if no process can start.
+    """
+    read_end, write_end = os.pipe()
     try:
         process = await asyncio.create_subprocess_exec(
             *("/bin/sh", "-c", _GUARD, "sh", *command),
-            stdin=theirs,
+            stdin=read_end,
             stdout=asyncio.subprocess.PIPE,
             stderr=asyncio.subprocess.STDOUT,
             cwd=folder,
@@ -67,20 +73,21 @@ async def run_program(
         )
         assert process.stdout is not None
         try:
-            lines = await _last_lines(process.stdout, on_line)
-            return Ended(await process.wait(), lines)
+            lines = await _read_last_lines(process.stdout, on_line)
+            return ProgramResult(await process.wait(), lines)
         except BaseException:
             with suppress(ProcessLookupError, PermissionError):
                 os.killpg(process.pid, signal.SIGKILL)
             await process.wait()
             raise
     finally:
-        os.close(theirs)
-        os.close(lifeline)
+        os.close(read_end)
+        os.close(write_end)
 
 
-def shown(line: str) -> str:
-    """Mask the credentials in a line, also in URL paths, where some indexes have their token."""
+def redact(line: str) -> str:
+    """Return a line of output with its credentials masked, shortened for display."""
+    # Some indexes put their token in the URL's path, so only the last segment is kept.
     line = _INNER_PATH.sub(r"\1/...\2", without_credentials(line))
     for name, value in os.environ.items():
         if _SECRET_NAME.search(name) and len(value) >= SECRET_CHARACTERS_MIN:
@@ -88,17 +95,19 @@ def shown(line: str) -> str:
     return line[:SHOWN_CHARACTERS_MAX]
 
 
-async def _last_lines(
+async def _read_last_lines(
     output: asyncio.StreamReader, on_line: Callable[[str], object]
 ) -> tuple[str, ...]:
-    last: deque[str] = deque(maxlen=LINES_MAX)
-    rest, is_over = b"", False
-    while not is_over:
+    last_lines: deque[str] = deque(maxlen=LINES_MAX)
+    partial_line = b""
+    while True:
         data = await output.read(LINE_BYTES_MAX)
-        is_over = not data
-        *lines, rest = (rest + (data or b"\n")).split(b"\n")
-        rest = rest[:LINE_BYTES_MAX]
-        for line in filter(None, (one.decode(errors="replace").rstrip() for one in lines)):
-            last.append(line)
-            on_line(line)
-    return tuple(last)
+        # At the end of the stream, an added newline completes the last line.
+        *raw_lines, partial_line = (partial_line + (data or b"\n")).split(b"\n")
+        partial_line = partial_line[:LINE_BYTES_MAX]
+        for raw_line in raw_lines:
+            if line := raw_line.decode(errors="replace").rstrip():
+                last_lines.append(line)
+                on_line(line)
+        if not data:
+            return tuple(last_lines)

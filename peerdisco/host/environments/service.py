@@ -1,7 +1,10 @@
-"""`HostEnvironments`: who uses which environment, and which are built, kept warm or removed.
+"""Tracks which jobs use which environment, and decides what to build, keep warm and remove.
 
-An environment is *finished* on the disk (`folders.py`), *warm* while the parent of its workers
-runs, and *in use* while a job holds it or it is being prepared. One in use is never removed.
+An environment can be in several of these states at once:
+
+- It is *finished* when it is complete on disk (`folders.py`).
+- It is *warm* while the parent process from which its workers are forked is running.
+- It is *in use* while a job holds it or it is being prepared. It is then never removed.
 """
 
 from __future__ import annotations
@@ -13,9 +16,14 @@ from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from peerdisco.host.environments.building import EnvironmentBuild, EnvironmentFacts, name_of
+from peerdisco.host.environments.building import (
+    EnvironmentBuild,
+    EnvironmentFacts,
+    environment_name,
+)
 from peerdisco.host.environments.folders import Folders
-from peerdisco.host.processes.task_processes import HostProcesses, kill_leftovers, mark_of
+from peerdisco.host.processes.leftovers import kill_leftovers, process_marker
+from peerdisco.host.processes.task_processes import HostProcesses
 from peerdisco.machine import (
     EnvironmentsConfig,
     EnvironmentState,
@@ -32,18 +40,19 @@ from peerdisco_common.background import Spawn, background, set_within
 logger = logging.getLogger(__name__)
 
 CLOSE_TIMEOUT_S = 5.0
-"""How long the parent of an environment's workers may take to end."""
+"""How long to wait for the parent process of an environment's workers to exit."""
 
 
 @dataclass(slots=True)
 class _Preparation:
-    """One try to build or reuse an environment and start it, shared by all waiting jobs.
+    """One attempt to build or reuse an environment and warm it up, shared by all waiting jobs.
 
     Attributes:
-        environment: The environment as the first waiting job asked for it, with its wheels.
-        ended: Set at the end, but not on cancellation: a node that stops has not failed.
-        progress: The latest line of progress, for jobs that begin to wait later.
-        is_build: Whether it builds the environment, or waits for its turn to build.
+        environment: The request of the job that started the attempt, including that job's wheels.
+        ended: Set on success or failure. It is not set on cancellation, so that a node's shutdown
+            does not look like a failed build.
+        progress: The latest progress message, for jobs that start waiting later.
+        is_build: True if the environment is being built, or is queued for building.
     """
 
     environment: Environment
@@ -56,7 +65,13 @@ class _Preparation:
 
 @dataclass(slots=True)
 class _Entry:
-    """An environment that is in use or warm. The lock lets a cancelled preparation end first."""
+    """The state of an environment that is in use or warm.
+
+    Attributes:
+        users: The progress callback of each job that holds or awaits the environment.
+        prepared: Set while the environment is warm.
+        lock: Makes a new preparation wait until a cancelled one has cleaned up.
+    """
 
     users: list[OnProgress] = field(default_factory=list)
     prepared: Prepared | None = None
@@ -86,18 +101,18 @@ class HostEnvironments:
         self._worker_user = worker_user
         self._folders = Folders(root, is_shared=worker_user is not None)
         self._entries: dict[str, _Entry] = {}
-        self._places = asyncio.Semaphore(config.builds_max)
+        self._build_slots = asyncio.Semaphore(config.builds_max)
         self._spawn: Spawn | None = None
         self._started = asyncio.Event()
         self._changed = asyncio.Event()
         self._is_trim_due = False
         self._is_too_large = False
-        """Whether the last trim stayed above the size limit because environments were in use."""
+        """True if the last trim could not reach the size limit because environments were in use."""
         self._is_disk_full = False
 
     async def run(self) -> None:
         if self._folders.home.exists():  # most nodes never get a job that brings packages
-            kill_leftovers(mark_of(self._root, ""), is_prefix=True)
+            kill_leftovers(process_marker(self._root, ""), is_prefix=True)
             await asyncio.to_thread(self._folders.recover)
             self._is_trim_due = True
         try:
@@ -107,20 +122,22 @@ class HostEnvironments:
                     self._changed.clear()
                     while self._is_trim_due:
                         await self._trim()
-                    await set_within(self._changed, self._cool_idle())
+                    await set_within(self._changed, self._stop_idle_parents())
         finally:
-            warm = [one.prepared for one in self._entries.values() if one.prepared is not None]
+            entries = self._entries.values()
+            warm = [entry.prepared for entry in entries if entry.prepared is not None]
             await asyncio.gather(*map(_close, warm))
 
     @asynccontextmanager
     async def prepare(
         self, environment: Environment, read_blob: ReadBlob, on_progress: OnProgress
     ) -> AsyncIterator[Prepared]:
-        name = name_of(environment)
+        name = environment_name(environment)
         await self._started.wait()
         entry = self._entries.setdefault(name, _Entry())
-        if not self._folders.touch(name) and not entry.users:  # deleted from outside
-            self._cool(entry)
+        is_on_disk = self._folders.touch(name)
+        if not is_on_disk and not entry.users:  # somebody may have deleted a warm environment
+            self._stop_parent(entry)
         entry.users.append(on_progress)
         try:
             while entry.prepared is None:
@@ -128,7 +145,7 @@ class HostEnvironments:
                 if preparation.progress:
                     on_progress(preparation.progress)
                 await preparation.ended.wait()
-                # Another job may have had the same lock, but not the wheels of this one.
+                # If another job's request failed, try again: its wheels may differ from this job's.
                 if preparation.failure and preparation.environment == environment:
                     raise NoEnvironment(preparation.failure)
             yield entry.prepared
@@ -136,21 +153,24 @@ class HostEnvironments:
             entry.users.remove(on_progress)
             entry.idle_since = asyncio.get_running_loop().time()
             self._folders.touch(name)
-            self._make_way()
+            self._cancel_unwanted_builds()
             if not entry.users and (self._is_too_large or entry.prepared is None):
                 self._is_trim_due = True
             self._changed.set()
 
     def states(self) -> list[EnvironmentState]:
         return [
-            EnvironmentState(name, entry.prepared is not None, bool(entry.users))
+            EnvironmentState(
+                name=name, is_ready=entry.prepared is not None, is_in_use=bool(entry.users)
+            )
             for name, entry in self._entries.items()
             if entry.prepared is not None or entry.preparation is not None
         ]
 
     def _begin(self, entry: _Entry, environment: Environment, read_blob: ReadBlob) -> _Preparation:
         assert self._spawn is not None
-        preparation = entry.preparation = _Preparation(environment)
+        preparation = _Preparation(environment)
+        entry.preparation = preparation
         build = EnvironmentBuild(environment, self._folders, read_blob, entry.report)
         preparation.task = self._spawn(self._prepare(entry, preparation, build))
         return preparation
@@ -161,10 +181,10 @@ class HostEnvironments:
         try:
             async with entry.lock:
                 await asyncio.to_thread(self._folders.set_up)
-                contents = await build.reuse() or await self._build(preparation, build)
+                facts = await build.reuse() or await self._build(preparation, build)
                 processes = HostProcesses(self._root, self._worker_user, build.folder)
                 await processes.prepare()
-                entry.prepared = Prepared(processes, contents.python, contents.versions)
+                entry.prepared = Prepared(processes, facts.python, facts.versions)
                 entry.idle_since = asyncio.get_running_loop().time()
         except Exception as error:  # even a storage error or a bug must not stop the node
             is_explained = isinstance(error, NoEnvironment)
@@ -180,13 +200,13 @@ class HostEnvironments:
 
     async def _build(self, preparation: _Preparation, build: EnvironmentBuild) -> EnvironmentFacts:
         preparation.is_build = True
-        self._make_way()
-        if self._places.locked():
+        self._cancel_unwanted_builds()
+        if self._build_slots.locked():
             build.report("waiting for the environments of other jobs to be built")
         timeout_s = self._config.build_timeout_s
         try:
-            async with self._places, asyncio.timeout(timeout_s) as limit:
-                contents = await build.run()
+            async with self._build_slots, asyncio.timeout(timeout_s) as limit:
+                facts = await build.run()
         except TimeoutError:
             if not limit.expired():
                 raise
@@ -195,13 +215,14 @@ class HostEnvironments:
                 f'"{preparation.progress}". Check that the node reaches its package index, or '
                 "raise its setting environments.build_timeout_s"
             ) from None
-        logger.info("event=environment_built name=%s python=%s", build.name, contents.python)
-        return contents
+        logger.info("event=environment_built name=%s python=%s", build.name, facts.python)
+        return facts
 
-    def _make_way(self) -> None:
-        """Give up builds that no job wants any more, if there are too many.
+    def _cancel_unwanted_builds(self) -> None:
+        """Cancel builds that no job waits for, but only while more than `builds_max` exist.
 
-        Otherwise such builds continue, or a slow node would never finish one for short jobs.
+        An unwanted build normally continues. Otherwise a slow node would never finish an
+        environment for jobs that end quickly.
         """
         builds = [
             (entry, entry.preparation)
@@ -209,53 +230,66 @@ class HostEnvironments:
             if entry.preparation is not None and entry.preparation.is_build
         ]
         unwanted = [(entry, preparation) for entry, preparation in builds if not entry.users]
-        for entry, preparation in unwanted[: max(0, len(builds) - self._config.builds_max)]:
+        excess = max(0, len(builds) - self._config.builds_max)
+        for entry, preparation in unwanted[:excess]:
             entry.preparation = None
             preparation.task.cancel()
 
-    def _cool_idle(self) -> float:
-        """End expired or surplus idle worker parents; return the seconds until the next expiry."""
-        now, config = asyncio.get_running_loop().time(), self._config
-        idle = [(name, one) for name, one in self._entries.items() if not one.is_in_use]
-        left_s: list[float] = []
-        for name, entry in sorted(idle, key=lambda pair: -pair[1].idle_since):
-            rest_s = entry.idle_since + config.warm_idle_s - now
-            if entry.prepared is not None and rest_s > 0 and len(left_s) < config.warm_max:
-                left_s.append(rest_s)
-            else:
-                self._cool(self._entries.pop(name))
-        return min(left_s, default=float("inf"))
+    def _stop_idle_parents(self) -> float:
+        """Stop the parent processes that have been idle for too long or exceed `warm_max`.
 
-    def _cool(self, entry: _Entry) -> None:
+        Returns the seconds until the next remaining parent expires, which may be infinite.
+        """
+        now = asyncio.get_running_loop().time()
+        idle = [(name, entry) for name, entry in self._entries.items() if not entry.is_in_use]
+        kept_for_s: list[float] = []
+        for name, entry in sorted(idle, key=lambda pair: -pair[1].idle_since):
+            remaining_s = entry.idle_since + self._config.warm_idle_s - now
+            has_room = len(kept_for_s) < self._config.warm_max
+            if entry.prepared is not None and remaining_s > 0 and has_room:
+                kept_for_s.append(remaining_s)
+            else:
+                self._stop_parent(self._entries.pop(name))
+        return min(kept_for_s, default=float("inf"))
+
+    def _stop_parent(self, entry: _Entry) -> None:
         if entry.prepared is not None:
             assert self._spawn is not None
             self._spawn(_close(entry.prepared))
             entry.prepared = None
 
     async def _trim(self) -> None:
-        """Remove leftovers of builds and what exceeds the limit; on a full disk, all unused."""
+        """Remove unfinished environments, and enforce the size limit.
+
+        If a build found the disk full, all unused environments are removed.
+        """
         size_bytes_max = 0 if self._is_disk_full else self._config.size_bytes_max
-        self._is_trim_due = self._is_disk_full = False
-        folders, in_use = self._folders, self._in_use()
+        self._is_trim_due = False
+        self._is_disk_full = False
+        folders = self._folders
+        in_use_at_start = self._names_in_use()
         try:
-            surplus = await asyncio.to_thread(folders.surplus, in_use, size_bytes_max)
+            surplus = await asyncio.to_thread(folders.surplus, in_use_at_start, size_bytes_max)
             for name in surplus.names:
-                if name not in self._in_use():  # a job may have come meanwhile
-                    self._cool(self._entries.pop(name, _Entry()))
-                    folders.discard(folders.of(name))
+                if name not in self._names_in_use():  # a job may have requested it meanwhile
+                    self._stop_parent(self._entries.pop(name, _Entry()))
+                    folders.discard(folders.path_of(name))
                     logger.info("event=environment_removed name=%s", name)
-            is_quiet = not any(one.lock.locked() for one in self._entries.values())
-            if surplus.is_over and is_quiet:  # else a trim follows the running builds
+            is_preparing = any(entry.lock.locked() for entry in self._entries.values())
+            # A running build needs the downloads. Another trim follows when it ends.
+            if surplus.is_over and not is_preparing:
                 folders.discard_downloads()
             self._is_too_large = surplus.kept_bytes > self._config.size_bytes_max or (
-                surplus.is_over and not is_quiet
+                surplus.is_over and is_preparing
             )
-            self._is_trim_due |= not set(in_use) <= set(self._in_use())
+            # An environment that was released meanwhile has not been considered for removal.
+            if not set(in_use_at_start) <= set(self._names_in_use()):
+                self._is_trim_due = True
             await asyncio.to_thread(folders.empty_trash)
         except OSError as error:  # the next build tries again
             logger.warning("event=cleanup_failed directory=%s error=%s", folders.home, error)
 
-    def _in_use(self) -> list[str]:
+    def _names_in_use(self) -> list[str]:
         return [name for name, entry in self._entries.items() if entry.is_in_use]
 
 

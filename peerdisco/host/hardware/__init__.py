@@ -1,1 +1,1 @@
-"""What this machine has and uses: cores, memory, GPUs, its platform and its address."""
+"""Detects and measures this machine's cores, memory, GPUs, platform and network address."""

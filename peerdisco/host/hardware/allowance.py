@@ -1,7 +1,8 @@
-"""How much of the machine this process may use: cores and memory, also in a container.
+"""Finds how many cores and how much memory this process may use, including inside a container.
 
-A container's limits are those of its control group and of all above it (Linux, versions 1 and 2).
-The affinity mask shows none of them but pinned cores.
+On Linux, a container's limits are those of its control group (cgroup) and of all parent groups.
+Both cgroup v1 and v2 are supported. The CPU affinity mask is not enough, because it shows pinned
+cores but no quotas. Tests pass a folder as `machine`, in place of the file system's root.
 """
 
 from __future__ import annotations
@@ -18,27 +19,27 @@ GROUPS = "sys/fs/cgroup"
 
 
 def allowed_cores(machine: Path = MACHINE) -> int:
-    """Cores that this process may keep busy, rounded up."""
+    """Return the number of cores that this process may keep busy, rounded up."""
     cores = float(_cores())
     for controller, *names in (
         ("", "cpu.max"),
         ("cpu", "cpu.cfs_quota_us", "cpu.cfs_period_us"),
     ):
-        for quota, period in _limits(machine, controller, *names):
+        for quota, period in _read_limits(machine, controller, *names):
             if quota > 0:  # cgroup v1 writes -1 for no limit
                 cores = min(cores, quota / period)
     return math.ceil(cores)
 
 
 def allowed_memory(machine: Path = MACHINE) -> int:
-    """Bytes of memory that this process may take, together with its children."""
+    """Return the number of bytes of memory that this process and its children may use."""
     memory = float(os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE"))
     for controller, name in (
         ("", "memory.max"),
         ("", "memory.high"),
         ("memory", "memory.limit_in_bytes"),
     ):
-        for (limit,) in _limits(machine, controller, name):
+        for (limit,) in _read_limits(machine, controller, name):
             memory = min(memory, limit)
     return int(memory)
 
@@ -49,8 +50,8 @@ def _cores() -> int:
     return os.cpu_count() or 1
 
 
-def _limits(machine: Path, controller: str, *names: str) -> Iterator[list[float]]:
-    """The numbers in these files of each control group that this process is in."""
+def _read_limits(machine: Path, controller: str, *names: str) -> Iterator[list[float]]:
+    """Yield the numbers in the files `names`, for each cgroup of this process that has them."""
     for group in control_groups(machine, controller):
         with contextlib.suppress(OSError, ValueError):
             words = [word for name in names for word in (group / name).read_text().split()]
@@ -58,21 +59,21 @@ def _limits(machine: Path, controller: str, *names: str) -> Iterator[list[float]
 
 
 def control_groups(machine: Path, controller: str) -> Iterator[Path]:
-    """Yield this process's cgroup directory and its parents; an empty `controller` means v2.
+    """Yield this process's cgroup directory and its parents. An empty `controller` means v2.
 
-    A container may see only its own part of the tree, mounted at the top. The path that the kernel
-    reports does not exist then.
+    Some of the directories may not exist. A container may have only its own part of the tree,
+    mounted at the root, while the kernel reports the full path.
     """
     with contextlib.suppress(OSError, ValueError):
         for line in (machine / "proc/self/cgroup").read_text().splitlines():
             _, controllers, path = line.split(":", 2)
             if controller in controllers.split(","):
-                yield from _lineage(machine, controller, path)
+                yield from _list_ancestors(machine, controller, path)
 
 
 @lru_cache(maxsize=16)
-def _lineage(machine: Path, controller: str, path: str) -> tuple[Path, ...]:
-    """A group and its parents; cached, since a busy node asks several times a second."""
-    top = machine / GROUPS / controller
-    own = top / path.lstrip("/")
-    return tuple(group for group in (own, *own.parents) if group.is_relative_to(top))
+def _list_ancestors(machine: Path, controller: str, path: str) -> tuple[Path, ...]:
+    """Return a cgroup and its parents. This is cached, as it is called several times a second."""
+    root = machine / GROUPS / controller
+    leaf = root / path.lstrip("/")
+    return tuple(group for group in (leaf, *leaf.parents) if group.is_relative_to(root))

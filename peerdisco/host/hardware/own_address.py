@@ -29,58 +29,65 @@ ROUTE_INTERVAL_S = 1.0
 def advertised_address(
     option: str | None, listen_host: str | None, port: int, others: Iterable[Address] = ()
 ) -> Address:
-    """The address at which other nodes reach this one.
+    """Return the IP address and port at which other nodes can reach this node.
 
-    That is the option, or else the address on which it listens, or else that of the outgoing
-    interface. Names are resolved, since members exchange addresses. Raises ConfigurationError when
-    that fails, and BadToken when the option is not an address.
+    In order of precedence, this is the `--advertise` option, `listen_host`, or the interface with
+    the default route or a route to `others`. Host names are resolved, because members exchange IP
+    addresses. Raises ConfigurationError if that fails, and BadToken if the option is malformed.
     """
     if option:
         host, port = parse_address(option, port)
-        return _numeric(host), port
+        return _resolve_global(host), port
     if listen_host and listen_host not in ALL_INTERFACES:
-        return _numeric(listen_host), port
+        return _resolve_global(listen_host), port
     host = outward_host(others)
-    return (_host_without_route() if is_loopback(host) else host), port
+    if is_loopback(host):
+        host = _choose_host_without_route()
+    return host, port
 
 
-def _host_without_route() -> str:
-    """The address of a machine without a route to others; loopback when it has none or several."""
+def _choose_host_without_route() -> str:
+    """Return the machine's only address. If it has none or several, warn and return loopback."""
     hosts = interface_hosts()
     if len(hosts) == 1:
         return hosts[0]
     if hosts:
-        why = f"it has several addresses ({', '.join(hosts)}) and no default route"
+        reason = f"it has several addresses ({', '.join(hosts)}) and no default route"
         remedy = "choose one with --advertise"
     else:
-        why, remedy = "it has no network connection", "restart the node once it has one"
-    logger.warning("only_on_loopback other machines cannot join this node: %s; %s", why, remedy)
+        reason = "it has no network connection"
+        remedy = "restart the node once it has one"
+    logger.warning("only_on_loopback other machines cannot join this node: %s; %s", reason, remedy)
     return LOOPBACK
 
 
-def _numeric(host: str) -> str:
-    """The address of a host; IPv4 where it has both."""
-    address = _resolved(host)
+def _resolve_global(host: str) -> str:
+    address = _resolve(host)
     check_global(address)
     return address
 
 
-def _resolved(host: str) -> str:
+def _resolve(host: str) -> str:
+    """Return the IP address of a host, preferring IPv4. Raises ConfigurationError."""
     with contextlib.suppress(ValueError):
         return str(ipaddress.ip_address(host))
     try:
-        found = socket.getaddrinfo(host, None, type=socket.SOCK_DGRAM)
+        entries = socket.getaddrinfo(host, None, type=socket.SOCK_DGRAM)
     except OSError as error:
         raise ConfigurationError(
             f"cannot resolve the address of {host} ({error.strerror}). Use --advertise "
             "HOST[:PORT] with an address that other nodes can reach."
         ) from None
-    found.sort(key=lambda entry: entry[0] is not socket.AF_INET)
-    return str(found[0][4][0])
+    entries.sort(key=lambda entry: entry[0] is not socket.AF_INET)
+    *_, address = entries[0]
+    return str(address[0])
 
 
 def check_global(host: str) -> None:
-    """Raises ConfigurationError for a link-local address, as it names an interface."""
+    """Raise ConfigurationError for a link-local address like `fe80::1%eth0`.
+
+    Such an address names an interface of this machine, which means nothing to other nodes.
+    """
     if "%" in host:
         raise ConfigurationError(
             f"{host} is a link-local address that only works on this machine. Use a global "
@@ -102,25 +109,27 @@ async def wait_for_route(others: Sequence[Address]) -> None:
         await asyncio.sleep(ROUTE_INTERVAL_S)
 
 
-def own_host(before: str) -> str:
-    """The current address of this machine: the previous one, as long as the machine still has it.
+def own_host(previous: str) -> str:
+    """Return this machine's current IP address, given the address that it had before.
 
-    So a second route, such as a tunnel, does not change it.
+    The previous address is kept as long as the machine still has it, so that a new route, such as a
+    VPN tunnel, changes nothing. It is also kept if there is no other address of its IP version.
     """
-    family = socket.AF_INET6 if ":" in before else socket.AF_INET
+    family = socket.AF_INET6 if ":" in previous else socket.AF_INET
     with contextlib.suppress(OSError), socket.socket(family, socket.SOCK_DGRAM) as probe:
-        probe.bind((before, 0))
-        return before
-    now = outward_host()
-    is_reached = not is_loopback(now) and (":" in now) == (":" in before)  # same IP version
-    return now if is_reached else before
+        probe.bind((previous, 0))
+        return previous
+    current = outward_host()
+    has_same_ip_version = (":" in current) == (":" in previous)
+    return current if has_same_ip_version and not is_loopback(current) else previous
 
 
 def outward_host(others: Iterable[Address] = ()) -> str:
-    """The address of the interface with the default route, or with a route to one of `others`.
+    """Return the address of the interface with the default route, or a route to one of `others`.
 
-    Loopback when there is none.
+    Returns the loopback address if there is no such route.
     """
+    # The first two addresses are reserved for documentation, so they take the default route.
     for target in ("192.0.2.1", "2001:db8::1", *(host for host, _ in others)):
         family = socket.AF_INET6 if ":" in target else socket.AF_INET
         with contextlib.suppress(OSError), socket.socket(family, socket.SOCK_DGRAM) as probe:
@@ -132,22 +141,22 @@ def outward_host(others: Iterable[Address] = ()) -> str:
 
 
 def interface_hosts() -> list[str]:
-    """The addresses of the network interfaces that are up; of IPv6 when there are no others.
+    """Return the IPv4 addresses of all active interfaces, or their IPv6 addresses if there is none.
 
-    They are found by connecting to a multicast group, which needs an interface but no route.
+    Each is found by connecting to a multicast group, which needs an interface but no route.
     """
-    for family, level, option, head, group in (
+    for family, level, option, prefix, group in (
         (socket.AF_INET, socket.IPPROTO_IP, socket.IP_MULTICAST_IF, bytes(8), "224.0.0.1"),
         (socket.AF_INET6, socket.IPPROTO_IPV6, socket.IPV6_MULTICAST_IF, b"", "ff0e::1"),
     ):
-        found = []
-        for number, _ in socket.if_nameindex():
+        addresses = []
+        for index, _ in socket.if_nameindex():
             with contextlib.suppress(OSError), socket.socket(family, socket.SOCK_DGRAM) as probe:
-                probe.setsockopt(level, option, head + number.to_bytes(4, sys.byteorder))
+                probe.setsockopt(level, option, prefix + index.to_bytes(4, sys.byteorder))
                 probe.connect((group, 9))
-                found.append(str(probe.getsockname()[0]))
-        useless = (*ALL_INTERFACES, "fe80:")  # no address, or a link-local one
-        hosts = [host for host in found if not (is_loopback(host) or host.startswith(useless))]
+                addresses.append(str(probe.getsockname()[0]))
+        unusable = (*ALL_INTERFACES, "fe80:")  # no address, or a link-local address
+        hosts = [host for host in addresses if not (is_loopback(host) or host.startswith(unusable))]
         if hosts:
             return list(dict.fromkeys(hosts))
     return []

@@ -1,4 +1,4 @@
-"""The platform of this machine, as a node announces it: what decides which wheels run here."""
+"""Describes this machine's platform. Nodes announce it, so that clients can choose wheels."""
 
 from __future__ import annotations
 
@@ -10,11 +10,11 @@ from contextlib import suppress
 
 
 def own_platform() -> str:
-    """The platform as text, such as `linux x86_64 glibc 2.36` or `darwin arm64 macos 14.2`."""
-    return f"{sys.platform} {platform.machine()} {_library()}".strip()
+    """Return a string such as `linux x86_64 glibc 2.36` or `darwin arm64 macos 14.2`."""
+    return f"{sys.platform} {platform.machine()} {_describe_libc()}".strip()
 
 
-def _library() -> str:
+def _describe_libc() -> str:
     if sys.platform == "darwin":
         return f"macos {platform.mac_ver()[0]}"
     with suppress(OSError, ValueError):

@@ -1,7 +1,8 @@
-"""A client's connection that the daemon has lent to a mover, for the body of one HTTP message.
+"""Transfers the body of one HTTP message over a client connection that the daemon has lent.
 
-The daemon has authorized the request and does all of HTTP; it goes on at the byte at which the
-mover stops. So every byte is counted, and the descriptor's mode, which both share, is left alone.
+The daemon authorizes the request and handles the HTTP protocol. It continues at the exact byte at
+which the mover stops, so the mover must count every byte. The mover must also leave the socket in
+non-blocking mode, because both processes share that mode.
 """
 
 from __future__ import annotations
@@ -13,34 +14,36 @@ from collections.abc import Callable, Iterator
 
 
 class ClientStopped(Exception):
-    """The client is gone, or too slow to be worth a mover."""
+    """The client has disconnected, or is too slow to be worth a mover."""
 
 
 class Client:
-    """A descriptor that does not block. Each buffer must pass within `timeout_s`."""
+    """A client's non-blocking socket. Each buffer must be transferred within `timeout_s`."""
 
     def __init__(self, descriptor: int, timeout_s: float) -> None:
         self._descriptor = descriptor
         self._timeout_s = timeout_s
 
     def receive(self, buffer: memoryview) -> Iterator[int]:
-        """Fill the buffer, and yield each gain. Raises ClientStopped."""
+        """Fill the buffer, yielding the number of bytes of each read. Raises ClientStopped."""
         return self._transfer(os.readv, select.POLLIN, buffer)
 
     def send(self, buffer: memoryview) -> Iterator[int]:
-        """Send the buffer, and yield each gain. Raises ClientStopped."""
+        """Send the buffer, yielding the number of bytes of each write. Raises ClientStopped."""
         return self._transfer(os.writev, select.POLLOUT, buffer)
 
     def _transfer(
-        self, call: Callable[[int, list[memoryview]], int], event: int, buffer: memoryview
+        self, syscall: Callable[[int, list[memoryview]], int], event: int, buffer: memoryview
     ) -> Iterator[int]:
-        deadline, poll = time.monotonic() + self._timeout_s, select.poll()
+        deadline = time.monotonic() + self._timeout_s
+        poll = select.poll()
         poll.register(self._descriptor, event)
         while buffer:
             try:
-                count = call(self._descriptor, [buffer])
+                count = syscall(self._descriptor, [buffer])
             except BlockingIOError:
-                if (left_s := deadline - time.monotonic()) > 0 and poll.poll(1000 * left_s):
+                remaining_s = deadline - time.monotonic()
+                if remaining_s > 0 and poll.poll(1000 * remaining_s):
                     continue
                 count = 0
             except OSError:

@@ -1,9 +1,11 @@
-"""Connections between the movers of two nodes, on blocking sockets.
+"""Opens and pools the blocking connections between the movers of two nodes.
 
-A mover calls the peer port like any node, and asks for `/mover`. The daemon there has then
-authenticated it, and passes the socket to a mover of its own. A TLS session cannot change its
-process, so the two movers begin a new one. In that, a request is a list of ranges, and its response
-is their bytes; whatever goes wrong closes the connection.
+A mover connects to the peer port like any node, and requests `/mover`. The daemon there
+authenticates it with TLS, and passes the socket to one of its own movers. A TLS session cannot move
+to another process, so the two movers then start a new session on the same socket.
+
+In the new session, a request is a list of file ranges, and the response is their raw bytes. Any
+error closes the connection.
 """
 
 from __future__ import annotations
@@ -30,11 +32,12 @@ IDLE_S = 30.0
 """How long an unused connection is kept. The serving side waits twice as long."""
 IDLE_MAX = 128
 OPENING_MAX = 2
-"""Handshakes with one node at a time: it drops the oldest beyond 50, counting all movers."""
+"""The maximum number of concurrent handshakes with one node. A node allows 50 handshakes from all
+movers together, and drops the oldest if there are more."""
 
 
 class Connections:
-    """The connections that one mover has opened, for all its threads."""
+    """A thread-safe pool of one mover's outgoing connections."""
 
     def __init__(self, context: ssl.SSLContext, timeout_s: float) -> None:
         self._context = context
@@ -42,20 +45,24 @@ class Connections:
         self._lock = threading.Lock()
         self._opening: WeakValueDictionary[Source, threading.Semaphore] = WeakValueDictionary()
         self._idle: dict[ssl.SSLSocket, tuple[Source, float]] = {}
-        """Whom each leads to, and since when it is unused; the oldest first."""
+        """The destination of each idle connection and the time of its last use, oldest first."""
 
     @contextmanager
-    def to(self, source: Source) -> Iterator[ssl.SSLSocket]:
-        """Lend a connection, which is kept for later unless the block fails. Raises OSError."""
+    def borrow(self, source: Source) -> Iterator[ssl.SSLSocket]:
+        """Provide a connection to a node for the block. Raises OSError if none can be opened.
+
+        The connection returns to the pool afterwards, unless the block raises an exception.
+        """
+        connection = self._take_idle(source) or self._open(source)
         with ExitStack() as on_failure:
-            yield (connection := on_failure.enter_context(self._take(source) or self._open(source)))
+            yield on_failure.enter_context(connection)
             on_failure.pop_all()
         with self._lock:
             self._idle[connection] = source, time.monotonic()
         self.close_idle()
 
     def close_idle(self) -> None:
-        """Close the connections that are beyond `IDLE_S` or `IDLE_MAX`."""
+        """Close the connections that were idle for `IDLE_S`, and the oldest above `IDLE_MAX`."""
         with self._lock:
             for connection, (_, since) in list(self._idle.items()):
                 if len(self._idle) <= IDLE_MAX and time.monotonic() - since < IDLE_S:
@@ -63,9 +70,10 @@ class Connections:
                 del self._idle[connection]
                 connection.close()
 
-    def _take(self, source: Source) -> ssl.SSLSocket | None:
+    def _take_idle(self, source: Source) -> ssl.SSLSocket | None:
         with self._lock:
-            for connection in [one for one in reversed(self._idle) if self._idle[one][0] == source]:
+            newest_first = [idle for idle in reversed(self._idle) if self._idle[idle][0] == source]
+            for connection in newest_first:
                 del self._idle[connection]
                 if self._is_open(connection):
                     return connection
@@ -73,6 +81,7 @@ class Connections:
         return None
 
     def _is_open(self, connection: ssl.SSLSocket) -> bool:
+        # A healthy idle connection has nothing to read, so reading from it must ask to wait.
         connection.settimeout(0)
         try:
             connection.recv(1)
@@ -83,13 +92,14 @@ class Connections:
 
     def _open(self, source: Source) -> ssl.SSLSocket:
         with self._lock:
-            turns = self._opening.setdefault(source, threading.Semaphore(OPENING_MAX))
-        if not turns.acquire(timeout=self._timeout_s):
+            handshakes = self._opening.setdefault(source, threading.Semaphore(OPENING_MAX))
+        if not handshakes.acquire(timeout=self._timeout_s):
             raise TimeoutError("the node is slow to accept connections")
         try:
-            return self._take(source) or self._connect(source)
+            # Another thread may have returned a connection while this thread was waiting.
+            return self._take_idle(source) or self._connect(source)
         finally:
-            turns.release()
+            handshakes.release()
 
     def _connect(self, source: Source) -> ssl.SSLSocket:
         with socket.create_connection((source.host, source.port), self._timeout_s) as plain:
@@ -104,17 +114,21 @@ class Connections:
 
 
 def receive(connection: socket.socket, kind: type[T]) -> T:
-    """Read one message. Raises OSError and BadMessage."""
-    fill(connection, head := memoryview(bytearray(LENGTH.size)))
-    if (size := LENGTH.unpack(head)[0]) > MESSAGE_BYTES_MAX:
+    """Read one length-prefixed message of type `kind`. Raises OSError or BadMessage."""
+    header = memoryview(bytearray(LENGTH.size))
+    fill(connection, header)
+    (size,) = LENGTH.unpack(header)
+    if size > MESSAGE_BYTES_MAX:
         raise OSError(f"a message of {size} bytes is too long")
-    fill(connection, body := memoryview(bytearray(size)))
+    body = memoryview(bytearray(size))
+    fill(connection, body)
     return decode(bytes(body), kind)
 
 
 def fill(connection: socket.socket, buffer: memoryview) -> None:
     """Read until the buffer is full. Raises OSError."""
     while buffer:
-        if not (count := connection.recv_into(buffer)):
+        count = connection.recv_into(buffer)
+        if not count:
             raise ConnectionResetError("the other side closed the connection")
         buffer = buffer[count:]

@@ -1,11 +1,12 @@
-"""What a daemon and its mover say to each other. Pure.
+"""Defines the protocol between a daemon and its movers. This module is pure.
 
-Their socket carries one `Setup`, and then single bytes, some with descriptors. Each `Order` has a
-socket of its own, on which the mover sends `Report`s; closing it cancels the order. A message is
-preceded by its length.
+A mover's control socket carries one `Setup` message, followed by one-byte commands, some of which
+have file descriptors attached. Each `Order` has a socket of its own, on which the mover sends
+`Report` messages. Closing that socket cancels the order. Every message is prefixed with its length.
 
-An order that comes with a client's connection is sent only after a first, empty report: until then
-the daemon knows that the connection is untouched, whatever becomes of the mover.
+If an order uses a client's connection, the mover first sends an empty report, and only then does
+the daemon send the order. If the mover dies before that, the daemon knows that the connection is
+untouched and can still use it.
 """
 
 from __future__ import annotations
@@ -19,19 +20,20 @@ from peerdisco_common.codec import Message, encode
 LENGTH = struct.Struct(">I")
 
 ORDER = b"o"
-"""Comes with the socket of an order, and with the file to write, if there is one."""
+"""Starts an order. The order's socket is attached, followed by the file to write, if any."""
 LEND = b"l"
-"""As `ORDER`, with a client's connection after the order's socket."""
+"""Starts an order like `ORDER`, with a client's connection attached after the order's socket."""
 SERVE = b"s"
-"""Comes with a connection from another node's mover, and is sent back when that has ended."""
+"""Hands over a connection from another node's mover. It is echoed when the connection ends."""
 RELAY = b"r"
-"""Comes with a client's connection and a plain one to the daemon; `SERVE` is sent back."""
+"""Hands over a client's connection and a plaintext connection to the daemon. The mover replies
+with `SERVE` when the relay ends."""
 PING = b"p"
-"""Is sent back at once."""
+"""Asks whether the mover is alive. It is echoed immediately."""
 
 
 class Setup(Message, frozen=True, array_like=True):
-    """All that a mover knows of its node. The cluster's secret is not part of it.
+    """Everything that a mover knows about its node. This excludes the cluster secret.
 
     Attributes:
         root: The data directory.
@@ -46,7 +48,7 @@ class Setup(Message, frozen=True, array_like=True):
 
 
 class Source(Message, frozen=True, array_like=True):
-    """The peer port of another node, and the name that its certificate must have."""
+    """The address of another node's peer port, and the name that its certificate must have."""
 
     host: str
     port: int
@@ -54,11 +56,12 @@ class Source(Message, frozen=True, array_like=True):
 
 
 class Copy(Message, frozen=True, array_like=True, tag=0):
-    """Read ranges of files, of this node unless there is a `source`, for the file or the client.
+    """An order to read file ranges, and write them to the attached file or client, if any.
 
     Attributes:
-        hashes: How the hash of each range must begin; none if nothing is hashed.
-        offset: Where the bytes go in the order's file.
+        hashes: The expected prefix of each range's BLAKE3 hash. If empty, nothing is hashed.
+        source: The node that has the files, or None for this node.
+        offset: The position in the attached file at which to start writing.
     """
 
     ranges: tuple[FileRange, ...]
@@ -68,7 +71,11 @@ class Copy(Message, frozen=True, array_like=True, tag=0):
 
 
 class Receive(Message, frozen=True, array_like=True, tag=1):
-    """Write `size` bytes to the file, and hash each MiB: `head`, and then what the client sends."""
+    """An order to write an upload of `size` bytes to the attached file, and to hash each MiB.
+
+    Attributes:
+        head: The start of the upload, which the daemon has already read from the client.
+    """
 
     head: bytes
     size: int
@@ -76,14 +83,14 @@ class Receive(Message, frozen=True, array_like=True, tag=1):
 
 
 class Fetch(Message, frozen=True, array_like=True, tag=2):
-    """Write a range of a web server's document to the file."""
+    """An order to download a byte range from a web server into the attached file."""
 
     wanted: WebRange
     offset: int
 
 
 class MergeOutputs(Message, frozen=True, array_like=True, tag=3):
-    """Write a `Merge` to the file."""
+    """An order to merge small task outputs into the attached file; see `spec/merges.py`."""
 
     members: tuple[Member, ...]
     starts: tuple[int, ...]
@@ -93,12 +100,14 @@ Order = Copy | Receive | Fetch | MergeOutputs
 
 
 class Report(Message, frozen=True, array_like=True):
-    """The bytes that were done, and the hashes of the ranges that ended, since the last report.
+    """A mover's progress on an order since its previous report.
 
     Attributes:
-        is_last: The mover has stopped, and all that it has done is reported.
-        rest: With the last report of a `Receive`, what was taken but is not in the file.
-        places: With the last report of a merge, those of its readers.
+        size: The number of bytes that were transferred.
+        hashes: The concatenated hashes of the ranges that were completed.
+        is_last: True if the mover has stopped, and has now reported everything that it did.
+        rest: In the last report of a `Receive`, the bytes that were received but not written.
+        places: In the last report of a merge, where each reader's data is in the merged file.
     """
 
     size: int = 0
@@ -109,7 +118,7 @@ class Report(Message, frozen=True, array_like=True):
     places: bytes = b""
 
 
-def framed(message: object) -> bytes:
-    """A message with its length in front."""
+def encode_frame(message: object) -> bytes:
+    """Encode a message, and prefix it with its length."""
     data = encode(message)
     return LENGTH.pack(len(data)) + data

@@ -1,8 +1,8 @@
-"""A mover process: `python -m peerdisco.host.movers.mover DESCRIPTOR`.
+"""The main program of a mover process: `python -m peerdisco.host.movers.mover DESCRIPTOR`.
 
-It has a thread for each order of its daemon and for each connection that it serves. It decides
-nothing, creates no file and syncs none, and exits when the daemon's socket closes. If the system
-refuses it something, its exit status is that error's number.
+A mover runs one thread for each order and for each connection that it serves. It makes no
+decisions, and neither creates nor syncs data files. It exits when the daemon closes the control
+socket DESCRIPTOR. If an OSError ends the mover, its exit status is the error number.
 """
 
 from __future__ import annotations
@@ -36,28 +36,29 @@ from peerdisco.host.movers.messages import (
     Receive,
     Report,
     Setup,
-    framed,
+    encode_frame,
 )
 from peerdisco.host.movers.relay import relay
-from peerdisco.host.tls_contexts import peer_context
+from peerdisco.host.tls_contexts import create_peer_context
 from peerdisco.spec.disk_space import check_space
 from peerdisco.spec.moves import PIECE_BYTES, FileRange, check_served
 from peerdisco_common.codec import BadMessage
 
 REPORT_BYTES = 32 << 20
 REPORT_S = 0.5
-"""Progress is reported after that many bytes or that time: each report wakes the daemon."""
+"""Progress is reported only after this many bytes or seconds, as each report wakes the daemon."""
 SWITCH_S = 0.0002
-"""How long a merge keeps the GIL from a transfer, which needs it for each 16 KiB of TLS."""
+"""Python's thread switch interval. It is short so that a merge does not starve the transfers, which
+need the GIL for every 16 KiB of TLS."""
 
 Read = Callable[[str, int, memoryview], None]
-"""Fills a buffer from a path and an offset."""
+"""A function that fills a buffer from the file at a path, starting at an offset."""
 Write = Callable[[memoryview], None]
-"""Takes the next piece of an order, and counts it as done."""
+"""A function that consumes the next piece of an order's data, and records the progress."""
 
 
 class Mover:
-    """Carries out what one daemon sends."""
+    """Executes the commands that arrive on the control socket `daemon`."""
 
     def __init__(self, daemon: socket.socket) -> None:
         setup = receive(daemon, Setup)
@@ -65,106 +66,117 @@ class Mover:
         self._root = Path(setup.root)
         self._timeout_s = setup.timeout_s
         keys = setup.authority, setup.chain, self._root
-        self._server = peer_context(ssl.PROTOCOL_TLS_SERVER, *keys)
-        self._server.verify_mode = ssl.CERT_REQUIRED
-        self._for_clients = peer_context(ssl.PROTOCOL_TLS_SERVER, *keys)
-        client = peer_context(ssl.PROTOCOL_TLS_CLIENT, *keys)
-        self._connections = Connections(client, setup.timeout_s)
+        self._peer_context = create_peer_context(ssl.PROTOCOL_TLS_SERVER, *keys)
+        self._peer_context.verify_mode = ssl.CERT_REQUIRED
+        self._relay_context = create_peer_context(ssl.PROTOCOL_TLS_SERVER, *keys)
+        outgoing_context = create_peer_context(ssl.PROTOCOL_TLS_CLIENT, *keys)
+        self._connections = Connections(outgoing_context, setup.timeout_s)
 
     def run(self) -> None:
-        """Work until the daemon is gone, or no descriptor is left. Raises ConnectionError."""
+        """Execute commands until the daemon disconnects or this process runs out of descriptors.
+
+        Raises ConnectionError if the control socket breaks.
+        """
+        handlers: dict[bytes, Callable[..., None]] = {SERVE: self._serve, RELAY: self._relay}
         while True:
             kind, descriptors, flags, _ = socket.recv_fds(self._daemon, 1, 3)
-            if not kind or flags & socket.MSG_CTRUNC:  # an order must not run without its file
+            # MSG_CTRUNC means that descriptors were lost. An order must not run without its file.
+            if not kind or flags & socket.MSG_CTRUNC:
                 return
             if kind == PING:
                 self._daemon.sendall(PING)
                 self._connections.close_idle()
             else:
-                works: dict[bytes, Callable[..., None]] = {SERVE: self._serve, RELAY: self._relay}
-                work = works.get(kind, partial(self._carry_out, kind))
-                threading.Thread(target=work, args=descriptors, daemon=True).start()
+                handler = handlers.get(kind, partial(self._run_order, kind))
+                threading.Thread(target=handler, args=descriptors, daemon=True).start()
 
     def _serve(self, descriptor: int) -> None:
-        """Send another node's mover the ranges that it asks for. That one reports failures."""
+        """Send the ranges that another node's mover requests. That mover reports any failure."""
         with suppress(OSError, BadMessage), socket.socket(fileno=descriptor) as plain:
             plain.settimeout(2 * IDLE_S)
-            with self._server.wrap_socket(plain, server_side=True) as peer:
+            with self._peer_context.wrap_socket(plain, server_side=True) as peer:
                 while True:
-                    self._send(peer, receive(peer, tuple[FileRange, ...]))
+                    self._send_ranges(peer, receive(peer, tuple[FileRange, ...]))
         with suppress(ConnectionError):
             self._daemon.sendall(SERVE)
 
     def _relay(self, client: int, daemon: int) -> None:
         with (
             suppress(OSError),
-            socket.socket(fileno=client) as outer,
-            socket.socket(fileno=daemon) as inner,
+            socket.socket(fileno=client) as client_socket,
+            socket.socket(fileno=daemon) as daemon_socket,
         ):
-            outer.settimeout(IDLE_S)
-            with self._for_clients.wrap_socket(outer, server_side=True) as secure:
-                relay(secure, inner)
+            client_socket.settimeout(IDLE_S)
+            with self._relay_context.wrap_socket(client_socket, server_side=True) as tls_socket:
+                relay(tls_socket, daemon_socket)
         with suppress(ConnectionError):
             self._daemon.sendall(SERVE)
 
-    def _send(self, peer: ssl.SSLSocket, ranges: tuple[FileRange, ...]) -> None:
+    def _send_ranges(self, peer: ssl.SSLSocket, ranges: tuple[FileRange, ...]) -> None:
         buffer = memoryview(bytearray(PIECE_BYTES // 4))  # stays in the processor's cache
-        with closing(_Files(self._root)) as files:
-            for one in ranges:
-                check_served(one[0])
-                for piece, _ in _pieces(one, files.read, buffer):
+        with closing(_FileReader(self._root)) as files:
+            for file_range in ranges:
+                check_served(file_range[0])
+                for piece, _ in _read_pieces(file_range, files.read, buffer):
                     peer.sendall(piece)
 
-    def _carry_out(self, kind: bytes, descriptor: int, *others: int) -> None:
+    def _run_order(self, kind: bytes, descriptor: int, *attached: int) -> None:
+        """Read an order from the socket `descriptor`, execute it, and send the last report."""
         with suppress(ConnectionError), socket.socket(fileno=descriptor) as daemon:
-            reports, error = Reports(daemon), ""
+            reports = Reports(daemon)
+            error = ""
             try:
                 with ExitStack() as stack:
-                    for other in others:
-                        stack.callback(os.close, other)
+                    for attachment in attached:
+                        stack.callback(os.close, attachment)
                     if kind == LEND:
                         reports.send()
-                    self._obey(receive(daemon, Order), kind, others, reports)  # type: ignore[arg-type]  # a union
+                    order: Order = receive(daemon, Order)  # type: ignore[arg-type]  # a union
+                    self._execute(order, kind, attached, reports)
             except ClientStopped:
-                pass  # no failure of ours; the daemon has more patience, and its own limits
+                pass  # the daemon continues the transfer, with its own longer timeouts
             except OSError as failure:
                 error = str(failure) or type(failure).__name__
             reports.send(is_last=True, error=error)
 
-    def _obey(self, order: Order, kind: bytes, others: Sequence[int], reports: Reports) -> None:
-        """`others` are the client's connection if the order has one, and its file if it has one."""
+    def _execute(
+        self, order: Order, kind: bytes, attached: Sequence[int], reports: Reports
+    ) -> None:
+        """Execute an order. `attached` holds the client's socket, if any, then the file, if any."""
         match order:
             case Copy() if kind == LEND:
-                self._copy(order, _sender(Client(others[0], self._timeout_s), reports), reports)
-            case Copy() if not others:
+                client = Client(attached[0], self._timeout_s)
+                self._copy(order, _make_sender(client, reports), reports)
+            case Copy() if not attached:  # the daemon wants only the hashes
                 self._copy(order, lambda piece: reports.add(len(piece)), reports)
             case Copy():
-                self._copy(order, _writer(others[0], order.offset, reports), reports)
+                self._copy(order, _make_writer(attached[0], order.offset, reports), reports)
             case Receive():
-                client = Client(others[0], self._timeout_s)
-                _receive(order, client, _writer(others[1], order.offset, reports), reports)
+                client = Client(attached[0], self._timeout_s)
+                _receive(order, client, _make_writer(attached[1], order.offset, reports), reports)
             case Fetch():
-                _fetch(order, self._timeout_s, _writer(others[0], order.offset, reports), reports)
+                write = _make_writer(attached[0], order.offset, reports)
+                _fetch(order, self._timeout_s, write, reports)
             case MergeOutputs():
-                _merge(order, self._root, _writer(others[0], 0, reports), reports)
+                _merge(order, self._root, _make_writer(attached[0], 0, reports), reports)
             case _:
                 assert_never(order)
 
     def _copy(self, order: Copy, write: Write, reports: Reports) -> None:
         if order.source is None:
-            with closing(_Files(self._root)) as files:
+            with closing(_FileReader(self._root)) as files:
                 _copy(order, files.read, write, reports)
         else:
-            with self._connections.to(order.source) as peer:
-                peer.sendall(framed(order.ranges))
+            with self._connections.borrow(order.source) as peer:
+                peer.sendall(encode_frame(order.ranges))
                 _copy(order, lambda _path, _offset, buffer: fill(peer, buffer), write, reports)
 
 
 class Reports:
-    """Tells the daemon how far an order is.
+    """Accumulates the progress of one order, and sends it to the daemon.
 
     Attributes:
-        hashes, rest, places: Those of the next `Report`.
+        hashes, rest, places: The values for these fields of the next `Report`.
     """
 
     def __init__(self, daemon: socket.socket) -> None:
@@ -172,116 +184,143 @@ class Reports:
         self._size = 0
         self._sent_at = time.monotonic()
         self.hashes = bytearray()
-        self.rest = self.places = b""
+        self.rest = b""
+        self.places = b""
 
     def add(self, size: int) -> None:
         self._size += size
 
     def send_if_due(self) -> None:
-        """Call before a piece, so that the last one is reported only with the order's end."""
+        """Send a report if enough bytes or time have passed.
+
+        Call this before each piece, so that the last piece is reported only in the last report.
+        """
         if self._size >= REPORT_BYTES or time.monotonic() - self._sent_at >= REPORT_S:
             self.send()
 
     def send(self, *, is_last: bool = False, error: str = "") -> None:
-        report = Report(self._size, bytes(self.hashes), is_last, error, self.rest, self.places)
-        self._daemon.sendall(framed(report))
-        self._size, self._sent_at, self.hashes = 0, time.monotonic(), bytearray()
+        report = Report(
+            size=self._size,
+            hashes=bytes(self.hashes),
+            is_last=is_last,
+            error=error,
+            rest=self.rest,
+            places=self.places,
+        )
+        self._daemon.sendall(encode_frame(report))
+        self._size = 0
+        self._sent_at = time.monotonic()
+        self.hashes = bytearray()
 
 
 def _copy(order: Copy, read: Read, write: Write, reports: Reports) -> None:
-    """Read, check and write the ranges."""
+    """Copy the order's ranges. Each range's hash is verified before its last piece is written."""
     buffer = memoryview(bytearray(PIECE_BYTES))
-    for number, one in enumerate(order.ranges):
+    for number, file_range in enumerate(order.ranges):
         hasher = blake3()
-        for piece, is_last in _pieces(one, read, buffer):
+        for piece, is_last in _read_pieces(file_range, read, buffer):
             reports.send_if_due()
             if order.hashes:
                 hasher.update(piece)
                 if is_last:
-                    if not (digest := hasher.digest()).startswith(order.hashes[number]):
-                        raise OSError(f"{one[0]} is damaged from byte {one[1]} on")
+                    digest = hasher.digest()
+                    if not digest.startswith(order.hashes[number]):
+                        path, offset, _ = file_range
+                        raise OSError(f"{path} is damaged from byte {offset} on")
                     reports.hashes += digest
             write(piece)
 
 
 def _receive(order: Receive, client: Client, write: Write, reports: Reports) -> None:
-    """Write and hash whole pieces. Whatever fails, no byte that was taken is lost."""
-    buffer, head = memoryview(bytearray(PIECE_BYTES)), memoryview(order.head)
+    """Receive an upload, writing and hashing it in whole pieces."""
+    buffer = memoryview(bytearray(PIECE_BYTES))
+    head = memoryview(order.head)
     for start in range(0, order.size, PIECE_BYTES):
         reports.send_if_due()
         piece = buffer[: order.size - start]
         filled = min(len(head), len(piece))
-        piece[:filled], head = head[:filled], head[filled:]
+        piece[:filled] = head[:filled]
+        head = head[filled:]
         try:
             for count in client.receive(piece[filled:]):
                 filled += count
             write(piece)
         except (OSError, ClientStopped):
+            # These bytes cannot be read from the client again, so the daemon needs them back.
             reports.rest = b"".join((piece[:filled], head))
             raise
         reports.hashes += blake3(piece).digest()
 
 
 def _fetch(order: Fetch, timeout_s: float, write: Write, reports: Reports) -> None:
-    from peerdisco.host.movers.web import pieces_of  # most movers never need it
+    from peerdisco.host.movers.web import download_range  # most movers never need it
 
-    with closing(pieces_of(order.wanted, timeout_s)) as pieces:
+    with closing(download_range(order.wanted, timeout_s)) as pieces:
         for piece in pieces:
             reports.send_if_due()
             write(piece)
 
 
 def _merge(order: MergeOutputs, root: Path, write: Write, reports: Reports) -> None:
-    from peerdisco.spec.merges import Merge  # these would add a third to the start of each mover
+    # At the top of the module, these imports would add a third to each mover's startup time.
+    from peerdisco.spec.merges import Merge
     from peerdisco.spec.output_index import INDEX, digest_of
 
     merge = Merge(order.members, order.starts)
     for member in order.members:
         reports.send_if_due()
-        if digest_of(index := (root / member.directory / INDEX).read_bytes()) != member.digest:
+        index = (root / member.directory / INDEX).read_bytes()
+        if digest_of(index) != member.digest:
             raise OSError(f"the index in {member.directory} is damaged")
         merge.cut(index)
     if not merge.is_of_use():
         return
-    with closing(_Files(root)) as files:
+    with closing(_FileReader(root)) as files:
         for readers in merge.passes():
-            read = {}
+            contents = {}
             for number, (path, offset, size) in merge.ranges(readers).items():
                 reports.send_if_due()
-                files.read(path, offset, data := memoryview(bytearray(size)))
-                read[number] = offset, bytes(data)
-            for pieces in merge.steps(readers, read):
+                buffer = memoryview(bytearray(size))
+                files.read(path, offset, buffer)
+                contents[number] = offset, bytes(buffer)
+            for pieces in merge.steps(readers, contents):
                 reports.send_if_due()
                 write(memoryview(b"".join(pieces)))
     reports.places = bytes(merge.places)
 
 
-def _pieces(one: FileRange, read: Read, buffer: memoryview) -> Iterator[tuple[memoryview, bool]]:
-    """Read a range into the buffer piece by piece; yield each, and whether it is the last."""
-    path, offset, size = one
+def _read_pieces(
+    file_range: FileRange, read: Read, buffer: memoryview
+) -> Iterator[tuple[memoryview, bool]]:
+    """Yield (piece, is_last) for a range. Each piece overwrites the previous piece in `buffer`."""
+    path, offset, size = file_range
+    # An empty range yields one empty piece, so that it still has a hash.
     for start in range(0, max(size, 1), len(buffer)):
         piece = buffer[: size - start]
         read(path, offset + start, piece)
         yield piece, start + len(piece) == size
 
 
-def _writer(file: int, offset: int, reports: Reports) -> Write:
-    """Writes pieces to a file from an offset on; each counts once all of it is there."""
+def _make_writer(file: int, offset: int, reports: Reports) -> Write:
+    """Return a function that writes pieces to a file, starting at `offset`.
+
+    A piece counts as progress only once it is completely written.
+    """
 
     def write(piece: memoryview) -> None:
         nonlocal offset
         check_space(file, len(piece))
-        done = 0
-        while done < len(piece):
-            done += os.pwrite(file, piece[done:], offset + done)
-        offset += done
-        reports.add(done)
+        written = 0
+        while written < len(piece):
+            written += os.pwrite(file, piece[written:], offset + written)
+        offset += written
+        reports.add(written)
 
     return write
 
 
-def _sender(client: Client, reports: Reports) -> Write:
-    """Sends pieces to a client; each byte counts at once."""
+def _make_sender(client: Client, reports: Reports) -> Write:
+    """Return a function that sends pieces to a client. Every sent byte counts as progress."""
 
     def send(piece: memoryview) -> None:
         for count in client.send(piece):
@@ -290,8 +329,8 @@ def _sender(client: Client, reports: Reports) -> Write:
     return send
 
 
-class _Files:
-    """Reads files of the data directory, and keeps the latest one open."""
+class _FileReader:
+    """Reads files in the data directory, and keeps the most recent file open."""
 
     def __init__(self, root: Path) -> None:
         self._root = root
@@ -301,7 +340,8 @@ class _Files:
     def read(self, path: str, offset: int, buffer: memoryview) -> None:
         if self._file is None or path != self._path:
             self.close()
-            self._path, self._file = path, (self._root / path).open("rb", buffering=0)
+            self._file = (self._root / path).open("rb", buffering=0)
+            self._path = path
         if os.preadv(self._file.fileno(), [buffer], offset) < len(buffer):
             raise OSError(f"{path} is too short")
 
@@ -313,7 +353,8 @@ class _Files:
 if __name__ == "__main__":
     signal.signal(signal.SIGINT, signal.SIG_IGN)  # Ctrl-C is for the daemon
     sys.setswitchinterval(SWITCH_S)
-    status, daemon = 0, socket.socket(fileno=int(sys.argv[1]))
+    status = 0
+    daemon = socket.socket(fileno=int(sys.argv[1]))
     try:
         Mover(daemon).run()
     except OSError as error:

@@ -1,4 +1,4 @@
-"""`HostMovers`: starts mover processes as the load needs them, and ends those that hang or idle."""
+"""The daemon's pool of mover processes. It grows with the load, and stops idle or hung movers."""
 
 from __future__ import annotations
 
@@ -31,9 +31,9 @@ from peerdisco.host.movers.messages import (
     Report,
     Setup,
     Source,
-    framed,
+    encode_frame,
 )
-from peerdisco.host.processes.task_processes import worker_variables
+from peerdisco.host.processes.variables import worker_variables
 from peerdisco.host.storage.disk import HostWriter
 from peerdisco.host.tls import MutualTls
 from peerdisco.machine import FileWriter, PeerPort
@@ -48,18 +48,25 @@ logger = logging.getLogger(__name__)
 
 MODULE = "peerdisco.host.movers.mover"
 BUSY = {ORDER: 2, SERVE: 6}
-"""With that many orders, or connections (mostly idle ones), a mover's one GIL is in demand."""
-RESTART_S, RESTART_S_MAX = 1.0, 60.0
-"""No mover is started for a while after one has failed; it doubles until an order succeeds."""
+"""A mover counts as busy with this many orders, or this many served connections, since its threads
+then compete for the GIL. Connections count less because most of them are idle."""
+RESTART_S = 1.0
+"""After a mover fails, no mover starts for this long. The delay doubles until an order succeeds."""
+RESTART_S_MAX = 60.0
 LENT_STUCK_S = 300.0
-"""How long an order with a client's connection may wait for a disk: giving up would abort that."""
+"""How long an order that uses a client's connection may stall, for example on a slow disk. This is
+generous, because giving up aborts the connection."""
 PINGS_MISSED_MAX = 2
 PINGS_AT_START = 10
-"""How many more pings a mover may miss while it starts."""
+"""The number of additional pings that a mover may miss while it starts."""
 
 
 class HostMovers:
-    """The `Movers` of a real node. `pids` gets the ids of the running processes."""
+    """The `Movers` of a real node.
+
+    Args:
+        pids: A set that this object keeps filled with the IDs of the running mover processes.
+    """
 
     def __init__(self, root: Path, pids: set[int], peers: PeerPort, config: MoversConfig) -> None:
         self.bytes_min = config.bytes_min
@@ -91,27 +98,32 @@ class HostMovers:
         target: FileWriter | asyncio.Transport | None,
         hashes: Sequence[bytes] = (),
     ) -> AsyncGenerator[int, None]:
-        client, file = (target, None) if isinstance(target, asyncio.Transport) else (None, target)
+        client = target if isinstance(target, asyncio.Transport) else None
+        file = None if isinstance(target, asyncio.Transport) else target
 
-        def order(offset: int) -> Copy:
-            return Copy(tuple(ranges), tuple(hashes), self._source(node), offset)
+        def make_order(offset: int) -> Copy:
+            return Copy(
+                ranges=tuple(ranges), hashes=tuple(hashes), source=self._source(node), offset=offset
+            )
 
-        async with aclosing(self._order(node, order, file, client)) as reports:
+        async with aclosing(self._order(node, make_order, file, client)) as reports:
             async for report in reports:
                 if file is not None:
                     await file.skip(report.size)
                 yield report.size
 
     async def hash(self, ranges: Sequence[FileRange]) -> bytes:
-        order = Copy(tuple(ranges), (b"",) * len(ranges))
+        # Every hash starts with the empty prefix, so the ranges are hashed but not verified.
+        order = Copy(ranges=tuple(ranges), hashes=(b"",) * len(ranges))
         async with aclosing(self._order(self._peers.me, lambda _: order)) as reports:
             return b"".join([report.hashes async for report in reports])
 
     async def receive(
         self, client: asyncio.Transport, head: bytes, size: int, file: FileWriter
     ) -> AsyncGenerator[Written | bytes, None]:
-        rest, order = head, partial(Receive, head, size)
-        async with aclosing(self._order(self._peers.me, order, file, client)) as reports:
+        rest = head  # if no report arrives, the caller still has to write all of `head`
+        make_order = partial(Receive, head, size)
+        async with aclosing(self._order(self._peers.me, make_order, file, client)) as reports:
             async for report in reports:
                 rest = report.rest
                 if report.size:
@@ -128,7 +140,8 @@ class HostMovers:
     async def merge(
         self, members: Sequence[Member], starts: Sequence[int], file: FileWriter
     ) -> bytes | None:
-        order, last = MergeOutputs(tuple(members), tuple(starts)), Report()
+        order = MergeOutputs(members=tuple(members), starts=tuple(starts))
+        last = Report()
         async with aclosing(self._order(self._peers.me, lambda _: order, file)) as reports:
             async for report in reports:
                 last = report
@@ -143,57 +156,72 @@ class HostMovers:
     async def _order(
         self,
         node: str,
-        order_at: Callable[[int], Order],
+        make_order: Callable[[int], Order],
         file: FileWriter | None = None,
         client: asyncio.Transport | None = None,
     ) -> AsyncGenerator[Report, None]:
-        """Yield the reports of the order for the file's offset; after a failure they just end.
+        """Run an order on a mover and yield its reports. After a failure, the reports simply end.
 
-        Raises ConnectionResetError if it is unknown what has become of the client's connection.
+        `make_order` receives the file's current offset. Raises ConnectionResetError if the mover
+        is lost while it uses the client's connection.
         """
         assert isinstance(file, HostWriter | None)
         with closing(_Loan(client)) as loan:
             try:
-                descriptors, offset = ([file.fileno()], file.tell()) if file else ([], 0)
-                order = order_at(offset)
+                descriptors = [file.fileno()] if file else []
+                order = make_order(file.tell() if file else 0)
                 mover = self._choose(ORDER, node)
                 async with aclosing(mover.order(order, descriptors, loan)) as reports:
                     async for report in reports:
                         yield report
                 self._backoff.reset()
             except (OSError, BadMessage) as error:
-                why = str(error) or "no progress"
-                logger.info("event=move_failed source=%s error=%s", node, why)
+                reason = str(error) or "no progress"
+                logger.info("event=move_failed source=%s error=%s", node, reason)
             if loan.is_out:
                 raise ConnectionResetError("a mover was lost amid the transfer")
 
     def _source(self, node: str) -> Source | None:
         if node == self._peers.me:
             return None
-        if (address := self._peers.address_of(node)) is None:
+        address = self._peers.address_of(node)
+        if address is None:
             raise ConnectionError(f"unknown address of node {node}")
         return Source(*address, host_name(node))
 
     def _choose(self, kind: bytes, node: str) -> _Process:
-        """A mover that has little to do; the same for a node if possible, as it has connections."""
-        least = min((one.load[kind] for one in self._movers), default=BUSY[kind])
-        may_start = asyncio.get_running_loop().time() >= self._may_start_at
-        is_needed = least >= BUSY[kind] and len(self._movers) < self._count_max
-        if is_needed and may_start and self._spawn:
-            security = self._peers.security
-            assert isinstance(security, MutualTls)
-            mover = _Process(Setup(str(self._root), *security.keys(), self._config.timeout_s))
-            self._movers.append(mover)
-            self._spawn(self._keep(mover)).add_done_callback(lambda _: self._drop(mover))
-            return mover
+        """Return a lightly loaded mover for work with `node`, starting one if all movers are busy.
+
+        Raises OSError if no mover is running and none may be started.
+        """
+        busy_load = BUSY[kind]
+        least_load = min((mover.load[kind] for mover in self._movers), default=busy_load)
+        is_needed = least_load >= busy_load and len(self._movers) < self._count_max
+        can_start = asyncio.get_running_loop().time() >= self._may_start_at
+        if is_needed and can_start and self._spawn:
+            return self._start_mover(self._spawn)
         if not self._movers:
             raise OSError("no mover is running")
-        first = zlib.crc32(node.encode()) % len(self._movers)
-        in_turn = self._movers[first:] + self._movers[:first]
-        return next(one for one in in_turn if one.load[kind] // BUSY[kind] == least // BUSY[kind])
+        # Prefer the same mover for the same node, because it has open connections to that node.
+        preferred = zlib.crc32(node.encode()) % len(self._movers)
+        candidates = self._movers[preferred:] + self._movers[:preferred]
+        lowest_tier = least_load // busy_load
+        return next(mover for mover in candidates if mover.load[kind] // busy_load == lowest_tier)
 
-    async def _keep(self, mover: _Process) -> None:
-        """Run a mover until it is idle or fails. Its orders end when their sockets close."""
+    def _start_mover(self, spawn: Spawn) -> _Process:
+        security = self._peers.security
+        assert isinstance(security, MutualTls)
+        authority, chain = security.keys()
+        setup = Setup(
+            root=str(self._root), authority=authority, chain=chain, timeout_s=self._config.timeout_s
+        )
+        mover = _Process(setup)
+        self._movers.append(mover)
+        spawn(self._supervise(mover)).add_done_callback(lambda _: self._drop(mover))
+        return mover
+
+    async def _supervise(self, mover: _Process) -> None:
+        """Run a mover until it is idle or fails, and then kill it, which also ends its orders."""
         process = None
         try:
             process = await mover.start()
@@ -204,15 +232,17 @@ class HostMovers:
                 self._drop(mover)
                 self._pids.discard(process.pid)
                 with suppress(ProcessLookupError):
-                    if process.returncode is None:  # `process.kill` might reap it, and lose that
+                    # `process.kill` might reap an exited process, and lose its exit status.
+                    if process.returncode is None:
                         os.kill(process.pid, signal.SIGKILL)
                 with suppress(TimeoutError):  # a hanging disk keeps a process from ending
                     async with asyncio.timeout(self._config.timeout_s):
                         await process.wait()
         except OSError as error:
             status = process.returncode if process else None
-            why = os.strerror(status) if status and status > 1 else error
-            logger.warning("event=mover_lost status=%s error=%s", status, why)
+            # A mover exits with the number of its OSError. Python uses 1 for other exceptions.
+            reason = os.strerror(status) if status and status > 1 else error
+            logger.warning("event=mover_lost status=%s error=%s", status, reason)
             self._may_start_at = asyncio.get_running_loop().time() + self._backoff.next()
 
     def _drop(self, mover: _Process) -> None:
@@ -222,10 +252,12 @@ class HostMovers:
 
 
 class _Process:
-    """One mover. What is sent before it has started waits in its socket.
+    """The daemon's handle on one mover process.
+
+    Commands may be sent before the process has started. They wait in the control socket.
 
     Attributes:
-        load: How many orders and connections it has.
+        load: The number of running orders (key `ORDER`) and served connections (key `SERVE`).
     """
 
     def __init__(self, setup: Setup) -> None:
@@ -233,10 +265,10 @@ class _Process:
         self._loop = asyncio.get_running_loop()
         self._used_at = self._loop.time()
         self._stuck_s = 2 * setup.timeout_s
-        """For an order that hangs in a disk, while its mover answers pings."""
+        """The timeout for an order that hangs on a disk, while its mover still answers pings."""
         self._ours, self._theirs = socket.socketpair()
         self._ours.setblocking(False)
-        self._ours.sendall(framed(setup) + PING)
+        self._ours.sendall(encode_frame(setup) + PING)
 
     async def start(self) -> asyncio.subprocess.Process:
         with self._theirs as theirs:
@@ -249,25 +281,31 @@ class _Process:
             )
 
     async def watch(self, config: MoversConfig) -> None:
-        """Return when the mover has been idle for long. Raises OSError if it ends or hangs."""
-        missed = -PINGS_AT_START  # counted, not timed: it may be the daemon that was paused
+        """Ping the mover, and return once it has been idle for `idle_s`.
+
+        Raises OSError if the mover exits or stops responding.
+        """
+        # Missed pings are counted instead of timed, because the daemon itself may have been paused.
+        missed_pings = -PINGS_AT_START
         while self.load.total() or self._loop.time() - self._used_at < config.idle_s:
             try:
                 async with asyncio.timeout(config.timeout_s / (PINGS_MISSED_MAX + 1)):
-                    await _readable(self._ours)
+                    await _wait_until_readable(self._ours)
             except TimeoutError:
-                if (missed := missed + 1) > PINGS_MISSED_MAX:
+                missed_pings += 1
+                if missed_pings > PINGS_MISSED_MAX:
                     raise TimeoutError(f"it was silent for {config.timeout_s:g} s") from None
                 with suppress(BlockingIOError):
                     self._ours.send(PING)
                 continue
-            if not (said := self._ours.recv(4096)):
+            replies = self._ours.recv(4096)
+            if not replies:
                 raise ConnectionResetError("it has exited")
-            self.load[SERVE] -= said.count(SERVE)
-            missed = 0
+            self.load[SERVE] -= replies.count(SERVE)
+            missed_pings = 0
 
     def send(self, kind: bytes, descriptors: Sequence[int]) -> None:
-        """Hand over an order or a connection. Raises OSError, also if hundreds are waiting."""
+        """Send a command with descriptors. Raises OSError if the mover is gone or far behind."""
         socket.send_fds(self._ours, [kind], descriptors)
         self.load[SERVE if kind in (SERVE, RELAY) else ORDER] += 1
         self._used_at = self._loop.time()
@@ -275,6 +313,7 @@ class _Process:
     async def order(
         self, order: Order, descriptors: Sequence[int], loan: _Loan
     ) -> AsyncGenerator[Report, None]:
+        """Send an order, and yield the mover's reports. Raises OSError if it fails or stalls."""
         ours, theirs = socket.socketpair()
         with ours:
             ours.setblocking(False)
@@ -283,14 +322,16 @@ class _Process:
                 self.send(LEND if lent else ORDER, [theirs.fileno(), *lent, *descriptors])
             try:
                 if lent:
-                    await _report(ours, self._stuck_s)
+                    # Until the order is sent, the mover cannot touch the client's connection.
+                    await _receive_report(ours, self._stuck_s)
                     loan.is_out = True
                 async with asyncio.timeout(self._stuck_s):
-                    await self._loop.sock_sendall(ours, framed(order))
+                    await self._loop.sock_sendall(ours, encode_frame(order))
                 report = Report()
                 while not report.is_last:
-                    report = await _report(ours, LENT_STUCK_S if lent else self._stuck_s)
-                    loan.is_out &= not report.is_last
+                    report = await _receive_report(ours, LENT_STUCK_S if lent else self._stuck_s)
+                    if report.is_last:
+                        loan.is_out = False
                     yield report
                 if report.error:
                     raise OSError(report.error)
@@ -303,10 +344,10 @@ class _Process:
 
 
 class _Loan:
-    """The connection of a client, if an order has one.
+    """Tracks a client connection that is lent to a mover. If `client` is None, it does nothing.
 
     Attributes:
-        is_out: Whether a mover may have used it for more than it has reported.
+        is_out: True while the mover may have transferred more bytes than it has reported.
     """
 
     def __init__(self, client: asyncio.Transport | None) -> None:
@@ -315,14 +356,21 @@ class _Loan:
         self._socket: socket.socket | None = None
 
     def descriptors(self) -> list[int]:
-        """A descriptor that outlasts the transport's own, or none. Raises OSError."""
+        """Return a list with a duplicate of the client's descriptor, or [] without a client.
+
+        The duplicate stays valid even if the transport closes. Raises OSError.
+        """
         if self._client is None:
             return []
-        self._socket = copy = self._client.get_extra_info("socket").dup()
-        return [copy.fileno()]
+        duplicate = self._client.get_extra_info("socket").dup()
+        self._socket = duplicate
+        return [duplicate.fileno()]
 
     def close(self) -> None:
-        """End a connection that is still out; closing alone would leave it open in the mover."""
+        """Close the duplicate, and abort the connection if the mover has not returned it.
+
+        This needs a shutdown, because the mover's descriptor would keep the connection open.
+        """
         if self._client is not None and self._socket is not None:
             with self._socket, suppress(OSError):
                 if self.is_out:
@@ -330,9 +378,10 @@ class _Loan:
                     self._socket.shutdown(socket.SHUT_RDWR)
 
 
-async def _readable(connection: socket.socket) -> None:
-    """Wait without reading, so that a timeout loses nothing."""
-    loop, is_readable = asyncio.get_running_loop(), asyncio.Event()
+async def _wait_until_readable(connection: socket.socket) -> None:
+    """Wait for data without reading it, so that a timeout cannot lose any bytes."""
+    loop = asyncio.get_running_loop()
+    is_readable = asyncio.Event()
     loop.add_reader(connection.fileno(), is_readable.set)
     try:
         await is_readable.wait()
@@ -340,16 +389,17 @@ async def _readable(connection: socket.socket) -> None:
         loop.remove_reader(connection.fileno())
 
 
-async def _report(connection: socket.socket, timeout_s: float) -> Report:
+async def _receive_report(connection: socket.socket, timeout_s: float) -> Report:
     async with asyncio.timeout(timeout_s):
-        (size,) = LENGTH.unpack(await _receive(connection, LENGTH.size))
-        return decode(await _receive(connection, size), Report)
+        (size,) = LENGTH.unpack(await _receive_exactly(connection, LENGTH.size))
+        return decode(await _receive_exactly(connection, size), Report)
 
 
-async def _receive(connection: socket.socket, size: int) -> bytes:
+async def _receive_exactly(connection: socket.socket, size: int) -> bytes:
     data = b""
     while len(data) < size:
-        if not (piece := await asyncio.get_running_loop().sock_recv(connection, size - len(data))):
+        piece = await asyncio.get_running_loop().sock_recv(connection, size - len(data))
+        if not piece:
             raise ConnectionResetError("the mover has ended")
         data += piece
     return data

@@ -1,6 +1,6 @@
-"""A mover does the TLS of a client's connection, and the daemon gets a plain one in its place.
+"""Terminates a client's TLS connection in a mover, and forwards the plaintext to the daemon.
 
-The daemon's side, and how a client asks for this, is in `api/storage/relays.py`.
+`node/api/storage/relays.py` has the daemon's side, and explains how a client requests a relay.
 """
 
 from __future__ import annotations
@@ -12,52 +12,66 @@ from contextlib import suppress
 
 BUFFER_BYTES = 256 << 10
 SILENT_S = 3700.0
-"""A connection on which nothing passes is closed; the daemon's own limits are all shorter."""
+"""A connection is closed after this long without traffic. All of the daemon's timeouts are less."""
 
 Awaited = tuple[socket.socket, int]
-"""A socket, and the event of `poll` without which a direction cannot go on."""
+"""A socket and the `poll` event that one direction of the relay is waiting for."""
 
 
 def relay(client: ssl.SSLSocket, daemon: socket.socket) -> None:
-    """Pass bytes both ways, until the daemon has closed its side or the client takes no more."""
+    """Forward bytes both ways, until the daemon closes its side or the client stops receiving."""
     client.setblocking(False)
     daemon.setblocking(False)
-    requests, responses = _Direction(client, daemon), _Direction(daemon, client)
+    requests = _Direction(client, daemon)
+    responses = _Direction(daemon, client)
+    # The end of the requests does not end the relay. A response may still be on its way after the
+    # client has finished sending, or after the daemon has refused a body.
     while not responses.is_over:
-        # After the client's end, or a refusal of its body, a response may still be on its way.
-        awaited = [one.advance() for one in (requests, responses) if not one.is_over]
+        active = [direction for direction in (requests, responses) if not direction.is_over]
+        results = [direction.advance() for direction in active]
         if requests.is_over:
             with suppress(OSError):
                 daemon.shutdown(socket.SHUT_WR)
-        if None not in awaited and not _wait([one for one in awaited if one is not None]):
+        awaited = [result for result in results if result is not None]
+        are_all_blocked = len(awaited) == len(active)
+        if are_all_blocked and not _wait(awaited):
             return
 
 
 def _wait(awaited: list[Awaited]) -> bool:
+    """Wait for any of the events. Return False if none occurs within `SILENT_S`."""
     poll = select.poll()
     for end, _ in awaited:
+        # Both directions may wait on the same socket, and a second `register` replaces the first.
         poll.register(end, sum({event for other, event in awaited if other is end}))
     return bool(poll.poll(1000 * SILENT_S))
 
 
 class _Direction:
-    """The bytes from one socket to another; neither blocks."""
+    """Forwards bytes from one non-blocking socket to another.
+
+    Attributes:
+        is_over: True once the source has ended and everything was sent, or the target has failed.
+    """
 
     def __init__(self, source: socket.socket, target: socket.socket) -> None:
         self._source = source
         self._target = target
         self._buffer = memoryview(bytearray(BUFFER_BYTES))
-        self._held = self._buffer[:0]
+        self._unsent = self._buffer[:0]
         self._has_ended = False
         self.is_over = False
 
     def advance(self) -> Awaited | None:
-        """Pass on one buffer at most, and return what to wait for, if anything."""
-        if not (self._held or self._has_ended) and (awaited := self._fill()) and not self._held:
-            return awaited
+        """Forward at most one buffer. Return the event to wait for, or None if not blocked."""
+        if not self._unsent and not self._has_ended:
+            awaited = self._fill()
+            if awaited and not self._unsent:
+                return awaited
         try:
-            while self._held:
-                self._held = self._held[self._target.send(self._held) :]
+            while self._unsent:
+                count = self._target.send(self._unsent)
+                self._unsent = self._unsent[count:]
         except (BlockingIOError, ssl.SSLWantWriteError):
             return self._target, select.POLLOUT
         except ssl.SSLWantReadError:
@@ -68,11 +82,13 @@ class _Direction:
         return None
 
     def _fill(self) -> Awaited | None:
-        """Take what has arrived; TLS gives it in records of 16 KiB."""
+        """Read all available bytes into the buffer. Return the event to wait for, if any."""
         size = 0
         try:
+            # One read returns at most one TLS record of 16 KiB.
             while size < BUFFER_BYTES and not self._has_ended:
-                size += (count := self._source.recv_into(self._buffer[size:]))
+                count = self._source.recv_into(self._buffer[size:])
+                size += count
                 self._has_ended = not count
         except (BlockingIOError, ssl.SSLWantReadError):
             return self._source, select.POLLIN
@@ -81,5 +97,5 @@ class _Direction:
         except OSError:
             self._has_ended = True
         finally:
-            self._held = self._buffer[:size]
+            self._unsent = self._buffer[:size]
         return None

@@ -1,1 +1,1 @@
-"""The child processes of a node: workers, exporters, and deployments."""
+"""Starts and supervises a node's child processes: workers, exporters and deployments."""

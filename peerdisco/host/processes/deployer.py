@@ -1,6 +1,6 @@
-"""`HostDeployer`: runs `peerdisco deploy` for a node, one child process for each deployment.
+"""Runs `peerdisco deploy` on behalf of a node, with one child process for each deployment.
 
-What a process prints goes to a file without a name, which is read only when somebody asks.
+A process's output goes to an anonymous temporary file, which is read on request.
 """
 
 from __future__ import annotations
@@ -22,7 +22,10 @@ PRINTED_BYTES_MAX = 1 << 20
 
 @contextmanager
 def host_deployer(root: Path, key: str, patterns: str) -> Iterator[HostDeployer | None]:
-    """The deployer of a node with these options, if it has one. Raises PeerdiscoError."""
+    """Provide the deployer for `--deploy-key` and `--deploy-hosts`, or None if neither is set.
+
+    Raises PeerdiscoError if the options are invalid.
+    """
     if not key and not patterns:
         yield None
         return
@@ -37,18 +40,20 @@ def host_deployer(root: Path, key: str, patterns: str) -> Iterator[HostDeployer 
 
 
 class HostDeployer:
-    """The `Deployer` of the node whose data directory is `root`, with the file of its key."""
+    """The `Deployer` of a real node. `root` is its data directory, and `key` its ssh key's path."""
 
     def __init__(self, root: Path, key: str) -> None:
-        self._folder, self._key = root / "deploy", key
+        self._folder = root / "deploy"
+        self._key = key
         self._runs: list[_Run] = []
 
     def start(self, arguments: Sequence[str], client: str) -> _Run:
         make_private(self._folder)
-        words = [sys.executable, "-P", "-m", "peerdisco", "deploy", "--json"]
-        words += ["--identity", self._key, "--known-hosts", str(self._folder / "known_hosts")]
-        run = _Run([*words, *arguments], client, self._folder)
-        self._runs = [*(one for one in self._runs if not one.is_closed), run]
+        command = [sys.executable, "-P", "-m", "peerdisco", "deploy", "--json"]
+        command += ["--identity", self._key, "--known-hosts", str(self._folder / "known_hosts")]
+        run = _Run([*command, *arguments], client, self._folder)
+        self._runs = [earlier for earlier in self._runs if not earlier.is_closed]
+        self._runs.append(run)
         return run
 
     def close(self) -> None:
@@ -57,26 +62,27 @@ class HostDeployer:
 
 
 class _Run:
-    def __init__(self, words: Sequence[str], client: str, folder: Path) -> None:
-        self._printed = tempfile.TemporaryFile(dir=folder)  # noqa: SIM115 - until `close`
+    def __init__(self, command: Sequence[str], client: str, folder: Path) -> None:
+        self._output = tempfile.TemporaryFile(dir=folder)  # noqa: SIM115 - until `close`
         self.is_closed = False
         try:
             self._process = subprocess.Popen(  # noqa: S603 - no shell
-                words,
+                command,
                 stdin=subprocess.DEVNULL,
-                stdout=self._printed,
-                stderr=self._printed,
+                stdout=self._output,
+                stderr=self._output,
                 env={**os.environ, "PEERDISCO": client, "TMPDIR": str(folder)},
             )
         except OSError:
-            self._printed.close()
+            self._output.close()
             raise
 
     def poll(self) -> tuple[int | None, bytes]:
-        status = self._process.poll()  # before reading, so an ended run's output is complete
-        return status, os.pread(self._printed.fileno(), PRINTED_BYTES_MAX, 0)
+        # Poll before reading, so that the output of a run that is reported as ended is complete.
+        status = self._process.poll()
+        return status, os.pread(self._output.fileno(), PRINTED_BYTES_MAX, 0)
 
     def close(self) -> None:
         self.is_closed = True
         self._process.terminate()  # on SIGTERM the command ends ssh and deletes its archives
-        self._printed.close()
+        self._output.close()

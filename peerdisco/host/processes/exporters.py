@@ -8,7 +8,7 @@ import sys
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 
-from peerdisco.host.processes.task_processes import worker_variables
+from peerdisco.host.processes.variables import worker_variables
 from peerdisco.spec.export_messages import FRAME_BYTES_MAX, LENGTH
 
 

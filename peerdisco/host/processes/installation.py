@@ -1,8 +1,9 @@
-"""`HostInstallation`: the libraries that this node's workers can import.
+"""Finds out which libraries this node's workers can import.
 
-The daemon's own `sys.path` is not theirs, and import hooks are set up when an interpreter starts.
-So a short process looks them up (`program/distributions.py`), in the workers' environment. Its
-result is kept until one of the folders that it has searched changes.
+The daemon cannot check this in its own process. Its `sys.path` differs from that of the workers,
+and import hooks are set up only when an interpreter starts. It therefore runs a short script
+(`program/distributions.py`) in the workers' environment. The result is cached until one of the
+searched folders changes.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
-from peerdisco.host.processes.task_processes import worker_variables
+from peerdisco.host.processes.variables import worker_variables
 from peerdisco.messages import Library
 from peerdisco.program import distributions
 from peerdisco_common.bounded import BoundedDict
@@ -26,11 +27,13 @@ LOOKUP_TIMEOUT_S = 20.0
 
 
 class _Lookup(NamedTuple):
+    """A cached result, with a stamp for each searched folder that changes when the folder does."""
+
     versions: dict[str, str]
     stamps: dict[str, int]
 
     def is_current(self) -> bool:
-        return all(distributions.stamp_of(path) == known for path, known in self.stamps.items())
+        return all(distributions.stamp_of(path) == stamp for path, stamp in self.stamps.items())
 
 
 class HostInstallation:
@@ -39,29 +42,33 @@ class HostInstallation:
     def __init__(self, root: Path) -> None:
         self._root = root
         self._lookups: BoundedDict[tuple[str, ...], _Lookup] = BoundedDict(LOOKUPS_MAX)
-        self._asking = asyncio.Lock()
-        """Lets one lookup run at a time: many tasks may ask the same at once."""
+        self._lock = asyncio.Lock()
+        """Serializes lookups, so that tasks with the same question share one process."""
 
     async def find(self, libraries: Sequence[Library]) -> Mapping[str, str]:
-        return await self._ask("modules", libraries)
+        return await self._look_up("modules", libraries)
 
     async def versions(self, libraries: Sequence[Library]) -> Mapping[str, str]:
-        return {"python": platform.python_version(), **await self._ask("requirements", libraries)}
+        versions = await self._look_up("requirements", libraries)
+        return {"python": platform.python_version(), **versions}
 
-    async def _ask(self, question: str, libraries: Sequence[Library]) -> dict[str, str]:
+    async def _look_up(self, question: str, libraries: Sequence[Library]) -> dict[str, str]:
         if not libraries:
             return {}
-        key = (question, *(one.module for one in libraries))
-        known = self._lookups.use(key)
+        key = (question, *(library.module for library in libraries))
+        cached = self._lookups.use(key)
         async with asyncio.timeout(LOOKUP_TIMEOUT_S):
-            if known is not None and await asyncio.to_thread(known.is_current):
-                return known.versions
-            async with self._asking:
-                if (lookup := self._lookups.get(key)) is None or lookup is known:
-                    lookup = self._lookups[key] = await self._look_up(key)
+            if cached is not None and await asyncio.to_thread(cached.is_current):
+                return cached.versions
+            async with self._lock:
+                # Another task may have refreshed the entry while this task waited for the lock.
+                lookup = self._lookups.get(key)
+                if lookup is None or lookup is cached:
+                    lookup = await self._run_script(key)
+                    self._lookups[key] = lookup
                 return lookup.versions
 
-    async def _look_up(self, arguments: Sequence[str]) -> _Lookup:
+    async def _run_script(self, arguments: Sequence[str]) -> _Lookup:
         process = await asyncio.create_subprocess_exec(
             *(sys.executable, "-P", distributions.__file__, *arguments),
             stdin=asyncio.subprocess.DEVNULL,

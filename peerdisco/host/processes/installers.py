@@ -1,4 +1,4 @@
-"""Packs this build for another machine (`deploy/pack.py`) in a process, as it takes seconds."""
+"""Packs this build for another machine. That takes seconds, so `deploy/pack.py` runs as a child."""
 
 from __future__ import annotations
 
@@ -9,20 +9,20 @@ from collections.abc import AsyncGenerator
 from contextlib import suppress
 
 PIECE_BYTES = 1 << 18
-SAID_BYTES_MAX = 4096
+ERROR_BYTES_MAX = 4096
 
 
 async def pack_installer() -> AsyncGenerator[bytes, None]:
     """Pack this build, and yield the archive in pieces. Raises OSError."""
     with (
         tempfile.TemporaryDirectory(prefix="peerdisco-installer-") as folder,
-        tempfile.TemporaryFile() as said,
+        tempfile.TemporaryFile() as errors,
     ):
         process = await asyncio.create_subprocess_exec(
             *(sys.executable, "-P", "-m", "peerdisco.deploy.pack", folder),
             stdin=asyncio.subprocess.DEVNULL,
             stdout=asyncio.subprocess.PIPE,
-            stderr=said,
+            stderr=errors,
             limit=PIECE_BYTES,
         )
         assert process.stdout is not None
@@ -30,8 +30,8 @@ async def pack_installer() -> AsyncGenerator[bytes, None]:
             while piece := await process.stdout.read(PIECE_BYTES):
                 yield piece
             if status := await process.wait():
-                said.seek(0)
-                reason = said.read(SAID_BYTES_MAX).decode(errors="replace").strip()
+                errors.seek(0)
+                reason = errors.read(ERROR_BYTES_MAX).decode(errors="replace").strip()
                 raise OSError(f"this node cannot pack its build: {reason or f'status {status}'}")
         finally:
             with suppress(ProcessLookupError):

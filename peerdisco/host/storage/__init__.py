@@ -1,1 +1,1 @@
-"""The node's files and its metadata store, on the real disk."""
+"""Implements a node's files and its metadata store on the real disk."""

@@ -1,7 +1,7 @@
-"""Files under a data directory, with the syncs that make them survive a power cut.
+"""Implements `peerdisco.machine.Disk`, including the syncs that make files survive a power cut.
 
-Blocking calls run in a small pool of threads, so several syncs may be in flight: eight concurrent
-fsyncs finish almost as fast as one. The guarantees are those of `peerdisco.machine.Disk`.
+Blocking calls run in a small thread pool, so that several syncs can be in flight. Eight concurrent
+fsyncs finish almost as fast as one.
 """
 
 from __future__ import annotations
@@ -31,22 +31,22 @@ THREADS_MAX = 8
 TEMPORARY_SUFFIX = ".new"
 REMOVE_TRIES = 100
 SYNC_AHEAD_BYTES = 32 << 20
-"""After this many bytes a sync begins in the background, while writing continues."""
+"""A durable file is synced in the background whenever this many new bytes have been written."""
 IOV_MAX = 512
-"""Buffers per writev call; Linux and macOS allow 1024."""
+"""The maximum number of buffers in one writev call. Linux and macOS allow 1024."""
 UNSUPPORTED = (errno.ENOTSUP, errno.ENOTTY, errno.EINVAL)
 
 
 class HostDisk:
-    """The operating system's files below one directory.
+    """The `Disk` of a real node, which gives access to the files below `root`.
 
-    On a full disk the `reserve` is shrunk to make space for small files.
+    If `write` finds the disk full, it shrinks the `reserve` and tries again.
     """
 
     def __init__(self, root: Path, reserve: Reserve | None = None) -> None:
         self._root = root
         self._reserve = reserve
-        self._directories = _Directories(root)
+        self._directories = _DurableDirectories(root)
         self._threads = ThreadPoolExecutor(THREADS_MAX, thread_name_prefix="disk")
 
     def close(self) -> None:
@@ -54,110 +54,113 @@ class HostDisk:
         self._threads.shutdown()
 
     async def read(self, path: str, offset: int = 0, size: int | None = None) -> bytes:
-        return await self.begin(_read, self._resolve(path), offset, size)
+        return await self.run_in_thread(_read, self._resolve(path), offset, size)
 
     async def write(self, path: str, data: bytes) -> None:
-        await self.begin(self._write, self._resolve(path), data)
+        await self.run_in_thread(self._write, self._resolve(path), data)
 
     async def save(self, path: str, data: bytes) -> None:
-        await self.begin(_save, self._resolve(path), data)
+        await self.run_in_thread(_save, self._resolve(path), data)
 
     async def create(self, path: str, *, durable: bool = False, cached: bool = True) -> HostWriter:
-        file = await self.begin(_create_file, self._resolve(path))
+        file = await self.run_in_thread(_create_file, self._resolve(path))
         return HostWriter(self, file, durable=durable, cached=cached)
 
     async def sync(self, path: str) -> None:
-        await self.begin(_sync_path, self._resolve(path))
+        await self.run_in_thread(_sync_path, self._resolve(path))
 
     async def rename(self, source: str, target: str) -> None:
         paths = self._resolve(source), self._resolve(target)
-        await self.begin(_rename_durably, self._directories, *paths)
+        await self.run_in_thread(_rename_durably, self._directories, *paths)
 
     async def link(self, source: str, target: str) -> None:
-        await self.begin(_link, self._resolve(source), self._resolve(target))
+        await self.run_in_thread(_link, self._resolve(source), self._resolve(target))
 
     async def remove(self, path: str) -> None:
-        await self.begin(_remove, self._resolve(path))
+        await self.run_in_thread(_remove, self._resolve(path))
 
     async def remove_tree(self, *paths: str) -> None:
-        await self.begin(_remove_trees, self._directories, list(map(self._resolve, paths)))
+        await self.run_in_thread(_remove_trees, self._directories, list(map(self._resolve, paths)))
 
     async def size(self, path: str) -> int | None:
-        return await self.begin(_size, self._resolve(path))
+        return await self.run_in_thread(_size, self._resolve(path))
 
     async def list(self, directory: str) -> list[str]:
-        return await self.begin(_list, self._resolve(directory))
+        return await self.run_in_thread(_list, self._resolve(directory))
 
     async def space(self) -> Space:
-        return await self.begin(self._space)
+        return await self.run_in_thread(self._space)
 
     def _write(self, path: Path, data: bytes) -> None:
         while True:
             try:
                 _write_durably(self._directories, path, data)
             except OSError as error:
-                if (
-                    error.errno in NO_SPACE
-                    and self._reserve is not None
-                    and self._reserve.release()
-                ):
-                    continue
-                raise
-            return
+                if error.errno not in NO_SPACE or self._reserve is None:
+                    raise
+                if not self._reserve.release():
+                    raise
+            else:
+                return
 
     def _space(self) -> Space:
         """Refill the reserve as far as possible, then measure the disk."""
-        missing = 0
+        missing_bytes = 0
         if self._reserve is not None:
             self._reserve.fill()
-            missing = self._reserve.missing_bytes
+            missing_bytes = self._reserve.missing_bytes
         usage = shutil.disk_usage(self._root)
-        return Space(max(0, usage.free - missing), usage.total, str(self._root))
+        return Space(
+            free_bytes=max(0, usage.free - missing_bytes),
+            total_bytes=usage.total,
+            where=str(self._root),
+        )
 
     def _resolve(self, path: str) -> Path:
-        """The absolute path of a name inside the data directory, or ValueError."""
+        """Join a relative path to the root. Raises ValueError unless it lies below the root."""
         parts = {*path.split("/")}
         if path.startswith("/") or ".." in parts or "\0" in path or parts <= {"", "."}:
             raise ValueError(f"path outside the data directory: {path!r}")
         return self._root / path
 
-    def begin(self, function: Callable[..., T], *arguments: object) -> asyncio.Future[T]:
+    def run_in_thread(self, function: Callable[..., T], *arguments: object) -> asyncio.Future[T]:
         """Call a blocking function in one of the disk's threads."""
         return asyncio.get_running_loop().run_in_executor(self._threads, function, *arguments)
 
 
-class _Directories:
-    """The directories that survive a power cut: those whose parents have been synced.
+class _DurableDirectories:
+    """Creates directories that survive a power cut, and remembers which are already durable.
 
-    A file is only as safe as every directory above it.
+    A directory is durable once its parent has been synced. A synced file can still vanish in a
+    power cut unless every directory above it is durable.
     """
 
     def __init__(self, root: Path) -> None:
-        self._safe = {root}
+        self._durable = {root}
         self._lock = threading.Lock()
 
     def make(self, directory: Path) -> None:
-        """Make a directory and its parents durably."""
+        """Create a directory and its parents if necessary, and make them all durable."""
         make_private(directory)
         with self._lock:
-            lineage = (directory, *directory.parents)
-            unsafe = list(itertools.takewhile(lambda one: one not in self._safe, lineage))
-            for one in unsafe:
-                sync_directory(one.parent)
-            self._safe.update(unsafe)
+            ancestors = (directory, *directory.parents)
+            unsynced = list(itertools.takewhile(lambda path: path not in self._durable, ancestors))
+            for path in unsynced:
+                sync_directory(path.parent)
+            self._durable.update(unsynced)
 
     def forget(self, tree: Path) -> None:
-        """Forget a tree that is about to be removed, since it may be made again."""
+        """Forget a tree that is about to be removed, so that it is synced if it is recreated."""
         with self._lock:
-            if tree in self._safe:  # else nothing below it is
-                self._safe = {one for one in self._safe if not one.is_relative_to(tree)}
+            if tree in self._durable:  # otherwise, nothing below it is durable either
+                self._durable = {path for path in self._durable if not path.is_relative_to(tree)}
 
 
 class _File:
-    """A descriptor that is closed when no thread uses it any more.
+    """A reference-counted file descriptor, which is closed when no thread uses it any more.
 
-    A cancelled call continues in its thread. If the file were closed meanwhile, its number would
-    soon name another file, which would get the bytes.
+    A cancelled write continues in its thread. If the descriptor were closed meanwhile, the system
+    would soon reuse its number, and the bytes would end up in another file.
     """
 
     def __init__(self, descriptor: int) -> None:
@@ -166,7 +169,7 @@ class _File:
         self._lock = threading.Lock()
 
     @contextlib.contextmanager
-    def used(self) -> Iterator[int]:
+    def borrow(self) -> Iterator[int]:
         """Yield the descriptor, and keep it open within the block."""
         with self._lock:
             if not self._users:
@@ -191,9 +194,9 @@ class _File:
 
 
 class HostWriter:
-    """A file being written from its beginning.
+    """The `FileWriter` of a real node.
 
-    A long file that must last is synced in the background, so that the final sync has little to do.
+    A large durable file is synced in the background as it grows, so that the final sync is quick.
     """
 
     def __init__(self, disk: HostDisk, file: _File, *, durable: bool, cached: bool) -> None:
@@ -201,59 +204,64 @@ class HostWriter:
         self._file: _File | None = file
         self._durable = durable
         self._cached = cached
-        self._unsynced = 0
-        self._ahead: asyncio.Future[None] | None = None
+        self._unsynced_bytes = 0
+        self._background_sync: asyncio.Future[None] | None = None
 
     async def write(self, chunks: Sequence[bytes]) -> None:
-        await self._disk.begin(_write_bulk, self._open(), chunks)
-        await self._grown(sum(map(len, chunks)))
+        await self._disk.run_in_thread(_write_bulk, self._require_open(), chunks)
+        await self._note_written(sum(map(len, chunks)))
 
     def fileno(self) -> int:
-        """The descriptor, for another process that writes from `tell` on and does not seek."""
-        with self._open().used() as descriptor:
+        """Return the descriptor, so that a mover can write at `tell()`. The mover must not seek."""
+        with self._require_open().borrow() as descriptor:
             return descriptor
 
     def tell(self) -> int:
         return os.lseek(self.fileno(), 0, os.SEEK_CUR)
 
     async def skip(self, size: int) -> None:
-        """Go on behind bytes that another process has written."""
         os.lseek(self.fileno(), size, os.SEEK_CUR)
-        await self._grown(size)
+        await self._note_written(size)
 
-    async def _grown(self, size: int) -> None:
-        self._unsynced += size
-        due = self._durable and self._unsynced >= SYNC_AHEAD_BYTES
-        if due and (self._ahead is None or self._ahead.done()):
-            await self._synced_ahead()
-            self._unsynced = 0
-            self._ahead = self._disk.begin(_sync, self._open(), self._cached)
+    async def _note_written(self, size: int) -> None:
+        """Count new bytes, and start a background sync if enough of them have accumulated."""
+        self._unsynced_bytes += size
+        is_due = self._durable and self._unsynced_bytes >= SYNC_AHEAD_BYTES
+        if is_due and (self._background_sync is None or self._background_sync.done()):
+            await self._await_background_sync()
+            self._unsynced_bytes = 0
+            self._background_sync = self._disk.run_in_thread(
+                _sync, self._require_open(), self._cached
+            )
 
     async def sync(self) -> None:
-        await self._synced_ahead()
-        await self._disk.begin(_sync, self._open(), self._cached)
+        await self._await_background_sync()
+        await self._disk.run_in_thread(_sync, self._require_open(), self._cached)
 
     async def close(self) -> None:
         if self._file is not None:
             self._file.release()
             self._file = None
-        if self._ahead is not None:
-            self._ahead.add_done_callback(_discard_failure)
+        if self._background_sync is not None:
+            self._background_sync.add_done_callback(_discard_failure)
 
-    async def _synced_ahead(self) -> None:
-        """Wait for the background sync: the system reports a failure only once."""
-        if self._ahead is not None:
-            await self._ahead
+    async def _await_background_sync(self) -> None:
+        """Wait for the background sync, and raise its error if it failed.
 
-    def _open(self) -> _File:
+        The system reports a failed sync only once, so a later sync would wrongly succeed.
+        """
+        if self._background_sync is not None:
+            await self._background_sync
+
+    def _require_open(self) -> _File:
         assert self._file is not None, "the writer is closed"
         return self._file
 
 
-def _discard_failure(ahead: asyncio.Future[None]) -> None:
+def _discard_failure(sync: asyncio.Future[None]) -> None:
     """Retrieve a failure that no longer matters, so that asyncio does not log it."""
-    if not ahead.cancelled():
-        ahead.exception()
+    if not sync.cancelled():
+        sync.exception()
 
 
 def _read(path: Path, offset: int, size: int | None) -> bytes:
@@ -262,7 +270,7 @@ def _read(path: Path, offset: int, size: int | None) -> bytes:
         return file.read(-1 if size is None else size)
 
 
-def _write_durably(directories: _Directories, path: Path, data: bytes) -> None:
+def _write_durably(directories: _DurableDirectories, path: Path, data: bytes) -> None:
     temporary = path.with_name(path.name + TEMPORARY_SUFFIX)
     descriptor = _create(temporary)
     try:
@@ -291,38 +299,40 @@ def _save(path: Path, data: bytes) -> None:
 
 
 def _write_bulk(file: _File, chunks: Sequence[bytes]) -> None:
-    with file.used() as descriptor:
+    """Write data, but raise OSError if it would use the space that is kept free for metadata."""
+    with file.borrow() as descriptor:
         check_space(descriptor, sum(map(len, chunks)))
         _write_all(descriptor, chunks)
 
 
 def _sync(file: _File, cached: bool) -> None:
-    """Sync a file, and drop it from the page cache unless it is `cached`.
+    """Sync a file, and drop it from the page cache unless `cached` is True.
 
-    A long uncached file then reuses the same few pages. A virtual machine that has returned its
-    free memory to the host pays a page fault there for each page that it uses again:
-    2 CPU seconds per GiB were measured, and writing took twice as long.
+    A large uncached file then reuses the same few pages. This matters in a virtual machine that has
+    returned its free memory to the host, where each newly used page causes a page fault. That was
+    measured at 2 CPU seconds per GiB, and doubled the time for writing.
     """
-    with file.used() as descriptor:
+    with file.borrow() as descriptor:
         sync_descriptor(descriptor)
         if not cached and sys.platform == "linux":
             os.posix_fadvise(descriptor, 0, 0, os.POSIX_FADV_DONTNEED)
 
 
 def _write_all(descriptor: int, chunks: Sequence[bytes]) -> None:
-    waiting = [memoryview(chunk) for chunk in chunks if chunk]
-    while waiting:
-        written = os.writev(descriptor, waiting[:IOV_MAX])
+    buffers = [memoryview(chunk) for chunk in chunks if chunk]
+    while buffers:
+        written = os.writev(descriptor, buffers[:IOV_MAX])
+        # Drop the bytes that were written, which may end in the middle of a buffer.
         while written:
-            first = waiting[0]
+            first = buffers[0]
             if written < len(first):
-                waiting[0] = first[written:]
+                buffers[0] = first[written:]
                 break
             written -= len(first)
-            waiting.pop(0)
+            buffers.pop(0)
 
 
-def _rename_durably(directories: _Directories, source: Path, target: Path) -> None:
+def _rename_durably(directories: _DurableDirectories, source: Path, target: Path) -> None:
     directories.make(target.parent)
     source.replace(target)
     sync_directory(target.parent)
@@ -344,15 +354,14 @@ def _sync_path(path: Path) -> None:
 
 
 def sync_descriptor(descriptor: int) -> None:
-    """Make an open file survive a power cut. Raises OSError.
-
-    On macOS `fsync` returns as soon as the bytes are in the drive's cache.
-    """
+    """Make the contents of an open file survive a power cut. Raises OSError."""
+    # On macOS, `fsync` returns as soon as the bytes are in the drive's volatile cache.
     if sys.platform == "darwin":
         try:
             fcntl.fcntl(descriptor, fcntl.F_FULLFSYNC)
         except OSError as error:
-            if error.errno not in UNSUPPORTED:  # a failure is reported only once
+            # Do not fall back after a real failure: it is reported once, so fsync would succeed.
+            if error.errno not in UNSUPPORTED:
                 raise
         else:
             return
@@ -369,7 +378,7 @@ def _remove(path: Path) -> None:
         path.unlink()
 
 
-def _remove_trees(directories: _Directories, paths: Sequence[Path]) -> None:
+def _remove_trees(directories: _DurableDirectories, paths: Sequence[Path]) -> None:
     for path in paths:
         directories.forget(path)
         _remove_tree(path)

@@ -18,7 +18,7 @@ LOCK_FILE = ".lock"
 
 
 def folder_of(name: str) -> Path:
-    """Where this user's embedded nodes keep the results of a name."""
+    """Return the folder in which this user's embedded nodes store the results named `name`."""
     state = os.environ.get("XDG_STATE_HOME") or os.path.expanduser("~/.local/state")
     return Path(state, "peerdisco-remembered", name).absolute()
 
@@ -26,14 +26,17 @@ def folder_of(name: str) -> Path:
 class FolderMemoStore:
     """A `MemoStore` in a local folder, which several programs may use at the same time.
 
-    That is safe because a file is never modified, but only replaced as a whole.
+    That is safe because a file is never modified, but only replaced as a whole. Each *run*, which
+    is a batch of results, is one file that is named after its hash.
     """
 
     def __init__(self, name: str) -> None:
         self._folder = folder_of(name)
         self._unlisted: dict[str, bytes] = {}
+        """The runs that were passed to `put`, by name. They are written to disk only by `add`."""
 
     def listing(self) -> Listing:
+        """Read the folder's current listing, which is empty if nothing is stored. Blocks."""
         with suppress(FileNotFoundError, NotADirectoryError):
             code = (self._folder / CODE_FILE).read_text()
             runs = sorted(path.name for path in self._folder.glob(f"*.{EXTENSION}"))
@@ -52,15 +55,16 @@ class FolderMemoStore:
             except BlockingIOError:
                 file.seek(0)
                 return file.read().decode(errors="replace") or "another program"
-            opened.callback(fcntl.flock, file, fcntl.LOCK_UN)  # a forked child may keep it open
+            # Unlock explicitly, because a forked child may keep the file open.
+            opened.callback(fcntl.flock, file, fcntl.LOCK_UN)
             file.truncate(0)
             file.write(f"job {job} of process {os.getpid()}".encode())
             locks.push(opened.pop_all())
         return ""
 
     async def list(self, known: Listing) -> Listing:
-        found = await asyncio.to_thread(self.listing)
-        return known if found == known else found
+        current = await asyncio.to_thread(self.listing)
+        return known if current == known else current
 
     async def mark(self, code: str) -> None:
         await asyncio.to_thread(self._write, CODE_FILE, code.encode())
@@ -80,7 +84,7 @@ class FolderMemoStore:
             self._write(run, self._unlisted.pop(run))
             for old in instead_of:
                 (self._folder / old).unlink(missing_ok=True)
-            kept = (one for one in known.runs if one not in instead_of)
+            kept = (name for name in known.runs if name not in instead_of)
             return known._replace(runs=tuple(sorted({run, *kept})))
 
         return await asyncio.to_thread(add)
@@ -93,7 +97,7 @@ class FolderMemoStore:
         return await asyncio.to_thread(read)
 
     def replace(self, old: str, run: bytes) -> None:
-        """Replace a run by a part of it, or by nothing."""
+        """Replace the run named `old` with the data `run`, or just delete it if `run` is empty."""
         if run:
             self._write(_run_file(run), run)
         (self._folder / old).unlink()

@@ -1,8 +1,8 @@
-"""The reserve: disk space that is kept free for this node's metadata.
+"""Reserves disk space for the node's metadata, by keeping a file that can be shrunk.
 
-It is a file. When a write of metadata finds the disk full, the file is shortened by a step and the
-write is retried; once there is space, the file grows again. `peerdisco/spec/disk_space.py` has the
-reason for the reserve and its size.
+When a metadata write finds the disk full, the file is shortened by one step and the write is
+retried. Once there is free space, the file grows again. `peerdisco/spec/disk_space.py` explains why
+the reserve is needed, and sets its size.
 """
 
 from __future__ import annotations
@@ -21,20 +21,20 @@ logger = logging.getLogger(__name__)
 
 STEPS = 64
 STEP_BYTES_MIN = 64 << 10
-"""The reserve is released in STEPS steps of at least this size, since other programs that fill the
-disk immediately take what the metadata leaves of a step."""
+"""The reserve is released in `STEPS` steps of at least this size. It is not released all at once,
+because the program that fills the disk would immediately take whatever the metadata leaves."""
 BLOCK_BYTES = 512
 """The unit of `st_blocks`."""
 
 
 class Reserve:
-    """A file of allocated blocks. Thread-safe.
+    """A file that holds disk space until the metadata needs it. This class is thread-safe.
 
-    If it cannot be allocated, there is a warning in the log; the node then stops on a full disk.
+    If the space cannot be allocated, a warning is logged. A full disk may then stop the node.
 
     Args:
-        path: The file, in an existing directory.
-        wanted_bytes: The full size of the file; 0 for no reserve.
+        path: The path of the file, in an existing directory.
+        wanted_bytes: The full size of the file, or 0 for no reserve.
     """
 
     def __init__(self, path: Path, wanted_bytes: int) -> None:
@@ -42,9 +42,9 @@ class Reserve:
         self._lock = threading.Lock()
         self._wanted_bytes = wanted_bytes
         self._step_bytes = max(STEP_BYTES_MIN, wanted_bytes // STEPS)
-        self._held_bytes = self._found()
+        self._held_bytes = self._adopt_existing_file()
         self._is_in_use = False
-        self._refusal = ""
+        self._allocation_error = ""
         self.fill()
         if self.missing_bytes:
             logger.warning(
@@ -53,7 +53,7 @@ class Reserve:
                 path,
                 self._held_bytes,
                 self.missing_bytes,
-                self._refusal or "no space",
+                self._allocation_error or "no space",
             )
 
     @property
@@ -61,22 +61,23 @@ class Reserve:
         return self._wanted_bytes - self._held_bytes
 
     def release(self, recipient: Path | None = None) -> bool:
-        """Release a step, and extend the file `recipient` by it; False when nothing is left.
+        """Release one step of the reserve. Return False if nothing could be released.
 
-        Without a recipient, or where the system cannot extend it, any program may take the space.
+        If `recipient` is given, that file is extended by the released space where the system
+        supports it. Otherwise any program may take the space.
         """
         with self._lock:
             if not self._held_bytes:
                 return False
-            left = max(0, self._held_bytes - self._step_bytes)
+            remaining_bytes = max(0, self._held_bytes - self._step_bytes)
             try:
-                os.truncate(self._path, left)
+                os.truncate(self._path, remaining_bytes)
             except OSError as error:
                 logger.warning("reserve_stuck path=%s error=%s", self._path, error)
                 return False
             if recipient is not None:
                 with contextlib.suppress(OSError):
-                    _lengthen(recipient, self._held_bytes - left)
+                    _lengthen(recipient, self._held_bytes - remaining_bytes)
             if not self._is_in_use:
                 self._is_in_use = True
                 logger.warning(
@@ -85,23 +86,26 @@ class Reserve:
                     self._path.parent,
                     self._held_bytes >> 20,
                 )
-            self._held_bytes = left
-            if not left:
+            self._held_bytes = remaining_bytes
+            if not remaining_bytes:
                 logger.error("reserve_used_up path=%s: free disk space now", self._path)
             return True
 
     def fill(self) -> None:
-        """Restore the full size, as far as there is space beyond the margin."""
+        """Grow the reserve towards its full size, without using the disk's safety margin."""
         if not self.missing_bytes:
             return
         with self._lock:
             usage = shutil.disk_usage(self._path.parent)
             available = usage.free - margin_of(usage.total)
-            while (step := min(self._step_bytes, self.missing_bytes)) and step <= available:
+            while self.missing_bytes:
+                step = min(self._step_bytes, self.missing_bytes)
+                if step > available:
+                    break
                 try:
                     self._extend(step)
                 except OSError as error:
-                    self._refusal = error.strerror or str(error)
+                    self._allocation_error = error.strerror or str(error)
                     with contextlib.suppress(OSError):
                         os.truncate(self._path, self._held_bytes)
                     return
@@ -111,29 +115,29 @@ class Reserve:
                 self._is_in_use = False
                 logger.info("disk_space_recovered path=%s", self._path.parent)
 
-    def _found(self) -> int:
-        """Adopt an earlier run's reserve and return its size; a sparse copy counts as empty."""
+    def _adopt_existing_file(self) -> int:
+        """Reuse the file from an earlier run, and return the number of bytes that it reserves."""
         try:
-            found = self._path.stat()
-            is_real = found.st_blocks * BLOCK_BYTES >= found.st_size
-            held = min(found.st_size, self._wanted_bytes) if is_real else 0
-            os.truncate(self._path, held)
+            status = self._path.stat()
+            # A copy of the data directory may have made the file sparse, which reserves nothing.
+            is_sparse = status.st_blocks * BLOCK_BYTES < status.st_size
+            size = 0 if is_sparse else min(status.st_size, self._wanted_bytes)
+            os.truncate(self._path, size)
         except FileNotFoundError:
             return 0
-        return held
+        return size
 
     def _extend(self, step: int) -> None:
-        """Allocate another step; where the system has no call for that, by writing random bytes.
-
-        Some file systems would store zeros in no blocks at all.
-        """
+        """Allocate `step` more bytes on disk. Raises OSError."""
         flags = os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC
         descriptor = os.open(self._path, flags, 0o600)
         try:
-            before = os.fstat(descriptor).st_blocks
+            blocks_before = os.fstat(descriptor).st_blocks
             if sys.platform != "darwin":
                 os.posix_fallocate(descriptor, self._held_bytes, step)
-            if (os.fstat(descriptor).st_blocks - before) * BLOCK_BYTES < step:
+            allocated_bytes = (os.fstat(descriptor).st_blocks - blocks_before) * BLOCK_BYTES
+            if allocated_bytes < step:
+                # Write random bytes, because some file systems store zeros without any blocks.
                 os.lseek(descriptor, self._held_bytes, os.SEEK_SET)
                 data = memoryview(os.urandom(step))
                 while data:

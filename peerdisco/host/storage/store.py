@@ -1,7 +1,12 @@
-"""The metadata store over SQLite: one writer thread, group commit, checkpoints off the commit path.
+"""Implements `peerdisco.machine.MetadataStore` with SQLite in write-ahead log (WAL) mode.
 
-There is no SQL above this file, so the simulated twin cannot drift from it. The guarantees are
-those of `peerdisco.machine.MetadataStore`.
+Reads run directly in the event loop. Commits run in one writer thread. All batches that arrive
+while the writer is busy form its next transaction, and share one sync (group commit).
+
+SQLite appends each transaction to its log. A *checkpoint* copies the log into the database.
+Checkpoints run in a second thread where that is safe, so that commits need not wait for them.
+
+No other module uses SQL, so the simulator has to imitate only an ordered map.
 """
 
 from __future__ import annotations
@@ -32,28 +37,26 @@ CHECKPOINTS_BESIDE_COMMITS = (
     or (3, 44, 6) <= sqlite3.sqlite_version_info < (3, 45)
 )
 """False for SQLite versions that may corrupt the database if a commit resets the log during a
-checkpoint (sqlite.org/wal.html#walresetbug). With those, the writer thread makes checkpoints."""
+checkpoint (sqlite.org/wal.html#walresetbug). The writer thread then runs the checkpoints itself."""
 
 PENDING_BATCHES_MAX = 100_000
-"""Batches that may wait for the commit in flight before `commit` refuses."""
+"""The number of batches that may wait for the writer thread. Further commits raise OSError."""
 
 CHECKPOINT_WRITES = 4_000
-"""Writes after which the log is copied back into the database, in a thread of its own.
-
-A long value counts as one write for each page that it takes.
-"""
+"""The number of writes after which a checkpoint starts. A long value counts once for each page."""
 PAGE_BYTES = 4096
 
 LOG_BYTES_MAX = 64 << 20
-"""Above this length of the log, commits wait until it is emptied."""
+"""If the log is larger than this after a checkpoint, commits wait while it is truncated."""
 
 QUIET_S = 30.0
 QUIET_WRITES_MAX = 30
+"""The store counts as idle if it had at most this many writes in the last `QUIET_S`."""
 QUIET_LOG_BYTES = 1 << 20
-"""After QUIET_S with no more writes than an idle node makes, a log above this size is emptied."""
+"""The log of an idle store is truncated if it is larger than this."""
 
 READER_TIMEOUT_MS = 100
-"""How long emptying the log waits for a reader in another process, such as a backup."""
+"""How long truncating the log waits for a reader in another process, such as a backup tool."""
 
 BUSY_TIMEOUT_MS = 10_000
 
@@ -65,18 +68,21 @@ NO_SPACE = (
 """Errors after which SQLite has committed nothing, so that the write can be retried."""
 
 WITH_LARGE_VALUES = "log"
-"""The store that has Raft's snapshots. Its table has row ids, so that values lie apart from keys:
-otherwise SQLite reads all of a value whenever a search passes its key. A file that was created
-without them stays as it is; every release reads both kinds."""
+"""The name of the store that holds Raft's snapshots, which are large.
+
+Its table has row IDs, so that values are stored separately from keys. Otherwise SQLite would read a
+whole value whenever a search passes its key. An existing table without row IDs is not converted,
+and every release reads both kinds.
+"""
 
 ROWS_PER_STATEMENT = (64, 8, 1)
-"""Batch sizes for the rows of one SQLite call; the largest that fits is used."""
+"""The possible numbers of rows in one SQL statement. The largest number that fits is used."""
 
 
 class SqliteStore:
-    """One SQLite file as an ordered map from bytes to bytes.
+    """An ordered map from bytes to bytes, stored in one SQLite database.
 
-    On a full disk the `reserve` is shrunk to make space for it.
+    If a write finds the disk full, the store shrinks the `reserve` and tries again.
     """
 
     def __init__(self, path: Path, reserve: Reserve | None = None) -> None:
@@ -97,10 +103,11 @@ class SqliteStore:
             else self._threads
         )
         self._pending: list[tuple[Sequence[Write], asyncio.Future[None]]] = []
+        self._running: list[tuple[Sequence[Write], asyncio.Future[None]]] = []
         self._in_flight = False
-        self._since_checkpoint = 0
+        self._writes_since_checkpoint = 0
         self._checkpointing: Future[None] | None = None
-        self._since_quiet_check = 0
+        self._writes_since_quiet_check = 0
         self._quiet_check: asyncio.TimerHandle | None = None
         self._failure: OSError | None = None
         self._closed = False
@@ -113,7 +120,7 @@ class SqliteStore:
         try:
             row = self._reader.execute("SELECT value FROM map WHERE key = ?", (key,)).fetchone()
         except sqlite3.Error as error:
-            raise self._unreadable(error) from error
+            raise self._on_read_error(error) from error
         return None if row is None else row[0]
 
     def scan(
@@ -123,7 +130,7 @@ class SqliteStore:
         try:
             return self._reader.execute(statement, (start, end, limit)).fetchall()
         except sqlite3.Error as error:
-            raise self._unreadable(error) from error
+            raise self._on_read_error(error) from error
 
     async def commit(self, writes: Sequence[Write]) -> None:
         if self._failure is not None:
@@ -134,7 +141,7 @@ class SqliteStore:
             raise OSError(f"{self._path}: too many pending writes ({PENDING_BATCHES_MAX} batches)")
         done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._pending.append((writes, done))
-        self._start()
+        self._start_commit()
         # Cancellation affects only `done`: the batch is still committed.
         await done
 
@@ -145,6 +152,7 @@ class SqliteStore:
         if self._quiet_check is not None:
             self._quiet_check.cancel()
         if self._in_flight:
+            # An empty batch completes only after all batches that were accepted before it.
             last: asyncio.Future[None] = asyncio.get_running_loop().create_future()
             self._pending.append(((), last))
             await asyncio.wait([last])
@@ -153,16 +161,16 @@ class SqliteStore:
         self._writer.close()
         self._reader.close()
 
-    def _unreadable(self, error: sqlite3.Error) -> OSError:
+    def _on_read_error(self, error: sqlite3.Error) -> OSError:
         """Poison the store after a failed read, unless it is closed; return the error to raise."""
         if self._closed:
             return OSError(f"{self._path}: the store is closed")
         return self._poison(f"read failed: {error}")
 
-    def _poison(self, what: str) -> OSError:
+    def _poison(self, reason: str) -> OSError:
         """Make all later commits fail, and return the first failure."""
         if self._failure is None:
-            self._failure = OSError(f"{self._path}: {what}")
+            self._failure = OSError(f"{self._path}: {reason}")
             logger.critical("store_poisoned error=%s", self._failure)
         return self._failure
 
@@ -173,37 +181,39 @@ class SqliteStore:
         recipient: Path | None = None,
         steps: float = math.inf,
     ) -> T:
-        """Call SQLite; on a full disk release a step of the reserve and retry, up to `steps` times.
+        """Call a SQLite function. On a full disk, release a step of the reserve and try again.
 
-        `recipient` is the file that needs the space, if that is known.
+        At most `steps` steps are released. `recipient` is the file that needs the space, if known.
         """
         while True:
             try:
                 return function(*arguments)
             except sqlite3.Error as error:
-                number = getattr(error, "sqlite_errorcode", None)  # our own errors have none
-                if number not in NO_SPACE or steps <= 0 or self._reserve is None:
+                code = getattr(error, "sqlite_errorcode", None)  # our own errors have no code
+                if code not in NO_SPACE or steps <= 0 or self._reserve is None:
                     raise
                 if not self._reserve.release(recipient):
                     raise
                 steps -= 1
 
     def _commit(self, batches: Sequence[Sequence[Write]]) -> int:
-        # SQLite locks the database, not the log, so another descriptor of the log is harmless.
+        # The reserve opens and closes the recipient, and closing a file releases the process's
+        # locks on it. That is harmless here, because SQLite locks the database but not the log.
         return self._with_reserve(_apply, self._writer, batches, recipient=self._log)
 
-    def _start(self) -> None:
+    def _start_commit(self) -> None:
         """Hand all pending batches to the writer thread, unless it is busy."""
         if self._in_flight or not self._pending:
             return
         self._in_flight = True
-        self._running, self._pending = self._pending, []
+        self._running = self._pending
+        self._pending = []
         batches = [writes for writes, _ in self._running]
         loop = asyncio.get_running_loop()
         result = self._threads.submit(self._commit, batches)
-        result.add_done_callback(lambda done: loop.call_soon_threadsafe(self._finished, done))
+        result.add_done_callback(lambda done: loop.call_soon_threadsafe(self._on_committed, done))
 
-    def _finished(self, result: Future[int]) -> None:
+    def _on_committed(self, result: Future[int]) -> None:
         """Wake the callers of the commit that just ended, and start the next."""
         self._in_flight = False
         error = result.exception()
@@ -221,33 +231,41 @@ class SqliteStore:
                 done.exception()  # mark as retrieved, since the caller may be gone
         if self._failure is None:
             self._note_writes(result.result())
-            self._start()
+            self._start_commit()
 
     def _note_writes(self, count: int) -> None:
-        self._since_checkpoint += count
-        is_idle = self._checkpointing is None or self._checkpointing.done()
-        if self._since_checkpoint >= CHECKPOINT_WRITES and is_idle and not self._closed:
-            self._since_checkpoint = 0
+        """Count committed writes, start a checkpoint if one is due, and schedule the idle check."""
+        self._writes_since_checkpoint += count
+        is_due = self._writes_since_checkpoint >= CHECKPOINT_WRITES
+        if is_due and not self._is_checkpointing() and not self._closed:
+            self._writes_since_checkpoint = 0
             self._checkpointing = self._checkpoints.submit(self._checkpoint)
-        self._since_quiet_check += count
+        self._writes_since_quiet_check += count
         if self._quiet_check is None and not self._closed:
             self._quiet_check = asyncio.get_running_loop().call_later(QUIET_S, self._check_quiet)
 
+    def _is_checkpointing(self) -> bool:
+        return self._checkpointing is not None and not self._checkpointing.done()
+
     def _check_quiet(self) -> None:
-        """Give the log's space back when the work is over. SQLite would only reuse it."""
-        writes, self._since_quiet_check, self._quiet_check = self._since_quiet_check, 0, None
-        if writes > QUIET_WRITES_MAX or (self._checkpointing and not self._checkpointing.done()):
+        """Truncate the log if the store is idle. SQLite reuses that space, but never frees it."""
+        is_busy = self._writes_since_quiet_check > QUIET_WRITES_MAX or self._is_checkpointing()
+        self._writes_since_quiet_check = 0
+        self._quiet_check = None
+        # On a full disk the log keeps its space, because other programs would take it.
+        is_disk_full = self._reserve is not None and self._reserve.missing_bytes > 0
+        if is_busy:
             self._quiet_check = asyncio.get_running_loop().call_later(QUIET_S, self._check_quiet)
-        elif self._failure is None and not (self._reserve and self._reserve.missing_bytes):
-            # On a full disk the log keeps its space: other programs would take it.
+        elif self._failure is None and not is_disk_full:
             self._checkpointing = self._checkpoints.submit(self._checkpoint, QUIET_LOG_BYTES)
 
     def _checkpoint(self, log_bytes_max: int | None = None) -> None:
-        """Copy the log back, in a separate thread if this SQLite allows commits meanwhile.
+        """Copy the log into the database, and truncate the log if it is too large.
 
         SQLite resets the log only when a commit finds all of it copied, which never happens under
-        steady writing. So the writer thread copies the small remainder between two commits, and
-        truncates the log.
+        steady writing. The writer thread therefore copies the small remainder between two commits.
+
+        If `log_bytes_max` is given, it replaces `LOG_BYTES_MAX`, and a smaller log is left alone.
         """
         try:
             if log_bytes_max is not None and not self._is_log_long(log_bytes_max):
@@ -274,10 +292,10 @@ _SCAN_BACKWARD = "SELECT key, value FROM map WHERE key >= ? AND key < ? ORDER BY
 
 
 def _evict_from_cache(path: Path) -> None:
-    """Evict what a crash left behind from the page cache, so that it is read from the disk.
+    """Evict a crashed store's files from the page cache, so that SQLite reads them from the disk.
 
-    After a failed sync, Linux treats pages as written that never reached the disk. The log's
-    checksums show how much of it is intact only if they are compared with what is on the disk.
+    After a failed sync, Linux marks pages as clean although they never reached the disk. The log's
+    checksums can detect that loss only if the log is read from the disk.
     """
     log = Path(f"{path}-wal")
     if sys.platform != "linux" or not log.exists():
@@ -321,17 +339,17 @@ def _prepare(connection: sqlite3.Connection, *, has_row_ids: bool) -> None:
 
 
 def _apply(connection: sqlite3.Connection, batches: Sequence[Sequence[Write]]) -> int:
-    """Write all batches in one transaction; returns the number of writes, or of their pages."""
+    """Write all batches in one transaction, and return the count for `CHECKPOINT_WRITES`."""
     connection.execute("BEGIN IMMEDIATE")
     try:
         writes = itertools.chain.from_iterable(batches)
-        for deletes, run in itertools.groupby(writes, key=lambda write: write[1] is None):
-            if deletes:
-                _execute(
-                    connection, "DELETE FROM map WHERE key IN ({})", "?", [[k] for k, _ in run]
-                )
+        # Only consecutive writes of the same kind share a statement, which preserves their order.
+        for is_delete, group in itertools.groupby(writes, key=lambda write: write[1] is None):
+            if is_delete:
+                keys = [[key] for key, _ in group]
+                _execute(connection, "DELETE FROM map WHERE key IN ({})", "?", keys)
             else:
-                _execute(connection, "INSERT OR REPLACE INTO map VALUES {}", "(?, ?)", [*run])
+                _execute(connection, "INSERT OR REPLACE INTO map VALUES {}", "(?, ?)", [*group])
         connection.execute("COMMIT")
     except BaseException:
         if connection.in_transaction:
@@ -341,28 +359,32 @@ def _apply(connection: sqlite3.Connection, batches: Sequence[Sequence[Write]]) -
 
 
 def _execute(
-    connection: sqlite3.Connection, statement: str, row: str, rows: Sequence[Sequence[object]]
+    connection: sqlite3.Connection,
+    template: str,
+    placeholder: str,
+    rows: Sequence[Sequence[object]],
 ) -> None:
-    """Run a statement over rows, many at a time while there are many.
+    """Run a statement for all rows, replacing `{}` in `template` with one `placeholder` per row.
 
-    Each call releases the GIL and has to win it back from the event loop's thread.
+    Rows share statements, because each call releases the GIL and must win it back from the event
+    loop's thread.
     """
     start = 0
     for count in ROWS_PER_STATEMENT:
-        several = statement.format(", ".join([row] * count))
+        statement = template.format(", ".join([placeholder] * count))
         while len(rows) - start >= count:
             values = itertools.chain.from_iterable(rows[start : start + count])
-            connection.execute(several, tuple(values))
+            connection.execute(statement, tuple(values))
             start += count
 
 
 def _copy_log(connection: sqlite3.Connection) -> None:
-    """Copy the log back, as far as readers allow."""
+    """Copy the log into the database, as far as that is possible without waiting for readers."""
     connection.execute("PRAGMA wal_checkpoint(PASSIVE)").fetchall()
 
 
 def _empty_log(connection: sqlite3.Connection) -> None:
-    """Copy the rest of the log back and truncate it, unless a reader takes too long."""
+    """Copy the rest of the log into the database and truncate it, unless a reader is too slow."""
     connection.execute(f"PRAGMA busy_timeout={READER_TIMEOUT_MS}").fetchall()
     try:
         connection.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchall()

@@ -39,7 +39,7 @@ def maintain_client_file(root: Path) -> Iterator[Callable[[Node], None]]:
                 client = _write(node, root)
                 renewing = asyncio.create_task(_renew(node, root, client))  # noqa: TID251 - a group would wrap the node's errors
                 stack.callback(renewing.cancel)
-                stack.enter_context(own_client.linked(root, node.config.http_port))
+                stack.enter_context(own_client.link_from_home(root, node.config.http_port))
 
         yield start
 

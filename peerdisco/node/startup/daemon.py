@@ -37,7 +37,7 @@ from peerdisco.host.hardware.own_address import (
     own_host,
     wait_for_route,
 )
-from peerdisco.host.local_tokens import published_token
+from peerdisco.host.local_tokens import publish_token
 from peerdisco.host.logs import set_up_logging
 from peerdisco.host.machine import host_machine
 from peerdisco.host.memory import (
@@ -226,7 +226,7 @@ async def _run_node(machine: Machine, config: NodeConfig, on_ready: Callable[[No
             config = replace(config, local_token=machine.entropy(LOCAL_TOKEN_BYTES).hex())
             try:
                 stack.enter_context(
-                    published_token((config.http_host, config.http_port), config.local_token)
+                    publish_token((config.http_host, config.http_port), config.local_token)
                 )
             except (OSError, RuntimeError) as error:
                 logger.warning(

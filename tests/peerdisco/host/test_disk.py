@@ -37,7 +37,7 @@ async def test_a_file_is_written_in_pieces_and_read_in_ranges(disk):
 
 
 @pytest.mark.parametrize("cached", [True, False])
-async def test_a_long_file_is_synced_on_the_way(disk, monkeypatch, cached):
+async def test_a_large_file_is_synced_in_the_background(disk, monkeypatch, cached):
     monkeypatch.setattr("peerdisco.host.storage.disk.SYNC_AHEAD_BYTES", 10_000)
     writer = await disk.create("long", durable=True, cached=cached)
     pieces = [bytes([number]) * 4_000 for number in range(50)]
@@ -49,7 +49,9 @@ async def test_a_long_file_is_synced_on_the_way(disk, monkeypatch, cached):
     disk.close()
 
 
-async def test_a_sync_that_failed_on_the_way_is_told_although_the_next_succeeds(disk, monkeypatch):
+async def test_a_failed_background_sync_is_raised_although_the_next_sync_succeeds(
+    disk, monkeypatch
+):
     monkeypatch.setattr("peerdisco.host.storage.disk.SYNC_AHEAD_BYTES", 1)
     failures = iter([OSError(errno.EIO, "the disk lost a page")])
 
@@ -163,8 +165,8 @@ def synced(monkeypatch):
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="this machine does not tell names of files")
-async def test_a_new_directory_is_synced_into_those_above_it(disk, tmp_path, synced):
-    """Else a power cut may take it away with all that was synced in it."""
+async def test_the_parents_of_a_new_directory_are_synced(disk, tmp_path, synced):
+    """Otherwise a power cut could remove the directory, including its synced files."""
     await disk.write("a/b/file", b"")
     assert {tmp_path, tmp_path / "a", tmp_path / "a/b"} <= set(synced)
     synced.clear()
@@ -178,13 +180,13 @@ async def test_a_new_directory_is_synced_into_those_above_it(disk, tmp_path, syn
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="this machine does not tell names of files")
-def test_a_new_data_directory_is_synced_into_those_above_it(tmp_path, synced):
+def test_the_parents_of_a_new_data_directory_are_synced(tmp_path, synced):
     with claim_directory(tmp_path / "a" / "data"):
         assert {tmp_path, tmp_path / "a"} <= set(synced)
 
 
-def test_on_macos_a_sync_reaches_the_medium(tmp_path, monkeypatch):
-    """There `fsync` leaves bytes in the drive's cache; network drives know nothing better."""
+def test_on_macos_a_sync_flushes_the_drives_cache(tmp_path, monkeypatch):
+    """On macOS, `fsync` leaves bytes in the drive's cache. Network drives support only `fsync`."""
     answers = [0, OSError(errno.ENOTSUP, "not supported"), OSError(errno.EIO, "lost")]
     asked: list[object] = []
 

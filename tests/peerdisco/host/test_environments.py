@@ -14,10 +14,10 @@ import pytest
 from peerdisco import jobpack, native
 from peerdisco.host import uv
 from peerdisco.host.environments import HostEnvironments
-from peerdisco.host.environments.building import name_of
+from peerdisco.host.environments.building import environment_name
 from peerdisco.host.environments.folders import Folders
 from peerdisco.host.environments.interpreters import find_python
-from peerdisco.host.environments.programs import run_program, shown
+from peerdisco.host.environments.programs import redact, run_program
 from peerdisco.jobpack import PYTHON
 from peerdisco.machine import EnvironmentsConfig, NoEnvironment
 from peerdisco.messages import Environment, Grouping, JobSpec, StageSpec, Wheel
@@ -79,7 +79,7 @@ class Node:
         return sum(line.startswith("building") for line in self.lines)
 
     def folder(self, environment):
-        return self.root / "environments/built" / name_of(environment)
+        return self.root / "environments/built" / environment_name(environment)
 
     @contextlib.asynccontextmanager
     async def _read(self, blob):
@@ -222,14 +222,14 @@ async def test_a_failed_build_says_why_and_is_tried_again_later(node, wheels, tm
 
 
 @pytest.mark.slow
-async def test_what_workers_need_and_a_lock_lacks_comes_from_the_node(node, wheels, tiny):
+async def test_worker_libraries_missing_from_the_lock_are_copied_from_the_node(node, wheels, tiny):
     lock = "".join(line for line in tiny.lock.splitlines(True) if "msgspec" not in line)
     async with node.running():
         prepared = await node.use(Environment(PYTHON, lock))
     assert "msgspec" in prepared.versions
 
 
-async def test_builds_wait_their_turn_give_way_and_have_a_time_limit(node, silent_index):
+async def test_builds_queue_are_cancelled_when_unwanted_and_time_out(node, silent_index):
     one, two = (Environment(PYTHON, f"{name}==1 {HASH}\n") for name in ("one", "two"))
     async with node.running(builds_max=1, build_timeout_s=3.0):
         first = asyncio.ensure_future(node.use(one))
@@ -251,7 +251,7 @@ async def test_credentials_of_the_index_appear_nowhere(node, silent_index, monke
     assert "127.0.0.1" in failure
     assert not [word for word in ("sesame", "t0ken", "ada:") if word in f"{failure}{node.lines}"]
     monkeypatch.setenv("UV_INDEX_OURS_PASSWORD", "open sesame")
-    assert "it is ****" == shown("it is open sesame")
+    assert "it is ****" == redact("it is open sesame")
 
 
 @pytest.mark.parametrize(
@@ -269,7 +269,7 @@ async def test_what_cannot_be_built_is_explained(node, wheels, environment, reas
         assert reason in await node.failure(environment)
 
 
-async def test_without_uv_the_extra_is_named(node, monkeypatch):
+async def test_the_error_for_a_missing_uv_names_the_extra_to_install(node, monkeypatch):
     monkeypatch.setitem(sys.modules, "uv", None)
     monkeypatch.setenv("PATH", "")
     async with node.running():
@@ -290,7 +290,7 @@ async def test_only_a_python_with_the_gil_is_found(tmp_path, monkeypatch):
     assert "usual" == await find_python("3.99", tmp_path)
 
 
-async def test_a_cancelled_program_takes_its_children_along(tmp_path):
+async def test_cancelling_a_program_kills_its_children(tmp_path):
     lines = []
     command = ["sh", "-c", "sleep 60 & echo $!; wait"]
     running = asyncio.ensure_future(run_program(command, tmp_path, os.environ, lines.append))
@@ -304,18 +304,18 @@ def folders_with(root, *names):
     """Finished environments of a megabyte each; the first was not used for longest."""
     folders = Folders(root)
     for used_at, name in enumerate(names, 1):
-        folders.of(name).mkdir(parents=True)
-        (folders.of(name) / "library").write_bytes(os.urandom(1 << 20))
-        (folders.of(name) / "finished").touch()
-        os.utime(folders.of(name) / "finished", (used_at, used_at))
+        folders.path_of(name).mkdir(parents=True)
+        (folders.path_of(name) / "library").write_bytes(os.urandom(1 << 20))
+        (folders.path_of(name) / "finished").touch()
+        os.utime(folders.path_of(name) / "finished", (used_at, used_at))
     folders.cache.mkdir()
     return folders
 
 
 @pytest.mark.quick
-def test_the_least_recently_used_go_first_but_none_in_use(tmp_path):
+def test_eviction_is_least_recently_used_and_spares_environments_in_use(tmp_path):
     folders = folders_with(tmp_path, "a", "b", "c", "d", "e")
-    (folders.cache / "shared").hardlink_to(folders.of("e") / "library")
+    (folders.cache / "shared").hardlink_to(folders.path_of("e") / "library")
     assert [] == folders.surplus([], 5500 << 10).names
     assert ["b", "a"] == folders.surplus([], 4500 << 10).names
     assert ["c", "b"] == folders.surplus(["a"], 4500 << 10).names
@@ -324,13 +324,13 @@ def test_the_least_recently_used_go_first_but_none_in_use(tmp_path):
 
 
 @pytest.mark.quick
-async def test_a_node_that_starts_deletes_what_is_unfinished_and_distrusts_the_cache(node):
+async def test_startup_deletes_an_unfinished_environment_and_the_cache(node):
     folders = folders_with(node.root, "3.12-whole", "3.13-half")
-    (folders.of("3.13-half") / "finished").unlink()
+    (folders.path_of("3.13-half") / "finished").unlink()
     for minor in ("3.12", "3.13"):
         (folders.pythons / minor).mkdir(parents=True)
     async with node.running():
-        await until(lambda: not folders.of("3.13-half").exists())
+        await until(lambda: not folders.path_of("3.13-half").exists())
         await until(lambda: not any(folders.home.glob("trash/*")))
     left = sorted(str(path.relative_to(folders.home)) for path in folders.home.glob("*/*"))
     assert ["built/3.12-whole", "pythons/3.12"] == left

@@ -94,7 +94,7 @@ HOLDERS = {
 
 @pytest.mark.skipif(sys.platform != "linux", reason="it reads /proc")
 @pytest.mark.parametrize("holding", HOLDERS.values(), ids=HOLDERS)
-def test_what_a_process_and_its_descendants_hold_counts_once(holding):
+def test_memory_shared_within_a_process_tree_counts_once(holding):
     if "memfd_create" in holding and not hasattr(os, "memfd_create"):
         pytest.skip("this machine's Python was built without memfd_create")
     program = f"import mmap, os, tempfile; size = {30 * MIB}; {holding}; print(flush=True); input()"

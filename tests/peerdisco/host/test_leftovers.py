@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from peerdisco.host.processes.task_processes import kill_leftovers, mark_of
+from peerdisco.host.processes.leftovers import kill_leftovers, process_marker
 from peerdisco.worker.process.handover import OWNER_VARIABLE
 from peerdisco.worker.process.subprocesses import environment
 from tests.peerdisco.worker.processes import is_gone, until
@@ -50,9 +50,7 @@ asyncio.run(main())
 
 
 @pytest.mark.parametrize("first", ["node", "parent"])
-async def test_what_a_task_left_running_ends_with_its_node_or_with_the_parent_of_all_tasks(
-    tasks, first
-):
+async def test_a_tasks_orphans_are_killed_when_the_node_or_the_parent_dies(tasks, first):
     told = tasks.root / "told"
     pack = tasks.pack(leaving, params=str(told))
     environment = {**os.environ, "PYTHONPATH": str(Path(__file__).parents[3])}
@@ -75,16 +73,20 @@ async def test_what_a_task_left_running_ends_with_its_node_or_with_the_parent_of
 
 
 @pytest.mark.quick
-def test_only_what_belongs_to_the_same_data_is_ended(tmp_path):
+def test_only_processes_marked_with_the_same_data_directory_are_killed(tmp_path):
     (tmp_path / "one").mkdir()
     (tmp_path / "two").mkdir()
     (tmp_path / "link").symlink_to("one")
     programs = [
         subprocess.Popen(["sleep", "60"], env={**os.environ, **more})
-        for more in (mark_of(tmp_path / "one"), mark_of(tmp_path / "two"), {OWNER_VARIABLE: "0:1"})
+        for more in (
+            process_marker(tmp_path / "one"),
+            process_marker(tmp_path / "two"),
+            {OWNER_VARIABLE: "0:1"},
+        )
     ]
     try:
-        kill_leftovers(mark_of(tmp_path / "link"))
+        kill_leftovers(process_marker(tmp_path / "link"))
         assert programs[0].wait(10) == -signal.SIGKILL
         assert [program.poll() for program in programs[1:]] == [None, None]
     finally:

@@ -8,7 +8,7 @@ from peerdisco.client import Cluster
 from peerdisco.client.errors import Refused
 from peerdisco.client.target import Target
 from peerdisco.client.transport.session import Session
-from peerdisco.host.local_tokens import published_token, token_for
+from peerdisco.host.local_tokens import publish_token, read_local_token
 from peerdisco.node.startup.daemon import start_embedded
 from peerdisco.security.socket_owner import SocketOwners
 
@@ -25,17 +25,17 @@ def home(tmp_path, monkeypatch):
 def test_a_token_is_there_for_its_user_while_the_node_runs(home):
     (home / ".config/peerdisco").mkdir(parents=True)
     (home / ".config/peerdisco/127.0.0.1-8989.token").touch(0o644)  # of a node that was killed
-    with published_token(("localhost", 8989), "secret"):
-        assert "secret" == token_for(NODE)
-        assert "" == token_for(("127.0.0.1", 8990))
+    with publish_token(("localhost", 8989), "secret"):
+        assert "secret" == read_local_token(NODE)
+        assert "" == read_local_token(("127.0.0.1", 8990))
         files = [path for path in home.rglob("*") if path.is_file()]
         assert files
         assert {0o600} == {stat.S_IMODE(path.stat().st_mode) for path in files}
-    assert "" == token_for(NODE)
+    assert "" == read_local_token(NODE)
 
 
 @pytest.mark.quick
-def test_programs_get_in_by_it_without_settings(home, monkeypatch):
+def test_programs_use_the_local_token_without_configuration(home, monkeypatch):
     """As on macOS: nothing is known of any connection."""
 
     monkeypatch.setattr(SocketOwners, "from_own_user", lambda *_: False)

@@ -16,7 +16,7 @@ def modes(directory):
 
 
 @pytest.mark.parametrize("existed", [False, True])
-async def test_nobody_else_enters_the_folders_of_a_data_directory(tmp_path, existed):
+async def test_the_folders_of_a_data_directory_are_private(tmp_path, existed):
     """The data directory may have been made by somebody who lets everybody in."""
     folders = ("dht", "metadata", "segments", "spool")
     mask = os.umask(0o022)

@@ -39,7 +39,7 @@ def faults(habit):
     return int(done.stdout)
 
 
-def test_what_was_freed_is_used_again():
+def test_freed_memory_is_reused_without_page_faults():
     kept = faults("keep")
     assert kept < 3000
     assert kept < faults("as it comes")
@@ -64,7 +64,7 @@ print(most)
 """
 
 
-def test_what_refers_to_itself_goes_in_the_end_although_it_is_looked_for_seldom():
+def test_reference_cycles_are_still_collected_after_reduce_gc():
     done = subprocess.run(
         [sys.executable, "-c", CYCLES], capture_output=True, text=True, check=True
     )

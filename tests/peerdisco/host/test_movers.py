@@ -161,7 +161,9 @@ def test_only_blobs_and_outputs_are_served(path):
 
 
 @pytest.mark.parametrize("fault", ["", "refused", "short", "changed", "other range", "gzip"])
-async def test_a_web_document_is_right_whatever_the_movers_request_gets(start, fault, monkeypatch):
+async def test_a_download_is_correct_whatever_response_the_mover_receives(
+    start, fault, monkeypatch
+):
     monkeypatch.setattr(http, "MOVED_COPY_BYTES_MIN", MIB)
     node, data, asked = await start(), FILES[BLOB], []
 
@@ -321,7 +323,7 @@ async def test_a_mover_counts_as_its_node_and_ends_with_it(start):
     await node.movers.hash(CHUNKS * 100)
     (pid,) = node.pids
     tasks_s, _ = tree.measure(node.pids)
-    assert tree.apart_cpu_s == pytest.approx(sum(psutil.Process(pid).cpu_times()[:2]), abs=0.03)
-    assert tasks_s - tasks_before_s < tree.apart_cpu_s
+    assert tree.movers_cpu_s == pytest.approx(sum(psutil.Process(pid).cpu_times()[:2]), abs=0.03)
+    assert tasks_s - tasks_before_s < tree.movers_cpu_s
     node.task.cancel()
     await until(lambda: not psutil.pid_exists(pid))

@@ -14,7 +14,7 @@ from peerdisco_sim.real.shell import ToolFailed, call
 pytestmark = pytest.mark.quick
 
 
-def test_the_advertised_address_is_the_told_one_or_the_listening_one():
+def test_the_advertised_address_is_the_option_or_the_listening_address():
     assert ("192.0.2.9", 8990) == advertised_address("192.0.2.9", None, 8990)
     assert ("192.0.2.9", 1) == advertised_address("192.0.2.9:1", "10.0.0.1", 8990)
     assert ("10.0.0.1", 8990) == advertised_address(None, "10.0.0.1", 8990)
@@ -31,9 +31,7 @@ def test_the_advertised_address_is_the_told_one_or_the_listening_one():
     ],
     ids=["still there", "moved", "no network", "the port is not open there"],
 )
-def test_a_machine_is_reached_as_before_while_it_has_that_address(
-    monkeypatch, before, way_out, now
-):
+def test_the_previous_address_is_kept_while_the_machine_has_it(monkeypatch, before, way_out, now):
     monkeypatch.setattr(own_address, "outward_host", lambda: way_out)
     assert now == own_address.own_host(before)
 
@@ -48,7 +46,7 @@ def test_names_are_resolved_as_members_tell_each_other_addresses():
         advertised_address(None, "no such name", 8990)
 
 
-def test_an_address_that_holds_on_one_link_only_is_refused():
+def test_a_link_local_address_is_refused():
     for option, listen_host in (("[fe80::1%eth0]:1", None), (None, "fe80::1%eth0")):
         with pytest.raises(ConfigurationError, match=r"fe80::1%eth0.*global address"):
             advertised_address(option, listen_host, 8990)
@@ -72,7 +70,7 @@ def test_a_machine_without_a_default_route_is_reached_at_its_only_address(wire):
     assert (wire.address, 1) == run_inside(wire, lambda: advertised_address(None, None, 1))
 
 
-def test_of_several_addresses_a_person_chooses_unless_one_leads_to_the_others(wire, caplog):
+def test_the_user_must_choose_among_addresses_unless_one_has_a_route_to_peers(wire, caplog):
     call("ip", "-n", wire.namespace, "addr", "add", "10.98.0.1/24", "dev", "lo")
     with caplog.at_level(logging.WARNING):
         assert ("127.0.0.1", 1) == run_inside(wire, lambda: advertised_address(None, None, 1))

@@ -48,7 +48,7 @@ def fill(root):
             file.write(bytes(1 << 12))
 
 
-def test_it_has_real_blocks_and_is_whole_again_after_it_gave_some(tmp_path):
+def test_the_reserve_is_allocated_and_refills_after_a_release(tmp_path):
     path, wanted = tmp_path / "reserve", 10 * STEP_BYTES_MIN
     reserve = Reserve(path, wanted)
     assert wanted <= blocks(path)
@@ -61,7 +61,7 @@ def test_it_has_real_blocks_and_is_whole_again_after_it_gave_some(tmp_path):
     assert 10 == sum(reserve.release() for _ in range(99))
 
 
-def test_a_copy_without_blocks_is_filled(tmp_path):
+def test_a_sparse_reserve_is_allocated_again(tmp_path):
     """Tools that copy leave out what holds only zeros."""
     path = tmp_path / "reserve"
     path.touch()
@@ -78,7 +78,7 @@ def test_a_file_system_that_cannot_allocate_gets_bytes_that_do_not_compress(tmp_
     assert 200 < len(set(path.read_bytes()[-1000:] + path.read_bytes()[:1000]))
 
 
-def test_one_that_cannot_be_had_is_told_and_no_reason_to_stop(tmp_path, monkeypatch, caplog):
+def test_a_reserve_that_cannot_be_allocated_only_logs_a_warning(tmp_path, monkeypatch, caplog):
     def refuse(*_):
         raise OSError(errno.EDQUOT, os.strerror(errno.EDQUOT))
 
@@ -104,8 +104,8 @@ async def commit(machine, count):
     return done
 
 
-async def test_commits_go_on_while_a_stranger_takes_every_free_block(small):
-    """He is as quick as can be: there is no room whenever a commit begins."""
+async def test_commits_continue_while_another_program_takes_every_free_block(small):
+    """This is the worst case, in which the disk is full whenever a commit begins."""
     with host_machine(small) as machine:
         store = machine.open_store("log")
         for number in range(40):
@@ -122,7 +122,7 @@ async def test_commits_go_on_while_a_stranger_takes_every_free_block(small):
         await store.close()
 
 
-async def test_the_reserve_has_an_end_and_comes_back_with_the_room(small):
+async def test_the_reserve_runs_out_and_refills_when_space_is_free(small):
     with host_machine(small) as machine:
         fill(small)
         held = reserve_of(SIZE_BYTES)
@@ -142,7 +142,7 @@ async def test_a_node_starts_on_a_full_disk(small):
         assert 10 == await commit(machine, 10)
 
 
-async def test_a_disk_without_a_reserve_is_as_free_as_it_is(tmp_path):
+async def test_a_disk_without_a_reserve_reports_its_actual_free_space(tmp_path):
     disk = HostDisk(tmp_path)
     assert 0 < (await disk.space()).free_bytes
     disk.close()

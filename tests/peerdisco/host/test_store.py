@@ -127,7 +127,7 @@ async def test_long_batches_apply_in_order(tmp_path):
     await store.close()
 
 
-async def test_closing_finishes_also_what_nobody_waits_for(tmp_path):
+async def test_closing_finishes_the_commits_of_cancelled_callers(tmp_path):
     """A commit is in flight and another waits; both callers were cancelled."""
     store = SqliteStore(tmp_path / "a.sqlite")
     async with asyncio.TaskGroup() as tasks:
@@ -142,9 +142,7 @@ async def test_closing_finishes_also_what_nobody_waits_for(tmp_path):
 
 
 @pytest.mark.usefixtures("checkpoints")
-async def test_the_log_stays_short_although_there_is_always_somebody_who_writes(
-    tmp_path, monkeypatch
-):
+async def test_the_log_stays_short_under_continuous_writes(tmp_path, monkeypatch):
     """There is never more than 300 KiB in the database; 23 MiB are written to it."""
     monkeypatch.setattr(store_module, "CHECKPOINT_WRITES", 100)
     monkeypatch.setattr(store_module, "LOG_BYTES_MAX", 1 << 20, raising=False)
@@ -189,7 +187,7 @@ async def test_the_log_stays_short_although_values_are_long(tmp_path, monkeypatc
 
 
 @pytest.mark.usefixtures("checkpoints")
-async def test_commits_do_not_wait_for_somebody_who_reads_the_file_for_long(tmp_path, monkeypatch):
+async def test_commits_do_not_wait_for_a_long_running_reader(tmp_path, monkeypatch):
     """As a backup does: the log cannot be emptied before it has ended."""
     monkeypatch.setattr(store_module, "CHECKPOINT_WRITES", 100)
     monkeypatch.setattr(store_module, "LOG_BYTES_MAX", 0)
@@ -211,7 +209,7 @@ async def test_commits_do_not_wait_for_somebody_who_reads_the_file_for_long(tmp_
 
 @pytest.mark.quick
 @pytest.mark.usefixtures("checkpoints")
-async def test_a_log_that_cannot_be_emptied_is_told_and_commits_go_on_as_before(
+async def test_a_failed_log_truncation_is_logged_and_commits_continue(
     tmp_path, monkeypatch, caplog
 ):
     """As on a full disk; here SQLite is told to refuse."""
@@ -232,7 +230,7 @@ async def test_a_log_that_cannot_be_emptied_is_told_and_commits_go_on_as_before(
 
 
 async def test_an_old_sqlite_never_copies_the_log_while_somebody_commits(tmp_path, monkeypatch):
-    """It could lose the commit."""
+    """A bug in those SQLite versions could lose the commit."""
     monkeypatch.setattr(store_module, "CHECKPOINTS_BESIDE_COMMITS", False)
     monkeypatch.setattr(store_module, "CHECKPOINT_WRITES", 10)
     threads: dict[str, set[int]] = {"commit": set(), "checkpoint": set()}
@@ -255,7 +253,7 @@ async def test_an_old_sqlite_never_copies_the_log_while_somebody_commits(tmp_pat
 
 
 @pytest.mark.quick
-def test_a_file_system_that_cannot_keep_the_log_is_refused(tmp_path, monkeypatch):
+def test_a_file_system_without_wal_support_is_refused(tmp_path, monkeypatch):
     """SQLite only answers with another mode, in which reads wait for commits."""
     connect = sqlite3.connect
 
@@ -276,7 +274,7 @@ def on_disk():
 
 
 @pytest.mark.skipif(not hasattr(os, "RWF_NOWAIT"), reason="this machine tells nothing of its cache")
-async def test_what_a_crash_left_is_read_from_the_disk(on_disk):
+async def test_the_files_of_a_crashed_store_are_evicted_from_the_page_cache(on_disk):
     """After a failed sync the cache may hold what the disk does not."""
     other, path = on_disk / "other", on_disk / "a.sqlite"
     for file in (other, path, Path(f"{path}-wal")):

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from peerdisco.host.processes.task_processes import OomKills
+from peerdisco.host.processes.oom_kills import OomKills
 from tests.peerdisco.worker.processes import Tasks, is_gone, until
 
 LINUX = pytest.mark.skipif(sys.platform != "linux", reason="tasks are forked on Linux only")
@@ -89,7 +89,7 @@ async def test_a_job_goes_on_when_its_template_was_killed(tasks):
 
 
 @LINUX
-async def test_everything_starts_anew_when_the_parent_of_all_was_killed(tasks):
+async def test_workers_start_again_after_the_parent_process_was_killed(tasks):
     pack = tasks.pack(lineage)
     template = await template_of(tasks, pack)
     parent = tasks.processes._parent
@@ -172,7 +172,7 @@ async def test_a_parent_that_cannot_start_says_why(tasks, monkeypatch):
         ("0::/host/path/of/a/container\n", "memory.events", "oom_kill 3\n"),
     ],
 )
-def test_ends_for_lack_of_memory_are_counted_in_the_nodes_own_group(tmp_path, groups, file, text):
+def test_oom_kills_are_counted_in_the_nodes_own_cgroup(tmp_path, groups, file, text):
     (tmp_path / "proc/self").mkdir(parents=True)
     (tmp_path / "proc/self/cgroup").write_text(groups)
     (tmp_path / "proc/vmstat").write_text("nr_free_pages 1\noom_kill 9\n")

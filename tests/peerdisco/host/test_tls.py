@@ -51,28 +51,28 @@ def careless():
     return context
 
 
-def test_who_asks_for_any_node_can_check_the_cluster():
+def test_a_client_that_requests_any_node_gets_a_certificate_of_the_cluster():
     authority = authority_certificate(ClusterSecret(SECRET)).public_bytes(Encoding.DER)
     found = x509.load_der_x509_certificate(shown(checking(authority), ANY_NODE))
     assert isinstance(found.public_key(), Ed25519PublicKey)
 
 
 @pytest.mark.parametrize("name", [None, "192.0.2.7", "node.example", "elsewhere.example"])
-def test_everybody_else_sees_a_key_of_the_kind_that_browsers_know(careless, name):
+def test_other_clients_get_a_key_type_that_browsers_support(careless, name):
     key = x509.load_der_x509_certificate(shown(careless, name)).public_key()
     assert isinstance(key, EllipticCurvePublicKey)
     assert key.curve.name == "secp256r1"
 
 
-def test_an_exception_for_the_certificate_outlives_a_restart(careless):
-    """And it is for that node: who trusts the certificate itself needs no exception."""
+def test_the_browser_certificate_is_the_same_after_a_restart(careless):
+    """It also matches the node's names, so a client that trusts it needs no exception."""
     first = shown(careless, None)
     assert first == shown(careless, None)
     for name in ("192.0.2.7", "node.example"):
         assert first == shown(checking(first), name)
 
 
-def test_no_two_certificates_of_a_node_share_a_number(careless):
+def test_the_certificates_of_a_node_have_distinct_serial_numbers(careless):
     """Firefox refuses the second one for good."""
     found = [
         x509.load_der_x509_certificate(shown(careless, None, hosts)).serial_number

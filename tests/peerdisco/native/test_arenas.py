@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from peerdisco import native
-from peerdisco.host.processes.task_processes import worker_variables
+from peerdisco.host.processes.variables import worker_variables
 
 HUGE_PAGES = Path("/sys/kernel/mm/transparent_hugepage")
 
