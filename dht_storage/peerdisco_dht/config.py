@@ -33,7 +33,8 @@ class StorageConfig:
         read_only_share: A node rejects client uploads when its free space is below both this
             fraction of the file system and `read_only_bytes`.
         read_only_bytes: A node with at least this much free space always accepts client uploads.
-        lease_s: How long the garbage collection keeps a blob after it was put or pinned.
+        lease_s: How long the garbage collection keeps a blob after it was put. Pinning the blob
+            renews the lease if less than half of it is left.
         trash_s: How long a blob stays readable after it was marked for deletion; an hour at most on
             a node that is low on space.
         quarantine_s: Minimum time for which a deleted tag, or an earlier version of a tag, can be

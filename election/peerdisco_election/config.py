@@ -1,7 +1,8 @@
 """`RaftConfig`: the timeouts and size limits of Raft.
 
 Times are in seconds, and sizes in bytes. The defaults suit machines on one network. These settings
-affect only speed and memory use, so it is safe for the members of a group to have different values.
+never affect safety, so the members of a group may have different values. However, a follower cannot
+catch up from a snapshot that exceeds its own `snapshot_bytes_max`.
 
 This module is pure.
 """
@@ -16,8 +17,8 @@ class RaftConfig:
     """The timeouts (in seconds) and size limits (in bytes) of a node's Raft groups.
 
     Attributes:
-        election_timeout: How long a leader may be silent; an election begins after one to two times
-            this (Raft paper, section 5.2).
+        election_timeout: How long a leader may be silent; an election begins after at most twice
+            this (Raft paper, section 5.2), or much sooner after a failure hint.
         heartbeat_interval: Interval of the heartbeats between two nodes, and of reminders to a
             follower that has not caught up.
         evidence_delay_min: Shortest wait between a failure hint about the leader and an election.

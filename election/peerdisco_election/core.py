@@ -16,11 +16,12 @@ A, B and C in term 1, and is cut off:
 3. The network heals, and A's Append reaches C. It carries term 1, so C discards it and replies with
    term 2 (`_check_term`).
 4. A sees the higher term and becomes a follower. B's entries then replace x, which was never
-   applied, and the client is told that it was dropped.
+   applied, and the client gets the error `Dropped`, or `Unknown` if A cannot tell x's fate.
 
 This always works, because the majority that elected B overlaps every majority that A could use.
 Conversely, whatever A did commit is in B's log, because a member votes only for a candidate whose
-log is at least as up to date as its own (`_on_vote_request`).
+log is at least as up to date as its own (`_on_vote_request`). Only an operator's forced recovery
+(`recovery.py`) gives up these guarantees.
 
 `Core` holds the state that all roles share: the term, the vote, the log and the configuration. The
 rest belongs to a role object, which the `become_*` methods replace.

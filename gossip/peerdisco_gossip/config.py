@@ -16,7 +16,8 @@ class GossipConfig:
     Attributes:
         probe_interval_s: One member is probed per interval (SWIM's protocol period).
         probe_timeout_s: How long to wait for a ping response before asking other members to probe.
-            A suspected member has at least this long to refute each confirmation.
+            A suspected member has at least this long to refute each confirmation, unless a failure
+            hint has shortened the suspicion.
         indirect_probes: The number of other members that are asked to probe an unresponsive member
             (SWIM's k).
         nack_share: An indirect probe reports failure after this fraction of the requester's

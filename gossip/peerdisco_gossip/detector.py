@@ -1,6 +1,7 @@
 """`Detector`: finds failed members with SWIM's probes (section 3.1) and Lifeguard's refinements.
 
-A member is declared dead in three steps, and a sign of life at any step saves it:
+A member is declared dead in three steps. An Ack ends the first two, but once the member is suspect,
+only its own refutation saves it:
 
 1. Direct probe. In each probe interval, this node pings one member.
 2. Indirect probe. If no Ack arrives in time, the fault may lie in the path between the two nodes.
@@ -24,6 +25,9 @@ and probe more slowly (`awareness.py`).
 
 A failure hint, such as a refused connection, is a shortcut. It starts a short probe at once,
 without helpers, and a failure of that probe starts a short suspicion.
+
+A node also learns of deaths without probing: from another node's gossip, and from a member that
+announces its own shutdown. `merger.py` handles both.
 
 This module is pure.
 """

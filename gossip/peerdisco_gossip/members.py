@@ -4,6 +4,7 @@ A claim is a statement about a member's state, such as "C is suspect". Claims ar
 (generation, incarnation, state), and the greatest wins. The generation counts the member's starts,
 and the incarnation counts its refutations since it last started. If both are equal, the more severe
 state wins. Only the member itself raises these numbers, so it can overrule any claim about itself.
+It also raises them when it moves or departs, and when others remember higher numbers.
 
 `merger.py` applies claims to the table. This module is pure.
 """

@@ -344,7 +344,8 @@ class ClaimMerger:
     def _timeout_at(self, suspicion: Suspicion, now: float) -> float:
         """Return when to declare a suspect dead, allowing extra time if this node was cut off."""
         if suspicion.confirmations_needed < max(1, self._config.confirmations):
-            # In a very small cluster, silence may well mean that all the others have failed.
+            # The cluster is too small for all confirmations (by default, it has under five
+            # members). Silence may then well mean that all the others have failed.
             return suspicion.deadline
         if self._is_isolated(now):
             # If none of several members can be heard, the fault is probably ours.
@@ -478,7 +479,9 @@ class ClaimMerger:
         if record is None and state >= MemberState.DEAD:
             self._remember_absent(alive, row, sender, now)
         else:
-            # The Alive claim is applied first, because only it carries the address.
+            # The Alive claim is applied first, because only it carries the address. If the row is
+            # newer than our record of a death, the member has returned since that death. It then
+            # counts as alive, so that even a DEAD row leads only to a suspicion.
             self._apply_claim(alive, now)
             record = self.members.get(row.id)
         if state != MemberState.ALIVE and record is not None:

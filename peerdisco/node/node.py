@@ -118,7 +118,8 @@ logger = logging.getLogger(__name__)
 
 EXCHANGE = "gossip/exchange"
 BACK_BY_S = 600.0
-"""A stopping node announces that it will return within this time, which delays a rebuild."""
+"""A stopping node announces that it will return within this time. The cluster's status uses the
+announcement; the rebuild of the node's data waits for `layout.dead_after_s` in any case."""
 
 STOP_GRACE_S = 2.0
 RUN_GRANT_LIFE_S = 90 * 86400.0

@@ -8,6 +8,9 @@ deleted.
 Replicas merge their pins as an observed-remove set. A released pin stays released, and any other
 pin keeps the blob, so a merge never loses an acknowledged upload. For example, merging the live
 pins {a/1} with the live pins {b/2} and the released pins {a/1} leaves only b/2 live.
+
+Pins decide only about immediate deletion. `collection/rules.py` explains how they relate to garbage
+collection, and lists every way in which a copy is deleted.
 """
 
 from __future__ import annotations
@@ -21,7 +24,8 @@ GONE_MAX = 64
 SHARED = "*"
 """A pin that replaces all others when a blob has too many owners. It is never released."""
 TAG_OWNER = "@tags"
-"""The owner of the pins of tags' blobs; only the garbage collection releases them."""
+"""The default owner of the pins that tags put on their blobs. These pins are never released, so
+only garbage collection deletes such a blob, once no tag references it."""
 SEGMENT_OWNER = "tags"
 """The owner of the pins that hold the segments of tags."""
 
@@ -57,8 +61,9 @@ def merge(ours: Pins, theirs: Pins) -> Pins:
     gone = sorted({*ours.gone, *theirs.gone})
     live: dict[str, str] = {}
     # With one pin per owner, an owner that deletes a blob and uploads it again can lose the copy on
-    # a replica that missed the deletion, until repair sends another. Only caches do this, and they
-    # may lose blobs. A purged job's name is refused, and tags never release their pins.
+    # a replica that missed the deletion, until repair sends another. Only the cache of task
+    # outputs does this, and it may lose blobs. A purged job's name cannot be used again, and
+    # TAG_OWNER never releases its pins.
     for name in (*ours.live, *theirs.live):
         if name == SHARED or name not in gone:
             live.setdefault(name if name == SHARED else owner_of(name) + "/", name)

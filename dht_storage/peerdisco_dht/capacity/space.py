@@ -150,7 +150,8 @@ class Evictor:
     On a node that garbage collection does not sweep, it also deletes expired caches. They would
     otherwise outlive their replicas, and repair would restore the garbage from them.
 
-    A cache may be the last readable copy, so it is deleted only if a replica has the blob.
+    A cache may be the last readable copy, so it is deleted only if a replica has the blob. That
+    replica does not verify its copy first, because no promise of durability counts on caches.
     """
 
     def __init__(

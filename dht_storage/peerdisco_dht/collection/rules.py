@@ -1,4 +1,4 @@
-"""When a blob may be deleted: the pure rules of garbage collection.
+"""The pure rules of garbage collection, and an overview of when a blob may be deleted.
 
 Theory of operation
 -------------------
@@ -9,13 +9,13 @@ a numbered *generation*, with three phases:
 1. Begin. Every storage node learns the number. From then on, it stamps that number on each blob
    that is stored or pinned. A tag pins a blob before it commits a reference to the blob.
 2. Mark. All registers are read. Each blob that a tag references is reported to the blob's replicas,
-   and the *owners* that are still alive, such as running jobs, are reported to all nodes.
+   and the names of the jobs that are still active are reported to all nodes.
 3. Sweep. Each node decides about its own copies, but only after all partitions have been reported.
 
 A replica is *unused* in a generation if all of the following hold:
 
 - No tag references it. Restorable deleted tags and retained earlier versions count as references.
-- No live owner has pinned it.
+- No active job has pinned it. The pins of other owners do not count here.
 - It was not stored or pinned since the generation began. This protects a blob that is added to a
   tag after the mark phase has read that tag, and does not depend on any clock.
 - Its lease ended before the generation began. The lease gives a client time to tag an upload.
@@ -38,6 +38,18 @@ Monday at noon, and adds only x to a tag. A generation begins every midnight.
     generation 8   Wednesday   the leases have ended: y and z move to the trash
                                later that day, a client adds y to a tag, which restores y
     generation 9   Thursday    z is unused again, a day after generation 8: z is deleted
+
+Other ways in which a copy is deleted
+-------------------------------------
+
+- Its last pin is released, for example by the purge of a job (`blobs/pins.py`). The copy is deleted
+  at once, whatever its lease. Tags are not consulted either: a tag protects its blobs from this by
+  pinning them for `TAG_OWNER`. A tag that pins for a job instead shares the fate of that job.
+- It is a cache on a node that is low on space (`capacity/space.py`).
+- It is on a node that leaves the cluster, and the replicas have theirs (`repair/excess.py`).
+- It is outside the blob's replica set, and all replicas that report a copy have it in their trash
+  (`repair/repair.py`).
+- It is corrupt, and a good copy has replaced it (`repair/scrub.py`).
 """
 
 from __future__ import annotations

@@ -19,7 +19,8 @@ with the others a moment later. And a blob with one copy left gets a second on a
 outside its replica set, without waiting for the layout to drop the dead replicas.
 
 A node outside the replica set gives up its copy once all replicas have theirs (`excess.py`). A
-copy whose pins were all released elsewhere is deleted. Blobs in the trash are not repaired.
+copy whose pins were all released elsewhere is deleted, and so is a misplaced copy of a blob that
+the replicas have trashed. Blobs in the trash are not repaired.
 """
 
 from __future__ import annotations
@@ -436,7 +437,11 @@ class Repair:
     async def _delete_if_garbage(
         self, blob: str, row: BlobRow, state: Mapping[NodeId, Stored | None]
     ) -> bool:
-        """Delete a misplaced copy if the replicas have trashed theirs. Return True if deleted."""
+        """Delete a misplaced copy of garbage, instead of repairing it. Return True if deleted.
+
+        The blob counts as garbage if at least one replica reports a copy, and all reported copies
+        are in the trash. Those copies still wait for a second collection before they are deleted.
+        """
         trashed = [stored.trashed for stored in _select(state, Copy.HELD).values()]
         if self._context.me in self._list_replicas(blob, row) or not trashed or not all(trashed):
             return False

@@ -167,7 +167,7 @@ class Scrub:
         return None
 
     async def _delete_replaced_copies(self) -> None:
-        """Delete the corrupt copies that were set aside, if this node has the blob again."""
+        """Delete the corrupt copies that were set aside, if this node has a good copy again."""
         aside = 0
         for blob in await self._context.disk.list(SET_ASIDE):
             if not (is_id(blob) and self._blob_store.holds(blob)):
