@@ -82,6 +82,20 @@ async def test_the_last_copy_is_kept_although_it_is_corrupt(cluster):
     assert bytes(cluster[0].disk.files[f"{SET_ASIDE}/{blob}"]) == remains
 
 
+@in_cluster(1)
+async def test_a_corrupt_copy_is_kept_while_its_replacement_cannot_be_read(cluster):
+    node = cluster[0]
+    (blob,) = await fill(cluster, (100_000,))
+    data = bytes(node.disk.files[file_path(blob)])
+    corrupt(node, blob)
+    await scrubbed(cluster, node)
+    await node.storage.blobs.put_bytes(data)
+    node.disk.unreadable[file_path(blob)] = errno.EIO
+    state = await scrubbed(cluster, node)
+    assert state.aside == 1
+    assert f"{SET_ASIDE}/{blob}" in node.disk.files
+
+
 @in_cluster(3)
 async def test_a_copy_that_cannot_be_read_is_brought_again_and_stays_until_then(cluster):
     (blob,) = await fill(cluster, (100_000,))

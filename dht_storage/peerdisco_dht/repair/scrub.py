@@ -170,7 +170,7 @@ class Scrub:
         """Delete the corrupt copies that were set aside, if this node has a good copy again."""
         aside = 0
         for blob in await self._context.disk.list(SET_ASIDE):
-            if not (is_id(blob) and self._blob_store.holds(blob)):
+            if not (is_id(blob) and self._blob_store.has_good(blob)):
                 aside += 1
                 continue
             try:
