@@ -34,7 +34,9 @@ def members(alive, dead=0, suspect=0):
         (1, 2, 0, Level.DANGER, 0, "are unavailable"),
     ],
 )
-def test_verdicts(alive, dead, suspect, level, can_lose, words):
+def test_the_verdict_describes_each_state_of_the_cluster(
+    alive, dead, suspect, level, can_lose, words
+):
     verdict = judge(FACTS, members(alive, dead, suspect))
     assert (verdict.level, verdict.can_lose) == (level, can_lose)
     assert words in verdict.headline
@@ -81,7 +83,7 @@ MOVING = Lack(what="tags are being handed over", seconds=12)
 RARE = Lack(what="some files are on 2 nodes only", can_lose=1)
 
 
-def test_nothing_is_promised_before_it_holds():
+def test_fault_tolerance_is_not_reported_before_the_copies_exist():
     """Also with enough nodes; the verdict says what is missing and how long that takes."""
     verdict = judge(msgspec.structs.replace(FACTS, lacking=(MOVING,)), members(5))
     assert (Level.WARNING, 0) == (verdict.level, verdict.can_lose)

@@ -103,7 +103,7 @@ Reader = Callable[[str], Awaitable[bytes]]
         ({"http_proxy": ""}, "http://a/", None),
     ],
 )  # fmt: skip
-def test_the_proxy_is_that_of_the_environment(environment, variables, url, proxy):
+def test_the_proxy_comes_from_the_environment(environment, variables, url, proxy):
     for name, value in variables.items():
         environment.setenv(name, value)
     assert (URL(proxy) if proxy else None) == proxy_for(URL(url))

@@ -87,7 +87,7 @@ def folder(tmp_path_factory):
 @settings(max_examples=50)
 @example(steps=[("read", 3), ("read", -1), ("readline", -1)], buffer=1)
 @given(steps=st.lists(READS | SEEKS, min_size=5, max_size=30), buffer=st.sampled_from([1, 7, 200]))
-def test_it_reads_and_seeks_like_bytes_in_memory(make, folder, steps, buffer):
+def test_a_range_file_reads_and_seeks_like_bytes_in_memory(make, folder, steps, buffer):
     expected = io.BytesIO(DATA)
     with io.BufferedReader(make(folder), buffer) as file:
         for method, *values in steps:

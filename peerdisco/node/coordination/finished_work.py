@@ -35,27 +35,28 @@ class FinishedWork:
 
     async def keep(self, state: JobState) -> None:
         """Save an ended job's finished tasks. Its results must already be blobs. Idempotent."""
-        spec, finished = state.spec, list_finished_tasks(state)
+        spec = state.spec
+        finished = list_finished_tasks(state)
         assert spec is not None
         keepers: dict[str, dict[Keeper, None]] = {}
         for stage in range(len(spec.stages)):
-            entries = await self._inherited(spec, stage)
+            entries = await self._read_inherited(spec, stage)
             inherited = dict.fromkeys(entries)
-            async for one in in_steps(finished[stage] if stage < len(finished) else ()):
-                entries[one.key] = one
-                inherited.pop(one.key, None)
+            async for task in in_steps(finished[stage] if stage < len(finished) else ()):
+                entries[task.key] = task
+                inherited.pop(task.key, None)
             if entries:
                 await self._ports.entries.keep(spec, stage, list(entries.values()))
             keeper = Keeper(resume_tag(spec.name, stage), compute_resume_deadline(state))
-            async for one in in_steps(list(entries.values())):
-                if holder := _job_with_segments(one):
+            async for task in in_steps(list(entries.values())):
+                if holder := _find_segment_owner(task):
                     keepers.setdefault(holder, {})[keeper] = None
             for writer in resumed_writers(spec) if inherited and is_writing(spec, stage) else ():
                 keepers.setdefault(writer, {})[keeper] = None
-        for job, some in keepers.items():
-            await self._job_records.add_keepers(job, tuple(some))
+        for job, job_keepers in keepers.items():
+            await self._job_records.add_keepers(job, tuple(job_keepers))
 
-    async def _inherited(self, spec: JobSpec, stage: int) -> dict[bytes, StoredTask]:
+    async def _read_inherited(self, spec: JobSpec, stage: int) -> dict[bytes, StoredTask]:
         """Return the entries of the job that `spec` resumes.
 
         They are saved again with this job's own entries, so that a second failure loses no work.
@@ -63,13 +64,15 @@ class FinishedWork:
         if spec.reuse is None or not spec.reuse.resumes or stage >= spec.reuse.resumed_stages:
             return {}
         found = await self._ports.entries.read(resume_tag(spec.reuse.resumes, stage))
-        return {key: _with_maker(one, spec.reuse.resumes) for key, one in found.items()}
+        return {key: _set_producer(task, spec.reuse.resumes) for key, task in found.items()}
 
     async def stages(self, job: JobStatus) -> list[str]:
         """Return the names of the stages for which a job has saved tasks."""
         stages = enumerate(job.stages if job.resumable_until else ())
         exists = self._ports.tags.exists
-        return [one.name for number, one in stages if await exists(resume_tag(job.name, number))]
+        return [
+            stage.name for number, stage in stages if await exists(resume_tag(job.name, number))
+        ]
 
     async def drop(self, job: JobStatus) -> None:
         """Delete a job's saved tasks. This is idempotent."""
@@ -78,18 +81,20 @@ class FinishedWork:
 
     async def needed_until(self, record: JobRecord) -> float:
         """Return the wall time until which saved tasks refer to a job's segments, or 0."""
-        for keeper in sorted(record.keepers, key=lambda one: -one.until):
+        for keeper in sorted(record.keepers, key=lambda keeper: -keeper.until):
             if keeper.until > self._ports.wall_time() and await self._ports.tags.exists(keeper.tag):
                 return keeper.until
         return 0.0
 
 
-def _with_maker(stored: StoredTask, job: str) -> StoredTask:
+def _set_producer(stored: StoredTask, job: str) -> StoredTask:
     outcome = msgspec.structs.replace(stored.outcome, made_by=stored.outcome.made_by or job)
     return msgspec.structs.replace(stored, outcome=outcome)
 
 
-def _job_with_segments(stored: StoredTask) -> str:
+def _find_segment_owner(stored: StoredTask) -> str:
     """Return the job whose directory holds an entry's outputs, or "" if they are blobs."""
-    url = next((one.url for one in stored.outcome.outputs if one.url.startswith(SEGMENT)), "")
+    url = next(
+        (output.url for output in stored.outcome.outputs if output.url.startswith(SEGMENT)), ""
+    )
     return job_of(split_segment_url(url)[1].split("/")[1]) if url else ""

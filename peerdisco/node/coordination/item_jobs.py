@@ -31,9 +31,9 @@ class ItemJobs:
             route = self._jobs.route(request.job)
             found = await self._leader_client.call(calls.ADD_ITEMS, request, route)
         except JobOver:
-            found = await self._archived(DoneRequest(request.job))
+            found = await self._read_archived(DoneRequest(request.job))
         end = request.first + sum(block.count for block in request.blocks)
-        is_taken = _checked(request.job, found).items >= end
+        is_taken = _require_items(request.job, found).items >= end
         if not is_taken and found.items != request.first and found.phase is JobPhase.ACTIVE:
             raise JobRefused(
                 f"the next item of job {request.job!r} is number {found.items}, not {request.first}"
@@ -52,20 +52,20 @@ class ItemJobs:
                 call_timeout_s=request.timeout_s + config.settle_s + config.call_timeout_s,
             )
         except JobOver:
-            found = await self._archived(request)
-        return _checked(request.job, found)
+            found = await self._read_archived(request)
+        return _require_items(request.job, found)
 
     async def first_lost(self, job: str) -> DoneBatch | None:
         """Return the first reported item whose worker was lost, or None if there is none."""
         after = 0
         while True:
             page = await self.done(DoneRequest(job, after))
-            lost = next((one for one in page.batches if one.error is not None), None)
+            lost = next((batch for batch in page.batches if batch.error is not None), None)
             if lost is not None or not page.has_more:
                 return lost
             after += len(page.batches)
 
-    async def _archived(self, request: DoneRequest) -> DoneBatches:
+    async def _read_archived(self, request: DoneRequest) -> DoneBatches:
         job = await self._jobs.archived(request.job)
         status = job.status
         if status.items < 0:
@@ -76,7 +76,7 @@ class ItemJobs:
         return add_captured_output(page, status.events, request)
 
 
-def _checked(job: str, found: DoneBatches) -> DoneBatches:
+def _require_items(job: str, found: DoneBatches) -> DoneBatches:
     if found.items < 0:
         raise JobRefused(f"job {job!r} has no items: it is not from `map` or an Executor")
     return found

@@ -75,15 +75,15 @@ class _Role(enum.Enum):
 
 
 @dataclass(slots=True)
-class _Hosted(JobGroup):
+class _HostedGroup(JobGroup):
     """This node's copy of one job's group.
 
     Attributes:
-        moved: Rings when the leader or the coordinator changes.
+        leader_changed: Rings when the leader or the coordinator changes.
         faults: The number of times that the job's coordinator has crashed on this node.
     """
 
-    moved: Bell = field(default_factory=Bell)
+    leader_changed: Bell = field(default_factory=Bell)
     details: LiveDetails = field(default_factory=LiveDetails)
     coordinator: Coordinator | None = None
     has_led: bool = False
@@ -107,18 +107,19 @@ class JobGroups:
         on_over: Callable[[str, bool], None],
         on_archived: Callable[[JobSpec | None, JobPhase], None],
     ) -> None:
-        self._on_over, self._on_archived = on_over, on_archived
+        self._on_over = on_over
+        self._on_archived = on_archived
         self._ports = ports
         self._config = config
         self.job_records = JobRecords(ports.registers, config.wire)
         self.voterless = VoterlessJobs(ports, config)
         self.changes = RecentChanges()
-        self._hosted: dict[str, _Hosted] = {}
-        self._waiting: dict[str, None] = {}
+        self._hosted: dict[str, _HostedGroup] = {}
+        self._unopened: dict[str, None] = {}
         """The stored groups that have not been reopened yet after a restart."""
         self._forming: dict[str, asyncio.Lock] = {}
-        self._over: BoundedDict[str, None] = BoundedDict(OVER_REMEMBERED_MAX)
-        ports.on_forgetting(self._over.clear)
+        self._ended_jobs: BoundedDict[str, None] = BoundedDict(OVER_REMEMBERED_MAX)
+        ports.on_forgetting(self._ended_jobs.clear)
         ports.on_forgetting(self.job_records.forget)
         self._spawn: Spawn | None = None
         self.ended: Counter[str] = Counter()
@@ -135,19 +136,24 @@ class JobGroups:
             await self._sweep()
 
     def route(self, job: str) -> tuple[str, tuple[str, ...]] | None:
+        """Return the leader and the voters of a job's group, or None if this node does not host it."""
         hosted = self._hosted.get(job)
         return None if hosted is None else (hosted.group.leader or "", hosted.group.voters)
 
     def active(self) -> list[str]:
         """Return the names of the unfinished jobs that this node coordinates."""
-        return [job for job, one in self._hosted.items() if one.coordinator and not one.has_ended]
+        return [
+            job
+            for job, hosted in self._hosted.items()
+            if hosted.coordinator and not hosted.has_ended
+        ]
 
     # Joining and leaving groups.
 
     async def form(self, request: Form) -> Response:
         """Join a job's group. This does nothing if the node has joined or the job is over."""
         job = request.job
-        if job in self._over:
+        if job in self._ended_jobs:
             return Response(ResponseCode.UNKNOWN)
         if self._ports.is_ephemeral:  # nodes of earlier releases may still ask an ephemeral node
             return Response(ResponseCode.DAMAGED, reason="an ephemeral node is never a voter")
@@ -169,7 +175,7 @@ class JobGroups:
             return Response(ResponseCode.DAMAGED, reason=str(error))
         finally:
             self._forming.pop(job, None)
-        if job in self._over:  # it ended while its group was being formed here
+        if job in self._ended_jobs:  # it ended while its group was being formed here
             await self._leave(job)
             return Response(ResponseCode.UNKNOWN)
         return Response(ResponseCode.OK)
@@ -198,7 +204,7 @@ class JobGroups:
     def _host(self, job: str, group: Group, replica: JobReplica, wire: int) -> None:
         assert self._spawn is not None
         doubtful_at = asyncio.get_running_loop().time() + self._config.voters_lost_s
-        hosted = self._hosted[job] = _Hosted(job, group, replica, wire, doubtful_at)
+        hosted = self._hosted[job] = _HostedGroup(job, group, replica, wire, doubtful_at)
         hosted.has_ended = replica.state.phase is not JobPhase.ACTIVE
         group.subscribe(lambda _change: self._leader_changed(hosted))
         hosted.task = self._spawn(self._lead(hosted))
@@ -208,7 +214,7 @@ class JobGroups:
 
         See `Over` for `may_keep`.
         """
-        self._over[job] = None
+        self._ended_jobs[job] = None
         await self._leave(job)
         self._on_over(job, may_keep)
 
@@ -223,10 +229,10 @@ class JobGroups:
     async def _reopen(self) -> None:
         """Reopen the stored groups after a restart, retrying until all job records were read."""
         names = (name for name in self._ports.groups.names() if name.startswith(PREFIX))
-        waiting = self._waiting = dict.fromkeys(names)
+        waiting = self._unopened = dict.fromkeys(names)
 
         async def reopen(name: str) -> None:
-            if await self._reopened(name):
+            if await self._try_reopen(name):
                 del waiting[name]
 
         backoff = self._config.backoff()
@@ -235,7 +241,7 @@ class JobGroups:
             if waiting:
                 await asyncio.sleep(backoff.next())
 
-    async def _reopened(self, name: str) -> bool:
+    async def _try_reopen(self, name: str) -> bool:
         """Reopen or delete a stored group; return False if that has to be tried again later."""
         job = name.removeprefix(PREFIX)
         if job in self._hosted:
@@ -248,7 +254,7 @@ class JobGroups:
             return False
         if job in self._hosted or name not in self._ports.groups.names():
             return True  # the group was formed again meanwhile, and may be over already
-        if record is not None and self._role(record) is _Role.VOTER:
+        if record is not None and self._find_role(record) is _Role.VOTER:
             replica = JobReplica(on_change=lambda: self._state_changed(job))
             try:
                 group = self._ports.groups.open(name, replica)
@@ -262,7 +268,7 @@ class JobGroups:
             await self._ports.groups.dissolve(name)
         return True
 
-    def _role(self, record: JobRecord | None) -> _Role:
+    def _find_role(self, record: JobRecord | None) -> _Role:
         if record is None or record.state is not RecordState.ACTIVE:
             return _Role.OVER
         return _Role.VOTER if self._ports.me in record.voters else _Role.NON_VOTER
@@ -276,7 +282,7 @@ class JobGroups:
         loop = asyncio.get_running_loop()
         while True:
             await asyncio.sleep(self._config.sweep_interval_s)
-            doubtful = []
+            to_check = []
             for hosted in self._hosted.values():
                 # Having a known leader is not enough. A node that is not a voter, or is too far
                 # behind to campaign, never notices that its leader is gone. A leader whose
@@ -286,19 +292,19 @@ class JobGroups:
                 if is_led and self._ports.me in hosted.group.voters and hosted.group.has_caught_up:
                     hosted.leaderless_since = None
                     if loop.time() >= hosted.doubtful_at:
-                        doubtful.append(hosted)
+                        to_check.append(hosted)
                 elif hosted.leaderless_since is None:
                     hosted.leaderless_since = loop.time()
                 else:
-                    doubtful.append(hosted)
-            await each(doubtful, self._check)
+                    to_check.append(hosted)
+            await each(to_check, self._check)
 
-    async def _check(self, hosted: _Hosted) -> None:
+    async def _check(self, hosted: _HostedGroup) -> None:
         """Compare a group with its job record, and delete or repair the group accordingly."""
         try:
-            role = self._role(await self.job_records.read(hosted.job))
+            role = self._find_role(await self.job_records.read(hosted.job))
             if role is _Role.VOTER and hosted.group.leader is None:
-                await self._complete(hosted)
+                await self._invite_missing_voters(hosted)
         except STORAGE_ERRORS as error:
             logger.debug("event=job_record_unreadable job=%s error=%s", hosted.job, error)
             return
@@ -307,7 +313,7 @@ class JobGroups:
         elif role is _Role.NON_VOTER and hosted.group.leader is None:
             await self._leave(hosted.job)
 
-    async def _complete(self, hosted: _Hosted) -> None:
+    async def _invite_missing_voters(self, hosted: _HostedGroup) -> None:
         """Ask the other voters to join a group that cannot elect a leader.
 
         The group may have been formed by a bare majority, of which one node is now permanently
@@ -321,12 +327,12 @@ class JobGroups:
         group = hosted.group
         if record is None:
             return
-        if any(n in record.left_out or n not in record.voters for n in group.electorate):
+        if any(node in record.left_out or node not in record.voters for node in group.electorate):
             return
         founders = await self.job_records.founders(hosted.job)
         form = Form(
-            hosted.job,
-            founders,
+            job=hosted.job,
+            voters=founders,
             campaign=False,
             recoveries=group.recoveries,
             floor=group.known_commit,
@@ -338,17 +344,18 @@ class JobGroups:
 
     # Leading.
 
-    async def _lead(self, hosted: _Hosted) -> None:
+    async def _lead(self, hosted: _HostedGroup) -> None:
         """Run a coordinator whenever this node leads the group, until the job is archived."""
         closed = False
         while not closed:
             while not hosted.group.is_leader:
-                await hosted.moved.wait(self._config.sweep_interval_s)
+                await hosted.leader_changed.wait(self._config.sweep_interval_s)
             coordinator = Coordinator(
                 hosted, self._ports, self.job_records, self._config, is_first=not hosted.has_led
             )
-            hosted.coordinator, hosted.has_led = coordinator, True
-            hosted.moved.ring()
+            hosted.coordinator = coordinator
+            hosted.has_led = True
+            hosted.leader_changed.ring()
             pause = self._config.pause_min_s
             try:
                 closed = await coordinator.run()
@@ -367,18 +374,18 @@ class JobGroups:
         await self._announce_over(hosted, [*concerned, *hosted.group.voters])
         self._on_archived(hosted.replica.state.spec, hosted.replica.state.phase)
 
-    async def _end_failed(self, hosted: _Hosted, error: Exception) -> None:
+    async def _end_failed(self, hosted: _HostedGroup, error: Exception) -> None:
         """Fail a job whose coordinator keeps crashing. The next coordinator archives it."""
         while isinstance(error, ExceptionGroup):
             error = error.exceptions[0]
         reason = TaskError(ErrorKind.NODE, f"internal error in the job's coordinator: {error!r}")
-        end = JobEnded(JobPhase.DEAD, (), reason, self._ports.wall_time())
+        end = JobEnded(phase=JobPhase.DEAD, results=(), error=reason, at=self._ports.wall_time())
         try:
             await hosted.group.propose(command([end]), timeout=self._config.commit_timeout_s)
         except RAFT_ERRORS as failure:
             logger.info("event=ending_failed job=%s error=%s", hosted.job, failure)
 
-    async def _announce_over(self, hosted: _Hosted, nodes: Sequence[str]) -> None:
+    async def _announce_over(self, hosted: _HostedGroup, nodes: Sequence[str]) -> None:
         """Notify nodes that the job is archived. A node that misses this finds out in its sweep."""
         request = Over(hosted.job, may_keep=bool(compute_resume_deadline(hosted.replica.state)))
         others = dict.fromkeys(nodes)
@@ -393,13 +400,14 @@ class JobGroups:
     async def _notify(self, node: str, method: Method[Q, A], request: Q) -> None:
         await calls.notify(self._ports.rpc, node, method, request, self._config.call_timeout_s)
 
-    def _leader_changed(self, hosted: _Hosted) -> None:
+    def _leader_changed(self, hosted: _HostedGroup) -> None:
         if hosted.coordinator is not None and not hosted.group.is_leader:
             hosted.coordinator.depose()
-        hosted.moved.ring()
+        hosted.leader_changed.ring()
 
     def _state_changed(self, job: str) -> None:
-        if (hosted := self._hosted.get(job)) is None:
+        hosted = self._hosted.get(job)
+        if hosted is None:
             return
         phase = hosted.replica.state.phase
         if phase is not JobPhase.ACTIVE and not hosted.has_ended:
@@ -416,7 +424,8 @@ class JobGroups:
     # Calls.
 
     def _serve_calls(self) -> None:
-        rpc, serve = self._ports.rpc, self._serve_as_coordinator
+        rpc = self._ports.rpc
+        serve = self._serve_as_coordinator
         calls.serve(rpc, calls.FORM, lambda _, form: self.form(form))
         calls.serve(rpc, calls.JOIN, lambda _, form: self.form(form))
         calls.serve(rpc, calls.OVER, self._serve_over)
@@ -435,10 +444,10 @@ class JobGroups:
         serve(calls.ADD_ITEMS, lambda leader, _, request: leader.add_items(request))
         serve(calls.DONE_BATCHES, lambda leader, _, request: leader.done_batches(request))
         serve(calls.CALLS, lambda leader, _, request: leader.exchange_calls(request))
-        serve(calls.TASKS, lambda _leader, _, request: self._tasks(request))
-        serve(calls.SURVEY, lambda leader, _, request: self._survey(leader, request))
-        serve(calls.ERRORS, lambda _leader, _, request: self._errors(request))
-        serve(calls.DESCRIPTION, lambda _leader, _, request: self._description(request))
+        serve(calls.TASKS, lambda _leader, _, request: self._list_tasks(request))
+        serve(calls.SURVEY, lambda leader, _, request: self._collect_statistics(leader, request))
+        serve(calls.ERRORS, lambda _leader, _, request: self._list_errors(request))
+        serve(calls.DESCRIPTION, lambda _leader, _, request: self._describe(request))
 
     async def _serve_over(self, _node: str, request: Over) -> Response:
         await self.over(request.job, may_keep=request.may_keep)
@@ -448,15 +457,17 @@ class JobGroups:
         return await next_report(lambda: self._serve_list(node, request))
 
     async def _serve_list(self, _node: str, _request: Nothing) -> JobSummaries:
-        shown = [self._shown(hosted) for hosted in self._hosted.values()]
-        jobs = [job_summary(status) for status in shown if status]
-        unopened = (name.removeprefix(PREFIX) for name in self._waiting)
-        jobs += [ListedJob(job, "", JobPhase.ACTIVE, 0.0) for job in unopened]
+        statuses = [self._find_listed_status(hosted) for hosted in self._hosted.values()]
+        jobs = [job_summary(status) for status in statuses if status]
+        unopened = (name.removeprefix(PREFIX) for name in self._unopened)
+        jobs += [
+            ListedJob(name=job, owner="", status=JobPhase.ACTIVE, submitted=0.0) for job in unopened
+        ]
         voterless = self.voterless.summaries()
         changes = self.changes.report(asyncio.get_running_loop().time())
         return JobSummaries((*jobs, *voterless.jobs), voterless.whole, changes)
 
-    def _shown(self, hosted: _Hosted) -> JobStatus | None:
+    def _find_listed_status(self, hosted: _HostedGroup) -> JobStatus | None:
         """Return a job's status for listings, or None if another node leads and reports it."""
         if hosted.coordinator is not None:
             return hosted.coordinator.view()
@@ -468,23 +479,23 @@ class JobGroups:
         # Only a coordinator can know whether the results are stored.
         return hide_readiness(status) if state.logged_results or status.saved else status
 
-    async def _tasks(self, request: TasksRequest) -> TaskPage:
+    async def _list_tasks(self, request: TasksRequest) -> TaskPage:
         hosted = self._hosted[request.job]
         return await hosted.details.list_tasks(
             hosted.replica.state, self._ports.wall_time(), request
         )
 
-    async def _survey(self, leader: Coordinator, request: JobRequest) -> JobSurvey:
+    async def _collect_statistics(self, leader: Coordinator, request: JobRequest) -> JobSurvey:
         hosted = self._hosted[request.job]
         found = await hosted.details.collect_statistics(
             hosted.replica.state, self._ports.wall_time()
         )
         return leader.progress.add_to_statistics(found, hosted.replica.state)
 
-    async def _errors(self, request: JobRequest) -> JobErrors:
+    async def _list_errors(self, request: JobRequest) -> JobErrors:
         return JobErrors(self._hosted[request.job].replica.state.history.errors)
 
-    async def _description(self, request: DescriptionRequest) -> Description:
+    async def _describe(self, request: DescriptionRequest) -> Description:
         return describe_spec(self._hosted[request.job].replica.state.spec, request)
 
     def _serve_as_coordinator(
@@ -496,7 +507,7 @@ class JobGroups:
             hosted = self._hosted.get(request.job)
             if hosted is None:
                 return Response(ResponseCode.UNKNOWN)
-            await self._settled(hosted)
+            await self._wait_for_leader(hosted)
             reason = ""
             if hosted.coordinator is not None:
                 try:
@@ -509,11 +520,11 @@ class JobGroups:
 
         calls.serve(self._ports.rpc, Method(method.name, method.request, Response), respond)
 
-    async def _settled(self, hosted: _Hosted) -> None:
+    async def _wait_for_leader(self, hosted: _HostedGroup) -> None:
         """Wait up to `settle_s` until another node leads, or this node's coordinator exists."""
         loop = asyncio.get_running_loop()
         deadline = loop.time() + self._config.settle_s
         while hosted.coordinator is None and hosted.group.leader in (None, self._ports.me):
             remaining = deadline - loop.time()
-            if remaining <= 0 or not await hosted.moved.wait(remaining):
+            if remaining <= 0 or not await hosted.leader_changed.wait(remaining):
                 return

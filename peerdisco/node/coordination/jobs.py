@@ -3,8 +3,8 @@
 A submission has three steps:
 
 1. The job record is created, which claims the job's name and fixes its first voters.
-2. The voters are asked to form the job's Raft group. A large job pack is stored as a blob in
-   parallel with these two steps.
+2. The voters are asked to form the job's Raft group (`formation.py`). A large job pack is stored
+   as a blob in parallel with these two steps.
 3. The job is sent to the group's leader, with its pack if that is small. The submission is
    acknowledged once the leader has committed it.
 
@@ -21,8 +21,6 @@ import logging
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from functools import partial
 
-import msgspec
-
 from peerdisco.jobpack import PACK_BYTES_MAX
 from peerdisco.messages import LOGGED_BYTES_MAX, JobSpec
 from peerdisco.node.coordination import calls
@@ -37,6 +35,7 @@ from peerdisco.node.coordination.errors import (
     NoSuchJob,
 )
 from peerdisco.node.coordination.finished_work import FinishedWork
+from peerdisco.node.coordination.formation import GroupFormer
 from peerdisco.node.coordination.inputs.resolving import Unresolvable, check_limits
 from peerdisco.node.coordination.job_groups import JobGroups
 from peerdisco.node.coordination.leader_client import LeaderClient, Route
@@ -53,7 +52,6 @@ from peerdisco.node.coordination.state.giving_up import abandoned
 from peerdisco.node.coordination.state.log_events import JobPhase
 from peerdisco.node.coordination.state.messages import (
     ArchivedJob,
-    Form,
     JobHandle,
     JobRecord,
     JobRequest,
@@ -61,11 +59,9 @@ from peerdisco.node.coordination.state.messages import (
     Kill,
     Over,
     RecordState,
-    ResponseCode,
     Start,
     StatusRequest,
 )
-from peerdisco.node.coordination.voters import choose_voters
 from peerdisco.node.output_cache.names import resume_tag
 from peerdisco.spec.run_logs import journal_tag, output_tag
 from peerdisco.spec.variables import MissingSecret
@@ -73,12 +69,9 @@ from peerdisco.spec.wire_versions import (
     Feature,
     common_wire,
     outputs_wire,
-    supporting_nodes,
     supports,
-    wire_of_new_job,
 )
 from peerdisco_common.background import Spawn, background, both, each, outliving
-from peerdisco_common.codec import BadMessage
 from peerdisco_common.rest.space import PURGES_MAX
 from peerdisco_common.urls import PINNED_INPUTS_TAG
 
@@ -104,8 +97,9 @@ class Jobs:
         self._leader_client = LeaderClient(ports, config)
         self._job_records = groups.job_records
         self._archive = Archive(ports.blobs, ports.tags, config.records_cached_max)
+        self._former = GroupFormer(ports, self._job_records, config)
         self._finished = FinishedWork(ports, self._job_records)
-        self.folders = OutputFolders(ports, self._job_records, self._spec_and_pack)
+        self.folders = OutputFolders(ports, self._job_records, self._read_spec_and_pack)
         self.listing = Listing(ports, self._archive, config)
         self._submissions = asyncio.Semaphore(config.submissions_max)
         self._spawn: Spawn | None = None
@@ -116,6 +110,7 @@ class Jobs:
         """Host the background tasks that must outlive individual requests, until cancelled."""
         async with background() as spawn:
             self._spawn = spawn
+            self._former.spawn = spawn
             self.folders.serve(spawn)
             await self.listing.run()
 
@@ -148,39 +143,41 @@ class Jobs:
             raise JobUnreachable(f"cannot check the job's secrets: {error}") from None
         if spec.reuse is not None and spec.reuse.resumed_stages:
             with contextlib.suppress(NoSuchJob, JobUnreachable):  # resume with whatever is stored
-                await self._once_kept(spec.reuse.resumes)
+                await self._wait_until_resumable(spec.reuse.resumes)
         assert self._spawn is not None
         try:
             async with asyncio.timeout(self._config.submit_timeout_s), self._submissions:
                 # If the job already has a record, this is a retry. It must not be refused just
                 # because the nodes that could run it have left since.
-                lack = await self._lack(spec)
-                if lack and not await self._job_records.read(spec.name):
-                    raise NoNodeFits(lack)
+                refusal = await self._explain_refusal(spec)
+                if refusal and not await self._job_records.read(spec.name):
+                    raise NoNodeFits(refusal)
                 # Forming the group continues even if this request is cancelled, because a record
                 # without a group would never be removed.
-                form = partial(self._formed, spec, hashlib.sha256(pack).digest())
+                form = partial(self._former.form, spec, hashlib.sha256(pack).digest())
                 may_log = supports(common_wire(self._ports.members.wires()), Feature.SMALL_JOBS)
                 start, record = await both(
-                    partial(self._with_pack, spec, pack, may_log=may_log),
+                    partial(self._build_start, spec, pack, may_log=may_log),
                     partial(outliving, self._spawn, form),
                 )
                 # The record fixes the wire version, which may be too old for a pack in the log.
                 if start.logged_pack and not supports(record.wire, Feature.SMALL_JOBS):
-                    start = await self._with_pack(spec, pack, may_log=False)
+                    start = await self._build_start(spec, pack, may_log=False)
                 if record.state is RecordState.DONE:
-                    return await self._handle_of_ended(spec.name)
+                    return await self._make_handle_of_ended(spec.name)
                 route = Route(record.voters[0], record.voters)
                 await self._leader_client.call(calls.START, start, route)
         except JobOver:
-            return await self._handle_of_ended(spec.name)
+            return await self._make_handle_of_ended(spec.name)
         except STORAGE_ERRORS as error:
             # The timeout above has no message.
-            why = str(error) or f"timed out after {self._config.submit_timeout_s:.0f} s"
-            raise JobUnreachable(f"job {spec.name!r} may not have been accepted: {why}") from None
+            reason = str(error) or f"timed out after {self._config.submit_timeout_s:.0f} s"
+            raise JobUnreachable(
+                f"job {spec.name!r} may not have been accepted: {reason}"
+            ) from None
         return JobHandle(spec.name, route.leader, route.voters)
 
-    async def _lack(self, spec: JobSpec) -> str:
+    async def _explain_refusal(self, spec: JobSpec) -> str:
         """Return the reason why no node could run some stage, or an empty string.
 
         Nodes that are down or paused count too, because they may return.
@@ -189,15 +186,18 @@ class Jobs:
             return ""
         members = self._ports.members
         wires = members.wires()
-        nodes = [one for one in members.known() if one not in wires or wires[one][1] >= spec.wire]
-        lack = explain_refusal(spec, nodes, members.capacities(), members.name_of)
-        return lack or await self._lack_beside_run(spec, nodes)
+        nodes = [
+            node for node in members.known() if node not in wires or wires[node][1] >= spec.wire
+        ]
+        refusal = explain_refusal(spec, nodes, members.capacities(), members.name_of)
+        return refusal or await self._explain_refusal_beside_run(spec, nodes)
 
-    async def _lack_beside_run(self, spec: JobSpec, nodes: Sequence[str]) -> str:
+    async def _explain_refusal_beside_run(self, spec: JobSpec, nodes: Sequence[str]) -> str:
         """Explain why a job could not start until its own run has ended, or return ""."""
         members = self._ports.members
         capacities = members.capacities()
-        if not spec.parent_run or not (stages := find_sole_nodes(spec, nodes, capacities)):
+        stages = find_sole_nodes(spec, nodes, capacities) if spec.parent_run else {}
+        if not stages:
             return ""
         try:
             run = await self.status(spec.parent_run)
@@ -206,20 +206,22 @@ class Jobs:
         for stage, node in stages.items():
             if run.run_need and any(attempt.node == node for attempt in run.running):
                 name = members.name_of(node)
-                if lack := explain_refusal_beside_run(
+                refusal = explain_refusal_beside_run(
                     spec, stage, run.run_need, name, capacities[node]
-                ):
-                    return lack
+                )
+                if refusal:
+                    return refusal
         return ""
 
-    async def _with_pack(self, spec: JobSpec, pack: bytes, *, may_log: bool) -> Start:
+    async def _build_start(self, spec: JobSpec, pack: bytes, *, may_log: bool) -> Start:
         """Build the `Start` request: a small pack is included, a large one stored as a blob."""
         blobs = self._ports.blobs
         if may_log and len(pack) < LOGGED_BYTES_MAX:
             return Start(spec.name, spec, LOGGED + await blobs.admit(pack), pack)
-        return Start(spec.name, spec, (await blobs.put_bytes(pack, owner=spec.name)).id)
+        stored = await blobs.put_bytes(pack, owner=spec.name)
+        return Start(spec.name, spec, stored.id)
 
-    async def _handle_of_ended(self, name: str) -> JobHandle:
+    async def _make_handle_of_ended(self, name: str) -> JobHandle:
         """Return the handle for a resubmitted job that has already ended.
 
         Raises JobRefused if the job was purged, or was abandoned before its submission completed.
@@ -235,114 +237,6 @@ class Jobs:
             )
         return JobHandle(name)
 
-    async def _formed(self, spec: JobSpec, digest: bytes) -> JobRecord:
-        """Create the job record and form the Raft group if necessary, and return the record.
-
-        Only the job's original voters may be asked to form the group. Once a membership change has
-        begun, the group has had a leader, and new voters must read the configuration from its log.
-        """
-        name = spec.name
-        async with asyncio.timeout(self._config.submit_timeout_s):
-            ours = await self._new_record(spec, digest)
-        record = await self._job_records.create(name, ours)
-        if record.digest != digest:
-            raise JobRefused(f"another job named {name!r} already exists")
-        if record.state is RecordState.PURGED:
-            raise JobRefused(f"job {name!r} was purged")
-        founders = ours.voters if record == ours else await self._job_records.founders(name)
-        backoff = self._config.backoff()
-        async with asyncio.timeout(self._config.submit_timeout_s):
-            while founders and not await self._form(name, founders, record.wire):
-                await asyncio.sleep(backoff.next())
-                record = await self._job_records.read(name) or record
-                founders = await self._job_records.founders(name)
-        return record
-
-    async def _new_record(self, spec: JobSpec, digest: bytes) -> JobRecord:
-        """Choose a new job's voters and wire version, and return its record.
-
-        Above wire version 1, this waits until a majority of the voters have announced support for
-        the version. Otherwise the group might never form, because the first node to start after an
-        upgrade or a power cut does not yet know what the others support.
-        """
-        members, me = self._ports.members, self._ports.me
-        backoff = self._config.backoff()
-        while True:
-            wires = members.wires()
-            wire = wire_of_new_job(wires, spec.wire)
-            able = members.without_ephemeral(supporting_nodes(members.alive(), wires, wire))
-            unable = [node for node in wires if node not in supporting_nodes(wires, wires, wire)]
-            known = members.without_ephemeral(one for one in members.known() if one not in unable)
-            zones, size = members.zones(), self._config.voters or members.group_size()
-            voters = choose_voters(me, able, known, zones, size, self._ports.rng)
-            has_majority = 2 * sum(node in able for node in voters) > len(voters)
-            if voters and (has_majority or not supports(wire, Feature.VERSIONED_GROUPS)):
-                now = self._ports.wall_time()
-                run = "" if spec.is_open else spec.parent_run  # an Executor's calls are repeated
-                return JobRecord(
-                    RecordState.ACTIVE, voters, digest, (), wire, spec.owner, now, needed_by_run=run
-                )
-            await asyncio.sleep(backoff.next())
-
-    async def _form(self, name: str, voters: tuple[str, ...], wire: int) -> bool:
-        """Ask the voters to form the group, and return True if a majority has joined.
-
-        The first voter starts an election immediately. If that is this node, all voters join in
-        parallel, and the others store their vote for it in the same disk sync. Otherwise, the first
-        voter joins last, so that the others exist when it asks for votes.
-
-        If the first voter does not respond, the others must form a majority without it, and elect a
-        leader a little later.
-        """
-        enough = len(voters) // 2
-        form = Form(name, voters, campaign=False, wire=wire)
-        first = msgspec.structs.replace(form, campaign=True)
-        if voters[0] == self._ports.me:
-            followers = msgspec.structs.replace(form, candidate=voters[0])
-            if supports(wire, Feature.VERSIONED_GROUPS):
-                first = msgspec.structs.replace(first, candidate=voters[0])
-            is_led, formed = await both(
-                partial(self._form_on, voters[0], first),
-                partial(self._form_followers, followers, enough),
-            )
-        else:
-            formed = await self._form_followers(form, enough)
-            is_led = await self._form_on(voters[0], first)
-        if is_led:
-            return formed >= enough
-        return await self._form_followers(form, enough + 1) > enough
-
-    async def _form_followers(self, request: Form, enough: int) -> int:
-        """Ask all voters but the first to join, and return how many have joined.
-
-        This returns as soon as `enough` have joined. The remaining calls finish in the background.
-        """
-        followers = request.voters[1:]
-        if not followers:
-            return 0
-        assert self._spawn is not None
-        settled = asyncio.Event()
-        responses: list[bool] = []
-
-        async def form(node: str) -> None:
-            responses.append(await self._form_on(node, request))
-            if sum(responses) >= enough or len(responses) == len(followers):
-                settled.set()
-
-        for node in followers:
-            self._spawn(form(node))
-        await settled.wait()
-        return sum(responses)
-
-    async def _form_on(self, node: str, form: Form) -> bool:
-        method, timeout_s = calls.form_method(form.wire), self._config.call_timeout_s
-        try:
-            response = await calls.call(self._ports.rpc, node, method, form, timeout_s)
-            return response.code is ResponseCode.OK
-        except (OSError, BadMessage) as error:
-            logger.info("event=form_failed job=%s node=%s error=%s", form.job, node, error)
-            return False
-
     # Watching.
 
     async def status(self, name: str) -> JobStatus:
@@ -353,7 +247,8 @@ class Jobs:
 
         If the coordinator changes, this may take up to `status_timeout_s` longer than `timeout_s`.
         """
-        request, route = StatusRequest(name, since, timeout_s), self.route(name)
+        request = StatusRequest(name, since, timeout_s)
+        route = self.route(name)
         config = self._config
         total_s = timeout_s + config.status_timeout_s
         try:
@@ -377,7 +272,7 @@ class Jobs:
 
     async def resumable_stages(self, name: str) -> Sequence[str]:
         """Return the names of the stages that have finished tasks for a resuming job to reuse."""
-        status = await self._once_kept(name)
+        status = await self._wait_until_resumable(name)
         try:
             return await self._finished.stages(status)
         except STORAGE_ERRORS as error:
@@ -388,9 +283,11 @@ class Jobs:
         if not job.resumable_until:
             return ""
         is_outdated = job.wire < outputs_wire(1, common_wire(self._ports.members.wires()))
-        return "it ran before an upgrade to a release that makes other outputs" * is_outdated
+        return (
+            "it ran before an upgrade to a release that makes other outputs" if is_outdated else ""
+        )
 
-    async def _once_kept(self, name: str) -> JobStatus:
+    async def _wait_until_resumable(self, name: str) -> JobStatus:
         """Return a job's status, after waiting until any resumable tasks are stored."""
         status = await self.status(name)
         if status.resumable_until:
@@ -401,7 +298,8 @@ class Jobs:
     async def pack(self, name: str) -> bytes:
         """Return a job's pack, or empty bytes if it was never stored. May raise storage errors."""
         pack_id = (await self.status(name)).pack or (await self.archived(name)).pack
-        if (logged := await self.logged_pack(name, pack_id)) is not None:
+        logged = await self.logged_pack(name, pack_id)
+        if logged is not None:
             return logged
         return await self._ports.blobs.read(pack_id, limit_bytes=PACK_BYTES_MAX) if pack_id else b""
 
@@ -454,7 +352,8 @@ class Jobs:
                 await self._kill_lost(name)
             except JobUnreachable:
                 # The submission may have been interrupted before the job had a group.
-                if (route := await self._formed_late(name)) is None:
+                route = await self._form_late(name)
+                if route is None:
                     raise
                 await self._leader_client.call(calls.KILL, request, route)
 
@@ -495,7 +394,7 @@ class Jobs:
         is_alone = len(names) >= LISTED_FROM and await self._archive.has_nothing_beside()
 
         @contextlib.contextmanager
-        def noting_failure(name: str) -> Iterator[None]:
+        def record_failure(name: str) -> Iterator[None]:
             try:
                 yield
             except JobUnreachable as error:
@@ -504,7 +403,7 @@ class Jobs:
                 failures.append(JobUnreachable(f"job {name!r} is only partly purged: {error}"))
 
         async def delete(name: str) -> None:
-            with noting_failure(name), contextlib.suppress(NoSuchJob):
+            with record_failure(name), contextlib.suppress(NoSuchJob):
                 read = await self._job_records.versioned(name)
                 if read and not has_run_ended and await self._defer_purge(name, read[1], by):
                     return
@@ -512,7 +411,7 @@ class Jobs:
                 deleted[name] = read, await self._delete(name, is_alone=is_alone and bool(read))
 
         async def finish(name: str) -> None:
-            with noting_failure(name):
+            with record_failure(name):
                 await self._job_records.finish_purge(name, deleted[name][0])
                 if by:
                     logger.info("event=job_purged job=%s by=%r", name, by)
@@ -520,8 +419,9 @@ class Jobs:
                 self._groups.changes.add(name, asyncio.get_running_loop().time(), is_purged=True)
 
         await each(list(dict.fromkeys(names)), delete, PURGES_MAX)
-        if owners := [owner for _, some in deleted.values() for owner in some]:
-            with noting_failure(next(iter(deleted))):
+        owners = [owner for _, job_owners in deleted.values() for owner in job_owners]
+        if owners:
+            with record_failure(next(iter(deleted))):
                 await self._ports.blobs.disown(owners, self._ports.members.alive())
                 await each(list(deleted), finish, PURGES_MAX)
         if failures:
@@ -560,13 +460,14 @@ class Jobs:
         if self._groups.route(name) is None and read and read[1].state is RecordState.DONE:
             return read
         await self.kill(name, by=by)
-        await self._until_over(name)
+        await self._wait_until_over(name)
         return None
 
     async def _delete(self, name: str, *, is_alone: bool) -> Sequence[str]:
         """Delete an ended job's tags and files, and return the owner names of its blobs."""
         owners = [name, PINNED_INPUTS_TAG + name]
-        if (job := await self._left_to_purge(name)) is not None:
+        job = await self._read_unless_purged(name)
+        if job is not None:
             is_run = job.spec is None or job.spec.run is not None  # a lost job may have been a run
             if is_run and self.before_run_purge is not None:
                 await self.before_run_purge(name)
@@ -581,14 +482,14 @@ class Jobs:
         await self._archive.delete(name, disowns=True, is_alone=is_alone)
         return owners
 
-    async def _left_to_purge(self, name: str) -> ArchivedJob | None:
+    async def _read_unless_purged(self, name: str) -> ArchivedJob | None:
         """Return the archived job, or None if an earlier purge has already deleted it."""
         try:
             return await self._archive.read(name)
         except LookupError:
             return None
 
-    async def _spec_and_pack(self, name: str) -> tuple[JobSpec | None, bytes]:
+    async def _read_spec_and_pack(self, name: str) -> tuple[JobSpec | None, bytes]:
         job = await self.archived(name)
         if job.logged_pack:
             return job.spec, job.logged_pack
@@ -603,12 +504,13 @@ class Jobs:
             return
         await self._finished.drop(status)
         assert self._spawn is not None
-        rpc, timeout_s = self._ports.rpc, self._config.call_timeout_s
+        rpc = self._ports.rpc
+        timeout_s = self._config.call_timeout_s
         notice = Over(status.name, may_keep=True)
         for node in self._ports.members.alive():
             self._spawn(calls.notify(rpc, node, calls.OVER, notice, timeout_s))
 
-    async def _until_over(self, name: str) -> None:
+    async def _wait_until_over(self, name: str) -> None:
         loop = asyncio.get_running_loop()
         deadline = loop.time() + self._config.submit_timeout_s
         backoff = self._config.backoff()
@@ -623,14 +525,18 @@ class Jobs:
 
     # Helpers.
 
-    async def _formed_late(self, name: str) -> Route | None:
+    async def _form_late(self, name: str) -> Route | None:
         """Finish forming the group of an interrupted submission. Return its route, or None."""
         try:
             record = await self._job_records.read(name)
             founders = await self._job_records.founders(name)
         except STORAGE_ERRORS:
             return None
-        if record is None or not founders or not await self._form(name, founders, record.wire):
+        if (
+            record is None
+            or not founders
+            or not await self._former.invite_voters(name, founders, record.wire)
+        ):
             return None
         return Route(founders[0], founders)
 

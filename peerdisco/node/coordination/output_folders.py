@@ -79,7 +79,7 @@ class OutputFolders:
         names = list(resumed_writers(spec))
         if job.status.status is JobPhase.READY or not (names or job.status.stages[-2].opened):
             return
-        unneeded = [one for one in (spec.name, *names) if await self._is_unneeded(one, job)]
+        unneeded = [name for name in (spec.name, *names) if await self._is_unneeded(name, job)]
         if unneeded:
             await self._ask(spec, Discard(spec.name, tuple(unneeded)))
 
@@ -91,7 +91,8 @@ class OutputFolders:
             self._spawn(self._ask(spec, Discard(spec.name)))
 
     async def _ask(self, spec: JobSpec, request: Discard) -> None:
-        members, me = self._ports.members, self._ports.me
+        members = self._ports.members
+        me = self._ports.me
         need = resources_of(spec, len(spec.stages) - 2)
         nodes = filter_suitable(need, members.alive(), members.capacities()) or [me]
         for node in sorted(nodes, key=lambda node: node != me)[:NODES_MAX]:
@@ -102,7 +103,8 @@ class OutputFolders:
         logger.warning("event=output_not_cleared job=%s output=%s", spec.name, spec.output)
 
     async def _is_unneeded(self, name: str, purged: ArchivedJob) -> bool:
-        record, is_own = await self._job_records.read(name), name == purged.status.name
+        record = await self._job_records.read(name)
+        is_own = name == purged.status.name
         if record is None:
             return not is_own and await self._is_forgotten(name, purged.status)
         if not is_own and record.state is not RecordState.PURGED:

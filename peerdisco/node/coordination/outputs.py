@@ -90,19 +90,21 @@ class OutputReader:
             return Failed(TaskError(ErrorKind.INPUT, str(error.args[0])))
 
     async def _run_on_kept(self, assignment: Assignment, devices: tuple[int, ...]) -> Outcome:
-        known = await self._places([one.urls[0] for one in assignment.inputs if _is_kept(one)])
+        known = await self._locate_all(
+            [given.urls[0] for given in assignment.inputs if _is_kept(given)]
+        )
         if known is None:
             return RECOMPUTING
         places: dict[str, list[Input]] = {}
         for url, place in known:
             places.setdefault(url, []).append(place)
         inputs = [
-            msgspec.structs.replace(place, label=one.label, name=one.name)
-            for one in assignment.inputs
-            for place in (places.get(one.urls[0], ()) if _is_kept(one) else (one,))
+            msgspec.structs.replace(place, label=given.label, name=given.name)
+            for given in assignment.inputs
+            for place in (places.get(given.urls[0], ()) if _is_kept(given) else (given,))
         ]
-        here = msgspec.structs.replace(assignment, inputs=tuple(inputs))
-        outcome = await self._execution.run(here, devices)
+        located = msgspec.structs.replace(assignment, inputs=tuple(inputs))
+        outcome = await self._execution.run(located, devices)
         if not isinstance(outcome, InputsLost):
             return outcome
         for number in outcome.producers:
@@ -111,7 +113,7 @@ class OutputReader:
 
     async def locate(self, url: str, *, recomputes: bool = True) -> Input | None:
         """Return an output's current location, or None while it is lost. Raises LookupError."""
-        places = await self._places([url], recomputes=recomputes)
+        places = await self._locate_all([url], recomputes=recomputes)
         if places and len(places) > 1:  # only jobs below wire version 3 have several
             raise LookupError(f"{url} stands for {len(places)} files, which only a job can read")
         return places[0][1] if places else None
@@ -126,30 +128,38 @@ class OutputReader:
         recomputes: bool = True,
     ) -> KeptOutputs:
         """List the outputs of a job's stage. Raises LookupError or JobUnreachable."""
-        found = await self._ask(OutputsRequest(job, stage, tuple(tasks), tuple(lost), recomputes))
+        found = await self._ask(
+            OutputsRequest(
+                job=job, stage=stage, tasks=tuple(tasks), lost=tuple(lost), recomputes=recomputes
+            )
+        )
         listed: dict[int, list[KeptOutput]] = {}
         gone: dict[int, str] = {}
         unreached: list[int] = []
 
-        async def read_index(one: KeptOutput) -> None:
-            member = Member.of(0, one.task, one.output.url, one.digest)
+        async def read_index(kept: KeptOutput) -> None:
+            member = Member.of(0, kept.task, kept.output.url, kept.digest)
             try:
-                index = await self._execution.shuffle.index(one.node, member)
-                listed[one.task] = _outputs_in(index, one)
+                index = await self._execution.shuffle.index(kept.node, member)
+                listed[kept.task] = _expand_summary(index, kept)
             except OutputsMissing:
-                gone[one.task] = one.output.url
+                gone[kept.task] = kept.output.url
             except OSError:  # the output is recomputed once its node is known to be dead
-                unreached.append(one.task)
+                unreached.append(kept.task)
 
         # For a task with many outputs, the log only has a summary. Its node has the full index.
-        unlisted = [one for one in found.outputs if one.output.count]
+        unlisted = [kept for kept in found.outputs if kept.output.count]
         await each(unlisted, read_index)
         if recomputes and (gone or unreached):
-            await self._ask(OutputsRequest(job, stage, (*gone, *unreached), tuple(gone.values())))
+            await self._ask(
+                OutputsRequest(
+                    job=job, stage=stage, tasks=(*gone, *unreached), lost=tuple(gone.values())
+                )
+            )
         outputs = tuple(
             output
-            for one in found.outputs
-            for output in (listed.get(one.task, ()) if one.output.count else (one,))
+            for kept in found.outputs
+            for output in (listed.get(kept.task, ()) if kept.output.count else (kept,))
         )
         is_complete = found.complete and len(listed) == len(unlisted)
         return msgspec.structs.replace(found, outputs=outputs, complete=is_complete)
@@ -158,7 +168,8 @@ class OutputReader:
         """Ask a job's coordinator for a bundle's contents. Return None if they are unavailable."""
         with suppress(JobOver, NoSuchJob, JobUnreachable, JobRefused, BadMessage):
             request = BundleRequest(job, stage, bundle)
-            if (contents := await self._leader_client.call(calls.BUNDLE, request)).members:
+            contents = await self._leader_client.call(calls.BUNDLE, request)
+            if contents.members:
                 return contents
         return None
 
@@ -167,8 +178,8 @@ class OutputReader:
         try:
             return await self._leader_client.call(calls.OUTPUTS, request)
         except JobOver:
-            why = await self._why_deleted(job)
-            raise LookupError(f"job {job} no longer keeps its outputs, since {why}") from None
+            reason = await self._explain_deletion(job)
+            raise LookupError(f"job {job} no longer keeps its outputs, since {reason}") from None
         except NoSuchJob:
             raise LookupError(f"job {job} does not exist: it may have been purged") from None
         except JobRefused:
@@ -177,31 +188,34 @@ class OutputReader:
     async def side_result(self, assignment: Assignment, key: str) -> bytes | None:
         """Return the `records` for a `SideResultFound`, or None. Raises storage errors."""
         if key.startswith(MARK):
-            return await self._contribution(assignment, Wanted.of(key))
+            return await self._read_contribution(assignment, Wanted.of(key))
         try:
-            urls = await self._side_result_urls(assignment, key)
+            urls = await self._find_side_result_urls(assignment, key)
         except (JobOver, NoSuchJob):
             return None
         if not key.endswith(ANY):
             return await self._read(urls[0]) if urls else None
-        if (joined := self._joined.use(urls)) is None:
+        joined = self._joined.use(urls)
+        if joined is None:
             joined = self._joined[urls] = await self._read_all(urls)
         return joined
 
-    async def _contribution(self, assignment: Assignment, wanted: Wanted) -> bytes:
+    async def _read_contribution(self, assignment: Assignment, wanted: Wanted) -> bytes:
         """Read one blob of a contribution, in exactly the version that the assignment named.
 
         The task's cache key includes that version, so a newer one must not be substituted.
         """
-        if (urls := self._contributions.use(wanted.version)) is None:
-            urls = await self._side_result_urls(assignment, MARK + wanted.name)
+        urls = self._contributions.use(wanted.version)
+        if urls is None:
+            urls = await self._find_side_result_urls(assignment, MARK + wanted.name)
             if version_of(urls) != wanted.version:
                 raise LookupError("its tasks have run again")
             self._contributions[wanted.version] = urls
         return await self._execution.read_shared(assignment.job, urls[wanted.place])
 
-    async def _side_result_urls(self, assignment: Assignment, key: str) -> tuple[str, ...]:
-        job, stage = assignment.job, assignment.stage
+    async def _find_side_result_urls(self, assignment: Assignment, key: str) -> tuple[str, ...]:
+        job = assignment.job
+        stage = assignment.stage
         if supports(assignment.wire, Feature.SIDE_RESULT_LOOKUPS):
             request = SideResultsRequest(job, stage, key)
             return (await self._leader_client.call(calls.SIDE_RESULTS, request)).urls
@@ -215,7 +229,8 @@ class OutputReader:
         async def read(url: str) -> None:
             nonlocal size
             stream = streams[url] = await self._read(url)
-            if (size := size + len(stream)) > STORED_BYTES_MAX:
+            size += len(stream)
+            if size > STORED_BYTES_MAX:
                 raise ValueError(TOO_LARGE)
 
         await each(urls, read)
@@ -236,12 +251,14 @@ class OutputReader:
             )
         except JobUnreachable:
             return  # the next attempt reports the output again
-        is_kept = is_gone and any(one.output.url in place.urls for one in found.outputs)
+        is_kept = is_gone and any(kept.output.url in place.urls for kept in found.outputs)
         if found.ended_by or is_kept:
             what = "is lost or damaged" if is_gone else "is on a node that cannot be reached"
-            raise _lost(address.job, f"{url} {what}", found.ended_by or explain_end(None))
+            raise _make_lost_error(
+                address.job, f"{url} {what}", found.ended_by or explain_end(None)
+            )
 
-    async def _places(
+    async def _locate_all(
         self, urls: Sequence[str], *, recomputes: bool = True
     ) -> list[tuple[str, Input]] | None:
         """Return (URL, location) pairs for outputs, or None while any is being recomputed.
@@ -255,13 +272,21 @@ class OutputReader:
             wanted.setdefault(address[:2], {})[url] = address
         places: list[tuple[str, Input]] = []
         for addresses in wanted.values():
-            if (found := await self._find(addresses, recomputes=recomputes)) is None:
+            found = await self._find(addresses, recomputes=recomputes)
+            if found is None:
                 await asyncio.sleep(self._config.pause_max_s)
                 return None
-            for url, one in found:
-                output, number = one.output, len(places)
+            for url, kept in found:
+                output = kept.output
+                number = len(places)
                 place = Input(
-                    (output.url,), 0, output.size, number, output.records, url, one.digest
+                    urls=(output.url,),
+                    label=0,
+                    size=output.size,
+                    producer=number,
+                    records=output.records,
+                    origin=url,
+                    digest=kept.digest,
                 )
                 places.append((url, place))
         return places
@@ -280,18 +305,17 @@ class OutputReader:
         except JobUnreachable:
             return None
         kept: dict[OutputAddress, list[KeptOutput]] = {}
-        for address, one in zip(
-            addresses_of(job, stage, found.outputs), found.outputs, strict=True
-        ):
-            kept.setdefault(address, []).append(one)
+        current = addresses_of(job, stage, found.outputs)
+        for address, output in zip(current, found.outputs, strict=True):
+            kept.setdefault(address, []).append(output)
         missing = next((url for url, address in addresses.items() if address not in kept), None)
         if missing is None:
-            return [(url, one) for url, address in addresses.items() for one in kept[address]]
+            return [(url, output) for url, address in addresses.items() for output in kept[address]]
         # A reader that is told of a change asks for new URLs, so do not tell it before they exist.
         if not found.ended_by and (found.is_unfinished or not found.complete):
             return None
         if not found.complete:
-            raise _lost(job, f"{missing} is lost", found.ended_by)
+            raise _make_lost_error(job, f"{missing} is lost", found.ended_by)
         if not addresses[missing].digest:
             raise LookupError(
                 f"{missing} is not among the outputs that job {job} keeps. If it has started again "
@@ -299,7 +323,7 @@ class OutputReader:
             )
         raise LookupError(changed(job))
 
-    async def _why_deleted(self, job: str) -> str:
+    async def _explain_deletion(self, job: str) -> str:
         with suppress(LookupError, *STORAGE_ERRORS):
             archived = await self._archive.read(job)
             if archived.status.error is None and archived.spec and archived.spec.temporary:
@@ -317,20 +341,26 @@ def changed(job: str) -> str:
     )
 
 
-def _outputs_in(index: bytes, summary: KeptOutput) -> list[KeptOutput]:
+def _expand_summary(index: bytes, summary: KeptOutput) -> list[KeptOutput]:
     """Expand the summary of a task's outputs into the full list, using the task's index."""
     directory = summary.output.url.rpartition("/")[0]
     entries = (entry_at(index, position) for position in range(count_of(index)))
     outputs = (
-        Output(one.label, f"{directory}/{position}", one.size, one.records, one.by_url)
-        for position, one in enumerate(entries)
+        Output(
+            label=entry.label,
+            url=f"{directory}/{position}",
+            size=entry.size,
+            records=entry.records,
+            by_url=entry.by_url,
+        )
+        for position, entry in enumerate(entries)
     )
     return [msgspec.structs.replace(summary, output=output) for output in outputs]
 
 
-def _lost(job: str, what: str, why: str) -> LookupError:
+def _make_lost_error(job: str, what: str, why: str) -> LookupError:
     return LookupError(f"{what}, and job {job} cannot recompute it, since {why}")
 
 
-def _is_kept(one: Input) -> bool:
-    return bool(one.urls) and one.urls[0].startswith(JOB)
+def _is_kept(given: Input) -> bool:
+    return bool(given.urls) and given.urls[0].startswith(JOB)

@@ -92,7 +92,7 @@ class JobReplica:
         wire = max(restarts, default=self._restarted_on)
         if not wire:
             return commands(events)
-        died = (_died(events[-1].at),)
+        died = (_make_death_event(events[-1].at),)
         return [encode(JobLogEntry(died, wire, newer)) for newer in commands(events)]
 
     def apply(self, index: int, command: bytes) -> None:  # noqa: ARG002 - election's signature
@@ -100,7 +100,8 @@ class JobReplica:
         entry = decode(command, JobLogEntry)
         batch: EventBatch = entry
         if entry.newer and entry.wire <= self._wire:
-            batch, self._restarted_on = decode(entry.newer, EventBatch), entry.wire
+            batch = decode(entry.newer, EventBatch)
+            self._restarted_on = entry.wire
         for event in batch.events:
             apply(self.state, event)
         self._on_change()
@@ -111,20 +112,19 @@ class JobReplica:
             return stream_snapshot(state)
         dead = JobState()
         apply(dead, JobSubmitted(state.spec, state.pack, state.submitted_at, self._restarted_on))
-        apply(dead, _died(state.submitted_at))
-        return [
-            encode(
-                replace(decode(encode_snapshot(dead), JobSnapshot), newer=encode_snapshot(state))
-            )
-        ]
+        apply(dead, _make_death_event(state.submitted_at))
+        for_old_voters = decode(encode_snapshot(dead), JobSnapshot)
+        return [encode(replace(for_old_voters, newer=encode_snapshot(state)))]
 
     def restore(self, data: bytes) -> None:
-        image, self._restarted_on = decode(data, JobSnapshot), 0
+        image = decode(data, JobSnapshot)
+        self._restarted_on = 0
         if image.newer and image.wire <= self._wire:
-            image, self._restarted_on = decode(image.newer, JobSnapshot), image.wire
+            self._restarted_on = image.wire
+            image = decode(image.newer, JobSnapshot)
         self.state = restore_state(image)
         self._on_change()
 
 
-def _died(at: float) -> JobEnded:
+def _make_death_event(at: float) -> JobEnded:
     return JobEnded(JobPhase.DEAD, (), make_newer_release_error(), at)

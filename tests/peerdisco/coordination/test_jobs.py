@@ -171,7 +171,7 @@ async def test_an_archive_that_cannot_be_written_now_is_written_later(world, pac
     assert outage.count
 
 
-async def test_who_waits_for_the_end_is_told_before_the_job_is_archived(world, pack):
+async def test_a_waiting_client_learns_of_the_end_before_the_job_is_archived(world, pack):
     await world.start_storage()
     await world.start("n0")
     world.gates["reduce"] = asyncio.Event()
@@ -253,7 +253,7 @@ async def test_a_job_runs_where_its_python_is(world, pack):
     assert assigned == {"n0"}
 
 
-async def test_a_node_that_tells_its_python_after_it_joined_gets_no_more_work(world, pack):
+async def test_a_node_that_announces_another_python_late_gets_no_more_work(world, pack):
     await world.start("n0", "n1")
     world.effort = lambda: world.config.offer_interval_s / 2
     await submit(world, "n0", pack(inputs=[f"raw://{number}" for number in range(60)]))
@@ -352,9 +352,7 @@ async def test_a_voter_that_cannot_read_its_log_is_replaced(world, pack):
     assert await world.counts(await world.ended(victim, "job@1")) == ANSWER
 
 
-async def test_a_pointer_that_cannot_be_read_holds_up_no_other_job_after_a_restart(
-    world, pack, monkeypatch
-):
+async def test_an_unreadable_record_delays_no_other_job_after_a_restart(world, pack, monkeypatch):
     await world.start("n0")
     world.gates["map"] = asyncio.Event()
     for name in ("job@1", "job@2"):
@@ -412,7 +410,7 @@ async def test_another_pack_under_the_same_name_is_refused(world, pack):
         await submit(world, "n0", pack(inputs=("raw://x",)))
 
 
-async def test_bytes_that_are_no_pack_are_refused(world):
+async def test_an_invalid_job_pack_is_refused(world):
     await world.start("n0")
     with pytest.raises(JobRefused):
         await submit(world, "n0", b"\xff")
@@ -468,7 +466,7 @@ async def test_a_running_job_can_be_purged(world, pack):
         await world.nodes["n1"].jobs.status("job@1")
 
 
-async def test_an_unknown_job_is_called_so(world):
+async def test_an_unknown_job_raises_no_such_job(world):
     await world.start("n0")
     for ask in ("status", "kill", "results"):
         with pytest.raises(NoSuchJob):
@@ -492,7 +490,7 @@ async def test_any_node_lists_live_and_archived_jobs(world, pack):
     assert [job.name for job in (await directory.list("old")).jobs] == ["old@1"]
 
 
-async def test_a_list_is_whole_though_few_of_its_lines_are_kept(world, pack):
+async def test_a_listing_is_complete_although_few_summaries_are_cached(world, pack):
     world.config = replace(world.config, summaries_cached_max=1)
     await world.start("n0")
     for name in ("job@1", "job@2"):
@@ -559,7 +557,7 @@ async def test_a_damaged_log_of_one_job_keeps_no_node_from_starting(world, pack,
 
 
 @pytest.mark.quick
-async def test_a_group_may_be_over_before_a_restarted_node_has_read_whether_it_is(world, pack):
+async def test_a_job_may_end_while_a_restarted_node_reads_its_record(world, pack):
     await world.start_storage()
     await world.start("n0")
     world.gates["map"] = asyncio.Event()
@@ -591,9 +589,7 @@ async def test_a_voter_that_slept_through_the_end_forgets_the_group(world, pack)
 
 
 @pytest.mark.quick
-async def test_who_joins_a_group_that_is_over_forgets_it_although_it_believes_in_a_leader(
-    world, pack
-):
+async def test_a_node_that_joins_an_ended_group_deletes_it_despite_a_known_leader(world, pack):
     await world.start("n0", "n1", "n2", "n3")
     handle = await submit(world, "n0", pack())
     await world.ended(handle.coordinator, "job@1")
@@ -643,7 +639,7 @@ async def test_a_job_is_taken_although_its_first_voter_is_gone(world, pack):
     assert await world.counts(await world.ended("n1", "job@1")) == ANSWER
 
 
-async def test_a_group_is_formed_to_the_end_although_who_asked_has_given_up(world, pack):
+async def test_forming_a_group_completes_although_the_submission_is_cancelled(world, pack):
     """A slow disk takes longer than callers wait, and they ask again."""
     await world.start_storage()
     await world.start("n0")
@@ -717,7 +713,7 @@ async def test_amid_a_change_of_voters_the_old_ones_may_join_too(world):
 
 @pytest.mark.quick
 @pytest.mark.parametrize("left_out", ["n3", "n1"])
-async def test_who_was_never_left_out_may_join_although_somebody_else_was(world, left_out):
+async def test_a_voter_that_was_never_removed_may_join_although_another_was(world, left_out):
     """A voter was never reached, its stand-in was sent away again, and the leader is gone."""
     await world.start("n1", "n2")
     voters = ("n0", "n1", "n2")
@@ -732,7 +728,7 @@ async def test_who_was_never_left_out_may_join_although_somebody_else_was(world,
 
 
 @pytest.mark.quick
-async def test_a_leader_that_can_commit_nothing_tells_no_status(world):
+async def test_a_leader_that_cannot_commit_reports_no_status(world):
     """It may lack what another leader has committed, the end of the job among it."""
     await world.start("n0", "n1", "n2")
     await form_without_n2(world)

@@ -19,7 +19,7 @@ class ForgetfulStore(FolderMemoStore):
         raise LookupError(run)
 
 
-def test_a_result_that_is_lost_amid_a_job_is_asked_again(tmp_path, monkeypatch):
+def test_a_memoized_result_that_is_lost_during_a_job_is_computed_again(tmp_path, monkeypatch):
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
     warnings, request = [], CallRequest(0, 1, keys=(KEY,))
 

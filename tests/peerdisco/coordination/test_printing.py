@@ -44,7 +44,7 @@ async def until_heard(world, *expected, node="n0"):
             await asyncio.sleep(0.005)
 
 
-async def test_lines_are_told_while_tasks_run_and_survive_a_kill(mapping):
+async def test_printed_lines_are_reported_while_tasks_run_and_survive_a_kill(mapping):
     task = say(mapping, "n1", "one", "two")
     await until_heard(mapping, ("n1", "one"), ("n1", "two"))
     status = await mapping.nodes["n2"].jobs.status("job@1")
@@ -56,7 +56,7 @@ async def test_lines_are_told_while_tasks_run_and_survive_a_kill(mapping):
     assert [("n1", "one"), ("n1", "two"), ("n1", "three")] == await heard(mapping)
 
 
-async def test_lines_outlive_who_printed_them_and_who_coordinated(mapping):
+async def test_printed_lines_survive_the_loss_of_their_node_and_the_coordinator(mapping):
     say(mapping, "n1", "last words")
     await until_heard(mapping, ("n1", "last words"))
     say(mapping, "n2", "still here")
@@ -64,7 +64,7 @@ async def test_lines_outlive_who_printed_them_and_who_coordinated(mapping):
     await until_heard(mapping, ("n1", "last words"), ("n2", "still here"), node="n2")
 
 
-async def test_a_line_whose_acknowledgement_was_lost_is_told_once(mapping):
+async def test_a_line_whose_acknowledgement_was_lost_is_reported_once(mapping):
     loss = mapping.lose("job/exchange", answers=True, limit=8)
     say(mapping, "n1", "once")
     await mapping.until(lambda: loss.count == 8)
@@ -72,7 +72,7 @@ async def test_a_line_whose_acknowledgement_was_lost_is_told_once(mapping):
     await until_heard(mapping, ("n1", "once"), ("n1", "twice"))
 
 
-async def test_of_a_flood_the_last_lines_are_told_and_the_rest_is_counted(mapping):
+async def test_excessive_output_reports_the_last_lines_and_counts_the_rest(mapping):
     say(mapping, "n1", *map(str, range(10_000)))
     await until_heard(mapping, *(("n1", str(n)) for n in range(10_000 - PRINTED_MAX, 10_000)))
     status = await mapping.nodes["n0"].jobs.status("job@1")
@@ -82,7 +82,7 @@ async def test_of_a_flood_the_last_lines_are_told_and_the_rest_is_counted(mappin
     assert max(entries) < 50 * PRINTED_MAX
 
 
-async def test_a_silent_job_costs_no_exchanges_but_those_that_say_that_its_nodes_live(
+async def test_a_job_that_prints_nothing_sends_only_keepalive_heartbeats(
     mapping,
 ):
     looks = 30
@@ -92,7 +92,7 @@ async def test_a_silent_job_costs_no_exchanges_but_those_that_say_that_its_nodes
     assert len(made) < looks, "three nodes looked so often whether there was something to tell"
 
 
-async def test_nobody_who_leads_a_job_of_the_first_release_is_sent_lines(world, pack):
+async def test_printed_lines_are_not_sent_for_a_job_of_the_first_release(world, pack):
     world.wires = {"n0": 1}
     world.config = replace(world.config, listen_s=0.001)
     await world.start("n0", "n1", "n2", slots=1)

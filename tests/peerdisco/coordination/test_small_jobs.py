@@ -40,7 +40,7 @@ async def test_a_job_that_goes_on_is_committed_before_it_is_acknowledged(world, 
 
 
 @pytest.mark.quick
-async def test_what_ran_ahead_of_a_lost_commit_does_not_pass_for_other_tasks(world, pack):
+async def test_attempts_that_ran_ahead_of_a_lost_commit_are_not_taken_for_other_tasks(world, pack):
     """The next coordinator gives the same tasks to other nodes, in another order."""
     world.config = replace(world.config, run_ahead_s=5.0)
     await world.start(*NODES, slots=1)

@@ -26,7 +26,7 @@ async def point_to(world, pack, job="job@1"):
     await world.registers.create(f"job/{job}", encode(record))
 
 
-async def test_a_submission_whose_pack_cannot_be_stored_leaves_nothing_for_ever(world, pack):
+async def test_a_submission_whose_pack_cannot_be_stored_is_cleaned_up(world, pack):
     world.config = replace(world.config, abandoned_s=0.1)
     world.fill_disk()
     await world.start_storage()
@@ -46,7 +46,7 @@ async def test_a_submission_that_takes_too_long_says_so(world, pack):
         await world.nodes["n0"].jobs.submit(pack(is_large=True))
 
 
-async def test_a_job_without_its_majority_is_said_to_stand_still(world, pack):
+async def test_a_job_without_a_majority_is_reported_as_paused(world, pack):
     """And that in time for a client that waits for the answer."""
     world.config = replace(world.config, status_timeout_s=0.2)
     await world.start_storage()
@@ -59,7 +59,7 @@ async def test_a_job_without_its_majority_is_said_to_stand_still(world, pack):
         await world.nodes["n0"].jobs.status("job@1")
 
 
-async def test_a_job_of_which_nobody_knows_who_keeps_it_is_said_to_be_out_of_reach(
+async def test_a_job_whose_record_is_unreadable_is_reported_as_unreachable(
     world,
 ):
     world.config = replace(world.config, status_timeout_s=0.2)
@@ -78,7 +78,7 @@ async def test_a_job_that_never_got_a_group_can_be_purged(world, pack):
     assert await state_of(world) is RecordState.PURGED
 
 
-async def test_nobody_founds_a_group_whose_voters_have_begun_to_change(world, pack):
+async def test_a_group_is_not_formed_again_once_its_voters_have_begun_to_change(world, pack):
     """Its founders and a majority of them with the newcomers could elect one leader each."""
     world.config = replace(world.config, submit_timeout_s=0.3, ask_timeout_s=0.2)
     await world.start(*VOTERS, "n3", "n4")

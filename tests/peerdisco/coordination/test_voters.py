@@ -97,7 +97,7 @@ def test_a_missing_voter_is_replaced_by_one_that_is_alive():
     assert chosen == ("n0", "n1", "n3")
 
 
-def test_nobody_leaves_without_a_successor():
+def test_a_voter_is_not_removed_without_a_replacement():
     assert plan(["n0", "n1", "n2"], ["n2"], ["n0", "n1"]) is None
 
 
@@ -168,7 +168,7 @@ def led(world):
     return Led(world)
 
 
-async def test_the_pointer_names_old_voters_until_they_are_out(world, led):
+async def test_the_record_lists_old_voters_until_the_change_is_committed(world, led):
     """Found by seed 81: one that restarted meanwhile left, and the old ones had no majority."""
     await led.form("n3")
     await world.crash("n2")
@@ -181,7 +181,7 @@ async def test_the_pointer_names_old_voters_until_they_are_out(world, led):
     assert sorted(led.group.electorate) == ["n0", "n1", "n3"]
 
 
-async def test_who_joins_late_is_told_of_the_founders_while_nobody_has_changed_them(world, led):
+async def test_a_late_voter_receives_the_initial_voters_while_they_are_unchanged(world, led):
     """The log holds changes only: one that knew no voters could never stand for election."""
     await led.form("n3", joined=["n1"])
     known = led.group.known_commit
@@ -195,7 +195,7 @@ async def test_who_joins_late_is_told_of_the_founders_while_nobody_has_changed_t
     assert led.asked["n3"].floor >= known > (0, 0)
 
 
-async def test_a_late_founder_is_not_told_of_the_founders_once_they_have_changed(world, led):
+async def test_a_late_voter_does_not_receive_the_initial_voters_after_a_change(world, led):
     await led.form(joined=["n1"])
     await world.records.admit("job@1", ("n3",))
     led.keep_up()
@@ -216,7 +216,7 @@ async def test_only_voters_that_have_acknowledged_nothing_are_asked_to_join(worl
     assert not world.calls
 
 
-async def test_the_pointer_remembers_who_was_left_out(world):
+async def test_the_record_remembers_removed_voters(world):
     """Of all others, whoever has not joined has never voted."""
     await world.start("n0")
     job_records, left_out = world.records, []
@@ -230,7 +230,7 @@ async def test_the_pointer_remembers_who_was_left_out(world):
     assert (await job_records.read("j")).left_out == ("n2",)
 
 
-async def test_changes_that_fail_leave_nobody_out(world, led):
+async def test_failed_changes_remove_no_voter_from_the_record(world, led):
     """Found by seed 7: the third voter had never been asked, and after two attempts to replace a
     dead one nobody dared to ask it."""
     await led.form("n3")
@@ -264,7 +264,7 @@ async def test_the_next_leader_finishes_a_change_that_was_left_half_done(world, 
     await led.until_recorded("n0", "n1", "n3")
 
 
-async def test_a_change_that_fails_leaves_everybody_named(world, led):
+async def test_a_failed_change_leaves_old_and_new_voters_in_the_record(world, led):
     await led.form("n3")
     await world.crash("n2")
     world.lose(RAFT)

@@ -32,7 +32,7 @@ def wires_in_logs(world):
     return {event.wire for event in world.events() if isinstance(event, JobSubmitted)}
 
 
-def test_a_job_gets_what_all_speak_who_have_told():
+def test_a_job_gets_the_wire_version_that_all_known_nodes_support():
     wires = {"a": (1, 3), "b": (1, 2)}
     assert 2 == common_wire(wires)
     assert ["a", "b"] == supporting_nodes(["a", "b", "c"], wires, 2)
@@ -48,7 +48,7 @@ async def test_where_all_are_upgraded_a_job_has_the_newest_wire(world, pack):
     assert {WIRE} == wires_in_logs(world) == set().union(*wires_of(world).values())
 
 
-async def test_who_is_away_for_a_short_while_counts(world, pack):
+async def test_a_briefly_absent_node_still_limits_the_wire_version(world, pack):
     """It is named as a voter, and what it speaks is what the job gets."""
     await world.start_storage()
     await world.start("n0", "n1", "n2")
@@ -122,7 +122,7 @@ async def test_a_node_that_goes_back_to_an_old_release_is_replaced_as_a_voter(wo
 
 
 @pytest.mark.quick
-def test_the_first_release_reads_no_pointer_of_an_active_newer_job():
+def test_the_first_release_cannot_decode_the_record_of_an_active_newer_job():
     """What it reads as `JobRecord` it takes part in. Once the job is over, it may know."""
     record = JobRecord(RecordState.ACTIVE, ("n0",), b"digest", wire=2)
     register = encode([2, record])
@@ -133,7 +133,7 @@ def test_the_first_release_reads_no_pointer_of_an_active_newer_job():
     assert "x" == owner_of("job/x", encode([99, "whatever comes"]))
 
 
-async def test_a_node_does_not_join_a_group_whose_wire_it_does_not_speak(world):
+async def test_a_node_does_not_join_a_group_with_an_unsupported_wire_version(world):
     world.wires = {"n0": 2}
     await world.start("n0")
     form = encode(Form("job@1", ("n0",), campaign=True, wire=3))
@@ -143,9 +143,7 @@ async def test_a_node_does_not_join_a_group_whose_wire_it_does_not_speak(world):
 
 
 @pytest.mark.quick
-async def test_the_first_node_after_a_power_cut_waits_for_others_to_say_what_they_speak(
-    world, pack
-):
+async def test_the_first_node_after_a_power_cut_waits_for_the_others_wire_versions(world, pack):
     """It was upgraded, they were not: a group that they cannot join would never form."""
     await world.start_storage()
     await world.start("n0", "n1", "n2")

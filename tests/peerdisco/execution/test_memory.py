@@ -81,7 +81,7 @@ def test_the_largest_task_is_ended_and_its_stage_reserves_twice_its_peak(node):
     assert 2 == max(running for _, running in node.began[-4:])
 
 
-def test_what_is_reserved_is_no_limit(node):
+def test_a_task_may_use_more_memory_than_it_reserved(node):
     node.submit(1024, 1020, 1020, 1020, 3000)
     node.scene.until(lambda: len(node.began) > 4)
     assert {0} == {one.assignment.memory_bytes for one in node.runner.running()}
@@ -104,7 +104,7 @@ def test_a_nested_job_reserves_nothing_since_the_task_that_waits_for_it_may_have
     assert "reserves" not in events
 
 
-def test_a_task_that_fits_nowhere_alone_fails_the_job_with_its_numbers(node):
+def test_a_task_too_large_for_any_node_fails_the_job_and_reports_its_memory(node):
     node.submit(5120)
     state, events = node.end()
     assert "dead" == state

@@ -50,7 +50,7 @@ def run(machine):
     return run
 
 
-async def test_it_takes_no_task_of_another_stage_or_job_even_with_the_same_pack(machine, run):
+async def test_a_persistent_process_takes_no_task_of_another_stage_or_job(machine, run):
     pool = WorkerPool(machine.processes, ExecutionConfig(slots=2, worker_tasks_max=1))
     for _ in range(2):
         await run(pool, "one")
@@ -61,7 +61,7 @@ async def test_it_takes_no_task_of_another_stage_or_job_even_with_the_same_pack(
     assert [False, True, True] == alive(machine)
 
 
-async def test_it_survives_pauses_up_to_a_time_of_its_own(machine, run):
+async def test_a_persistent_process_has_its_own_idle_timeout(machine, run):
     pool = WorkerPool(machine.processes, config := ExecutionConfig())
     async with serving(pool.supervise()):
         await run(pool, "one")
@@ -71,7 +71,7 @@ async def test_it_survives_pauses_up_to_a_time_of_its_own(machine, run):
         assert [False] == alive(machine)
 
 
-async def test_none_is_started_ahead_after_a_failure(machine, run):
+async def test_no_spare_persistent_process_is_started_after_a_failure(machine, run):
     pool = WorkerPool(machine.processes, ExecutionConfig(slots=2))
     async with serving(pool.supervise()):
         for _ in range(3):
@@ -87,7 +87,7 @@ async def test_a_task_on_another_device_replaces_the_process(machine, run):
     assert [False, True] == alive(machine)
 
 
-async def test_only_those_make_way_whose_share_of_a_device_is_needed(machine, run):
+async def test_only_processes_whose_gpu_share_is_needed_are_ended(machine, run):
     pool = WorkerPool(machine.processes, ExecutionConfig(slots=4))
     await run(pool, "elsewhere", (1,), gpus=GPU)
     for job in ("first", "second", "first"):
@@ -100,7 +100,7 @@ async def test_only_those_make_way_whose_share_of_a_device_is_needed(machine, ru
     assert [False, False, False, True, False, True] == alive(machine)
 
 
-async def test_they_make_way_for_reserved_memory(machine, run):
+async def test_idle_processes_are_ended_to_free_reserved_memory(machine, run):
     pool = WorkerPool(machine.processes, ExecutionConfig(slots=4), memory_bytes=10 << 30)
     await run(pool, "unknown")
     for job in ("first", "second", "third"):
@@ -112,7 +112,7 @@ async def test_they_make_way_for_reserved_memory(machine, run):
     assert [False] * 5 + [True] == alive(machine)
 
 
-async def test_a_node_keeps_a_limited_number_of_idle_ones(machine, run):
+async def test_the_number_of_idle_persistent_processes_is_limited(machine, run):
     pool = WorkerPool(machine.processes, ExecutionConfig(slots=1, lasting_idle_max=2))
     for job in ("first", "second", "first", "third"):
         await run(pool, job)

@@ -69,7 +69,7 @@ async def test_processes_are_prepared_before_they_are_needed_and_end_with_the_po
     assert [False] == alive(machine)
 
 
-async def test_short_tasks_of_one_job_share_a_process_until_it_has_done_its_share(machine):
+async def test_short_tasks_of_one_job_share_a_process_up_to_the_task_limit(machine):
     pool = WorkerPool(machine.processes, ExecutionConfig(worker_tasks_max=3))
     request = request_of(machine)
     for _ in range(4):
@@ -104,7 +104,7 @@ async def test_once_a_job_has_used_up_a_process_the_next_is_started_ahead(machin
         assert not any(alive(machine))
 
 
-async def test_slots_bound_the_tasks_and_waiting_for_one_has_an_end(machine):
+async def test_slots_limit_the_tasks_and_the_wait_for_a_slot_times_out(machine):
     pool = WorkerPool(machine.processes, ExecutionConfig(slots=1))
     request = request_of(machine)
     async with serving(run(pool, saying("stall", request))):
@@ -126,7 +126,7 @@ async def test_idle_processes_that_have_ended_cost_no_attempt(machine, count):
     assert [False] * count + [True] == alive(machine)
 
 
-async def test_processes_that_never_begin_are_given_up(machine):
+async def test_a_task_fails_after_several_processes_exit_before_starting_it(machine):
     """The job's imports may crash whatever process loads them."""
     machine.processes.faults.crash = 1.0
     pool = WorkerPool(machine.processes, ExecutionConfig())
@@ -161,7 +161,7 @@ async def test_a_process_that_dies_while_it_waits_for_an_answer_is_lost(machine)
         await WorkerPool(machine.processes, ExecutionConfig()).execute(missing, io.BytesIO(), kill)
 
 
-async def test_running_out_of_memory_is_called_that(machine):
+async def test_a_kill_for_lack_of_memory_is_reported_as_out_of_memory(machine):
     machine.processes.faults.leak = 0.5  # which lasts for the report that the task has begun
     with pytest.raises(WorkerLost, match="ran out of memory") as lost:
         await run(WorkerPool(machine.processes, ExecutionConfig()), request_of(machine))
@@ -185,14 +185,14 @@ async def test_idle_processes_are_ended(machine):
         await until(lambda: not any(alive(machine)))
 
 
-async def test_a_process_that_answers_nonsense_is_ended(machine):
+async def test_a_process_that_sends_an_invalid_response_is_ended(machine):
     machine.processes.lies = lambda: [b"nonsense"]
     with pytest.raises(WorkerLost, match="invalid response"):
         await run(WorkerPool(machine.processes, ExecutionConfig()), request_of(machine))
     assert [False] == alive(machine)
 
 
-async def test_an_answer_that_comes_when_the_pool_has_ended_is_of_a_lost_worker(machine):
+async def test_a_response_after_the_pool_has_stopped_counts_as_a_lost_worker(machine):
     pool = WorkerPool(machine.processes, ExecutionConfig())
 
     async def read_slowly(response):

@@ -43,7 +43,7 @@ async def begin(jobs, **options):
     return jobs.node
 
 
-async def test_a_worker_is_missed_although_a_child_that_it_forked_lives(jobs):
+async def test_a_workers_death_is_noticed_although_its_forked_child_lives(jobs):
     def killed_beside_a_child(line, params):
         print("my last line", flush=True)
         if os.fork() == 0:
@@ -58,7 +58,7 @@ async def test_a_worker_is_missed_although_a_child_that_it_forked_lives(jobs):
     assert "my last line" in lost.error.traceback
 
 
-async def test_lines_are_there_while_the_task_runs_and_cancelling_ends_its_process(jobs):
+async def test_printed_lines_arrive_while_a_task_runs_and_cancelling_kills_it(jobs):
     def endless(line, params):
         print(os.getpid())
         time.sleep(600)
@@ -83,7 +83,7 @@ async def test_a_file_url_is_a_file_of_the_nodes_own_disk(jobs, tmp_path):
 
 
 @pytest.mark.quick
-async def test_a_side_result_that_a_task_has_got_must_be_the_same(jobs):
+async def test_a_changed_side_result_is_a_cache_miss(jobs):
     def getting(line, params):
         with suppress(Exception):  # it is missing
             functions.get("key")

@@ -151,7 +151,7 @@ async def test_cached_outputs_come_back_on_another_node_without_a_worker(jobs, o
 @pytest.mark.parametrize("name", ["one", "two"])
 @pytest.mark.parametrize(("before", "now"), [(0, 2), (2, 0), (2, 2)])
 @pytest.mark.usefixtures("any_way")
-async def test_outputs_of_a_failed_job_are_listed_as_the_new_one_asks(jobs, one, name, before, now):
+async def test_restored_outputs_are_listed_within_the_new_jobs_limit(jobs, one, name, before, now):
     node = one if name == "one" else await jobs.start(name)
     first = await jobs.run(one, cached=False, outputs_listed_max=before)
     again = await jobs.run(node, cached=False, stored=left_by(first), outputs_listed_max=now)
@@ -184,7 +184,7 @@ async def test_any_damage_is_a_miss_that_leaves_the_source_alone(jobs, one, name
     await jobs.check(node, again)
 
 
-async def test_what_a_reader_has_found_damaged_is_not_restored_again(jobs, one):
+async def test_a_damaged_output_is_not_restored_again(jobs, one):
     first = await jobs.run(one, cached=False)
     again = await jobs.run(one, cached=False, stored=left_by(first))
     file_of(one, again, "data").reverse()
@@ -236,7 +236,7 @@ async def test_results_and_side_results_belong_to_the_new_job(jobs, one, world):
 
 
 @pytest.mark.parametrize("final", [False, True])
-async def test_results_and_kept_outputs_do_not_stand_for_each_other(jobs, one, final):
+async def test_final_results_and_intermediate_outputs_are_not_interchangeable(jobs, one, final):
     await jobs.run(one, final=final)
     assert "not written alike" in why(await jobs.run(one, final=not final))
 
@@ -277,7 +277,7 @@ async def test_a_node_takes_nothing_from_the_cache_that_another_build_has_made(j
 
 
 @pytest.mark.parametrize("name", ["jobname", "attempt", "taskid", "host"])
-async def test_what_functions_ask_about_their_task_must_be_the_same(jobs, one, world, name):
+async def test_a_changed_task_attribute_that_was_read_is_a_cache_miss(jobs, one, world, name):
     jobs.pack = await world.pack({"map": lambda line, params: [(getattr(functions.Task, name), 1)]})
     stored = left_by(await jobs.run(one, cached=False, task=1))
     other = await jobs.run(await jobs.start("two"), cached=False, stored=stored, task=2)

@@ -147,7 +147,7 @@ async def reduced(world, node, more_inputs, **options):
     return await node.runner.run(msgspec.structs.replace(assignment, **options)), asked
 
 
-async def test_inputs_that_are_made_later_are_brought_until_none_is_missing(world):
+async def test_late_inputs_are_fetched_until_none_is_missing(world):
     async def one_by_one(mapped, missing):
         return MoreInputs(tuple(mapped[missing[0]]), missing[1:])
 
@@ -156,7 +156,7 @@ async def test_inputs_that_are_made_later_are_brought_until_none_is_missing(worl
     assert {"a": 1, "b": 2, "c": 2, "d": 1} == dict(await world.results(outcome))
 
 
-async def test_waiting_for_inputs_takes_nothing_of_a_tasks_time(world):
+async def test_waiting_for_inputs_does_not_count_towards_the_timeout(world):
     async def late(mapped, missing):
         await asyncio.sleep(1.1)
         return MoreInputs((*mapped[1], *mapped[2]))
@@ -165,7 +165,7 @@ async def test_waiting_for_inputs_takes_nothing_of_a_tasks_time(world):
     assert isinstance(outcome, Finished), outcome
 
 
-async def test_an_attempt_that_gives_way_ends_with_its_process(world):
+async def test_an_attempt_that_yields_its_slot_ends_its_process(world):
     async def refuse(mapped, missing):
         return MoreInputs((), missing, must_yield=True)
 
@@ -326,7 +326,7 @@ async def test_a_job_forgotten_amid_an_attempt_leaves_nothing(world):
     await until(lambda: not files_of(node))
 
 
-async def test_a_job_that_could_not_be_deleted_goes_on_being_named(world):
+async def test_a_job_whose_files_could_not_be_deleted_stays_listed(world):
     node = await world.start("one")
     task = world.assignment(await world.pack(SEED), "map", [Input(("raw://a",))])
     assert isinstance(await node.runner.run(task), Finished)
@@ -387,7 +387,7 @@ async def test_running_attempts_show_their_progress(world):
     assert seen == sorted(seen)
 
 
-async def test_a_node_that_never_gets_ready_refuses_in_time(world, machine):
+async def test_an_attempt_times_out_on_a_node_that_never_gets_ready(world, machine):
     def hang_at_the_spool(operation, path):
         machine.disk.faults.slowness = 1e9 if path == "spool" else 1.0
 

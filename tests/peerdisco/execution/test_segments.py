@@ -54,7 +54,7 @@ async def test_a_segment_is_served_with_its_size_from_any_offset(server):
         assert len(DATA).to_bytes(SIZE_BYTES, "big") + DATA[offset:] == answer
 
 
-async def test_nothing_else_is_served(server):
+async def test_paths_that_are_not_segments_are_not_served(server):
     paths = [
         "secret",
         "segments/../secret",
@@ -90,7 +90,7 @@ async def test_a_broken_stream_is_continued_where_it_broke(world, fetch):
     assert world.asked[METHOD] == 3
 
 
-async def test_patience_has_an_end(world, server, fetch):
+async def test_a_broken_stream_is_retried_a_limited_number_of_times(world, server, fetch):
     world.cuts = [10, 10, 10]
     with pytest.raises(ConnectionError):
         await fetch()
@@ -145,7 +145,7 @@ async def test_a_large_index_that_has_left_the_cache_is_read_in_checked_pages(se
         await local.part(*place, 832, 832)
 
 
-async def test_a_segment_that_the_disk_cannot_read_has_to_be_made_again(server):
+async def test_an_unreadable_segment_must_be_recomputed(server):
     digest = await indexed(server, DATA)
     server.disk.faults.read_error = errno.EIO
     with pytest.raises(SegmentMissing):
@@ -168,7 +168,7 @@ DAMAGE = {
 
 @pytest.mark.parametrize("damage", [None, *DAMAGE])
 @pytest.mark.parametrize("size", [10, PIECE_BYTES, 2 * PIECE_BYTES + 1])
-async def test_only_what_was_written_passes_a_check(server, damage, size):
+async def test_a_modified_segment_fails_its_check(server, damage, size):
     request = SegmentRead(PATH, 0, await indexed(server, b"x" * size))
     if damage:
         path, change = DAMAGE[damage]

@@ -142,7 +142,7 @@ async def test_tiny_outputs_are_read_from_a_merged_file(world, shuffle, monkeypa
 @pytest.mark.quick
 @pytest.mark.parametrize("node", [0, 1])
 @pytest.mark.parametrize("place", [0, -1])
-async def test_a_damaged_merged_file_costs_no_map(world, shuffle, node, place):
+async def test_a_damaged_merged_file_does_not_rerun_any_map_task(world, shuffle, node, place):
     job = await shuffle()
     await job.reduce(0)
     [path] = [path for path in files_of(job.nodes[node]) if "/merged/" in path]

@@ -98,7 +98,7 @@ async def test_raw_text_is_decoded_and_needs_no_file(staging):
     assert (InputKind.TEXT, "two words\n", "") == (local.kind, local.text, local.path)
 
 
-async def test_the_web_is_copied(staging, web_server):
+async def test_a_web_document_is_copied(staging, web_server):
     local = await staging.one(f"{web_server}/text")
     assert staging.read(local) == b"from the web\n" * 1000
     assert local.size == 13_000
@@ -115,14 +115,14 @@ async def test_failing_servers_are_named_with_their_reasons(staging, web_server)
     assert str(unreadable).startswith(f"cannot read {' or '.join(urls)}: ")
 
 
-async def test_only_what_a_server_refuses_for_good_is_gone(staging, web_server):
+async def test_only_a_permanent_http_error_counts_as_a_missing_input(staging, web_server):
     assert (await staging.one(f"{web_server}/none")).is_gone
     assert (await staging.one("http:///nowhere")).is_gone
     assert not (await staging.one(f"{web_server}/busy")).is_gone
     assert not (await staging.one(f"{web_server}/none", "http://127.0.0.1:1/refused")).is_gone
 
 
-async def test_replicas_are_tried_until_one_answers_ours_first(staging):
+async def test_replicas_are_tried_in_turn_starting_with_the_local_one(staging):
     await staging.node.disk.write(SEGMENT, b"ours")
     local = await staging.one(f"segment://gone/{SEGMENT}", f"segment://one/{SEGMENT}")
     assert (SEGMENT, 0) == (local.path, staging.world.asked["segments/read"])

@@ -118,7 +118,7 @@ async def test_a_raising_handler_is_a_connection_error_for_the_caller():
 
 
 @pytest.mark.quick
-async def test_a_failing_disk_is_told_to_the_caller_and_nothing_is_logged_as_a_bug(
+async def test_a_disk_error_reaches_the_caller_and_is_not_logged_as_a_bug(
     caplog,
 ):
     """After the handler began, nobody knows how far it came: that is a reset, not a refusal."""
@@ -263,7 +263,7 @@ async def test_a_long_body_does_not_use_the_stream():
         assert pair.streams() == []
 
 
-async def test_a_stream_that_broke_is_told_to_who_waits_and_made_again_for_the_next():
+async def test_a_broken_stream_fails_pending_calls_and_is_reopened_for_the_next():
     started = asyncio.Event()
 
     async def silent(sender, body):
@@ -285,7 +285,7 @@ async def test_a_stream_that_broke_is_told_to_who_waits_and_made_again_for_the_n
         assert await pair.peers[0].call(IDS[1], "echo", b"", timeout=5)
 
 
-async def test_a_stream_on_which_nothing_comes_any_more_is_given_up():
+async def test_a_silent_stream_is_closed():
     """After a partition a new connection is there at once; the old one waits for its timers."""
 
     async def silent(sender, body):
@@ -305,7 +305,7 @@ async def test_a_stream_on_which_nothing_comes_any_more_is_given_up():
 
 
 @pytest.mark.quick
-async def test_a_frame_that_is_no_call_ends_the_stream():
+async def test_an_invalid_frame_ends_the_stream():
     async with Pair() as pair, pair.peers[0]._socket(IDS[1], "/calls", None) as socket:
         await socket.send_bytes(b"nonsense")
         message = await socket.receive(5)
@@ -393,7 +393,7 @@ async def test_a_push_streams_and_a_broken_one_is_noticed_by_the_receiver():
         assert ["broken"] == seen
 
 
-async def test_frames_of_a_link_arrive_in_order_and_its_loss_is_told():
+async def test_a_link_delivers_frames_in_order_and_reports_its_loss():
     async with Pair() as pair:
         for number in range(50):
             assert pair.peers[0].links.send(IDS[1], b"%d" % number)
@@ -431,7 +431,7 @@ async def test_a_stream_that_fails_after_its_caller_gave_up_is_no_bug(
 
 
 @pytest.mark.parametrize("method", ["call", "push"])
-async def test_a_question_that_is_cut_short_is_no_error_of_this_node(method, caplog):
+async def test_a_truncated_request_is_not_logged_as_an_error(method, caplog):
     caplog.set_level(logging.INFO)
     everybody = cast("TransportSecurity", SimpleNamespace(identify=lambda *_: "a peer"))
     handlers = Handlers()
@@ -489,7 +489,7 @@ async def test_a_caller_without_a_certificate_reaches_nothing():
             assert 401 == response.status
 
 
-async def test_a_link_to_a_peer_that_accepts_and_says_nothing_is_given_up_in_time():
+async def test_a_link_to_a_peer_that_accepts_but_stays_silent_times_out():
     """A partition may swallow what follows: who waits for it is deaf when it heals."""
     async with Pair() as pair:
         with socket.create_server(("127.0.0.1", 0)) as mute:
@@ -500,7 +500,7 @@ async def test_a_link_to_a_peer_that_accepts_and_says_nothing_is_given_up_in_tim
                         pass
 
 
-async def test_a_refused_connection_is_told_in_the_systems_words():
+async def test_a_refused_connection_reports_the_system_error():
     """ConnectionError is the promise that the peer has not taken the request."""
     async with Pair() as pair:
         pair.ports[1] = free_port()

@@ -127,7 +127,7 @@ async def test_a_daily_job_over_a_rolling_window_does_not_grow(cluster):
 
 @pytest.mark.quick
 @in_cluster(3)
-async def test_runs_only_append_until_their_notes_outweigh_the_entries(cluster):
+async def test_a_tag_is_rewritten_only_when_its_use_rows_outweigh_its_entries(cluster):
     cache = await Cache(cluster).opened()
     await cache.entries.add(cache.tag, [stored(number) for number in range(300)])
     rows = []
@@ -199,7 +199,7 @@ async def test_the_newest_entry_of_a_key_wins_and_the_sweep_frees_the_others(clu
 
 
 @in_cluster(3)
-async def test_removing_frees_only_what_nobody_else_has(cluster):
+async def test_removing_entries_frees_only_blobs_without_another_owner(cluster):
     cache = await Cache(cluster).opened()
     own, shared, result = [await cache.add(number) for number in range(3)]
     await cache.entries.add(cache.tag, [stored(3, shared)])
@@ -215,7 +215,7 @@ async def test_removing_frees_only_what_nobody_else_has(cluster):
 
 @pytest.mark.quick
 @in_cluster(3)
-async def test_over_a_quota_nothing_is_cached_and_all_tasks_say_the_same(cluster):
+async def test_over_a_quota_nothing_is_cached_and_all_tasks_give_one_warning(cluster):
     cache = await Cache(cluster).opened()
     await cache.storage.quotas.set(Quota(QuotaKind.OWNER, "ada@here", 20, 1))
     await cache.add(1)

@@ -144,7 +144,9 @@ class _Line:
         self.claims[claim.name] = claim
         heappush(self._queue, rank)
         if len(self._queue) > 2 * len(self.claims) + STALE_RANKS_MAX:
-            self._queue = [one.rank for one in self.claims.values() if one.rank is not None]
+            self._queue = [
+                waiting.rank for waiting in self.claims.values() if waiting.rank is not None
+            ]
             heapify(self._queue)
 
     def first(self) -> tuple[Rank, SlotClaim]:
@@ -193,11 +195,11 @@ class Shares:
     def update(self, claim: SlotClaim) -> None:
         """Account for a new or changed claim."""
         self._count(claim, max(claim.tasks, int(claim.keeps_slot)))
-        self._place(claim, claim.has_work and not claim.asking and self._may_have(claim))
+        self._update_line(claim, claim.has_work and not claim.asking and self._may_request(claim))
 
     def remove(self, claim: SlotClaim) -> None:
         self._count(claim, 0)
-        self._place(claim, is_waiting=False)
+        self._update_line(claim, is_waiting=False)
 
     def resize(self, capacity: Capacity, claims: Iterable[SlotClaim]) -> None:
         """Change the node's capacity and recount. `claims` must be all the claims on this node."""
@@ -212,16 +214,18 @@ class Shares:
         """Return how many more tasks a claim may request now, leaving other claims their share."""
         self.update(claim)
         lacks_slots = self._free_slots <= 0 and not claim.need.is_run
-        if lacks_slots or self._has_all(claim) or not self._may_have(claim):
+        if lacks_slots or self._is_saturated(claim) or not self._may_request(claim):
             return 0
         was_waiting = claim.rank is not None
         # A claim may request slots without knowing of any work, so put it in its line temporarily.
-        self._place(claim, is_waiting=True)
-        line, mine = self._lines[claim.need], self._rank(claim)
-        free, (rank, first) = self._divide().get(line, 0), line.first()
-        waiting = line.equals[mine[0]]
-        self._place(claim, was_waiting)
-        if rank[0] < mine[0]:
+        self._update_line(claim, is_waiting=True)
+        line = self._lines[claim.need]
+        own_rank = self._compute_rank(claim)
+        free = self._divide().get(line, 0)
+        (first_rank, first) = line.first()
+        waiting = line.equals[own_rank[0]]
+        self._update_line(claim, was_waiting)
+        if first_rank[0] < own_rank[0]:
             return 0
         # The first claim rounds up, so that a slot is still used if there are more claims than free
         # slots.
@@ -232,7 +236,7 @@ class Shares:
             share = min(share, self._capacity.slots // claim.need.slots - claim.counted)
         return min(share, 1) if claim.need.is_run else share
 
-    def _has_all(self, claim: SlotClaim) -> bool:
+    def _is_saturated(self, claim: SlotClaim) -> bool:
         """Return True if the claim has as many tasks as it could run with the node to itself."""
         if claim.need.is_run:
             return claim.counted > 0
@@ -258,7 +262,9 @@ class Shares:
             if free < line.equals[place]:
                 found.append(first)
             else:
-                found += (one for one in line.claims.values() if self._rank(one)[0] == place)
+                found += (
+                    claim for claim in line.claims.values() if self._compute_rank(claim)[0] == place
+                )
         return found + self._holding
 
     def _divide(self) -> dict[_Line, int]:
@@ -268,14 +274,16 @@ class Shares:
             return {}
         if len(self._lines) == 1 and ONE_SLOT in self._lines:
             return {self._lines[ONE_SLOT]: self._free_slots}
-        free, shares = self._headroom(), {}
+        free = self._compute_headroom()
+        shares = {}
         lines = sorted(self._lines.values(), key=_Line.turn)
         needs = [reserved(line.first()[1].need, self._capacity) for line in lines]
         for number, (line, need) in enumerate(zip(lines, needs, strict=True)):
             if free.slots <= 0 and not need.is_run:
                 continue
             (place, *_), first = line.first()
-            if not (fitting := free.count(need)):
+            fitting = free.count(need)
+            if not fitting:
                 left = self._loans.left_by_runs(self._capacity, self._runs_max)
                 if left.count(need) and (first.is_nested or not self._nested):
                     free.hold(need)
@@ -286,7 +294,9 @@ class Shares:
             else:
                 rivals = zip(lines[number:], needs[number:], strict=True)
                 waiting = sum(
-                    one.equals[place] for one, its in rivals if its.slots and free.count(its)
+                    rival.equals[place]
+                    for rival, rival_need in rivals
+                    if rival_need.slots and free.count(rival_need)
                 )
                 slots = -(-free.slots * line.equals[place] // waiting)
                 shares[line] = min(fitting, max(1, slots // need.slots))
@@ -299,7 +309,7 @@ class Shares:
         taken = self._slots_taken - self._loans.borrowed - self.throttled_slots
         return self._capacity.slots * (2 if self._crowding else 1) - taken
 
-    def _headroom(self) -> Headroom:
+    def _compute_headroom(self) -> Headroom:
         """Return the resources left once all queued and requested attempts have begun."""
         memory_bytes = self._capacity.memory_bytes - self._memory_taken
         runs = self._runs_max - self._runs_taken
@@ -314,12 +324,12 @@ class Shares:
             free.take_gpus(claim.need.gpus, free.pick(claim.need.gpus, claim.recent))
         return free
 
-    def _may_have(self, claim: SlotClaim) -> bool:
+    def _may_request(self, claim: SlotClaim) -> bool:
         """Return True if the claim may request tasks, and its tasks can run on this node.
 
         The capacity is checked here because the coordinator may not know that the node has shrunk.
         """
-        if (claim.need.is_run or claim.throttled) and self._has_all(claim):
+        if (claim.need.is_run or claim.throttled) and self._is_saturated(claim):
             return False
         return claim.may_ask and (
             claim.need is ONE_SLOT or is_sufficient(self._capacity, claim.need)
@@ -329,22 +339,24 @@ class Shares:
         """Update the totals of reserved resources, now that the claim counts as `tasks` tasks."""
         if tasks == claim.counted == claim.seated:
             return
-        need, slots = reserved(claim.need, self._capacity), self._capacity.slots
+        need = reserved(claim.need, self._capacity)
+        slots = self._capacity.slots
         seated = tasks if need.is_run else min(tasks, max(1, slots // need.slots, claim.begun))
         more = seated - claim.seated
         self._crowding += (tasks > seated) - (claim.counted > claim.seated)
         self._slots_taken += more * need.slots
         self._runs_taken += more * need.is_run
         self._memory_taken += more * need.memory_bytes
-        claim.counted, claim.seated = tasks, seated
+        claim.counted = tasks
+        claim.seated = seated
         if need.gpus and tasks:
             self._on_gpus[claim] = None
         elif need.gpus:
             del self._on_gpus[claim]
 
-    def _place(self, claim: SlotClaim, is_waiting: bool) -> None:
+    def _update_line(self, claim: SlotClaim, is_waiting: bool) -> None:
         """Put the claim in its line at its current rank, or take it out."""
-        rank = self._rank(claim) if is_waiting else None
+        rank = self._compute_rank(claim) if is_waiting else None
         if rank == claim.rank:
             return
         if claim.is_nested:
@@ -358,7 +370,7 @@ class Shares:
         if not line.claims:
             del self._lines[claim.need]
 
-    def _rank(self, claim: SlotClaim) -> Rank:
+    def _compute_rank(self, claim: SlotClaim) -> Rank:
         """Return the claim's sort key under the node's policy. The smallest key goes first."""
         place = self._policy.place(claim.priority, claim.submitted)
         slots = len(claim.running) * claim.need.slots
@@ -415,7 +427,8 @@ class SlotQueue:
         lent = self.loans.offered(claim.name)
         if not lent or claim.need.is_run or not is_sufficient(self._capacity, claim.need):
             return 0
-        free, need = self._free.copy(), reserved(claim.need, self._capacity)
+        free = self._free.copy()
+        need = reserved(claim.need, self._capacity)
         free.slots = max(0, free.slots) + lent
         return min(free.count(need), -(-lent // need.slots))
 
@@ -449,29 +462,32 @@ class SlotQueue:
     async def _wait(self, claim: SlotClaim, wait_s: float) -> Seat | None:
         """Join the queue, and return the reserved resources, or None if `wait_s` expires."""
         loop = asyncio.get_running_loop()
-        mine: asyncio.Future[Seat | None] = loop.create_future()
+        admission: asyncio.Future[Seat | None] = loop.create_future()
         key = self._policy.place(claim.priority, claim.submitted), claim
-        self._waiting.setdefault(key, deque()).append(mine)
+        self._waiting.setdefault(key, deque()).append(admission)
         self._admit()
-        timer = loop.call_later(wait_s, _give_up, mine) if wait_s and not mine.done() else None
+        timer = (
+            loop.call_later(wait_s, _expire, admission) if wait_s and not admission.done() else None
+        )
         try:
-            return await mine
+            return await admission
         except asyncio.CancelledError:
             # The resources may have been granted just before the cancellation, and would leak
             # unless they are released here.
-            if not mine.cancelled():
-                self._release(mine.result())
+            if not admission.cancelled():
+                self._release(admission.result())
             raise
         finally:
             if timer is not None:
                 timer.cancel()
-            if mine.cancelled() or mine.result() is None:
-                self._leave(key, mine)
+            if admission.cancelled() or admission.result() is None:
+                self._leave(key, admission)
 
-    def _leave(self, key: _Key, mine: asyncio.Future[Seat | None]) -> None:
+    def _leave(self, key: _Key, admission: asyncio.Future[Seat | None]) -> None:
         """Remove a waiting attempt from the queue, which frees the resources held for it."""
-        if mine in (attempts := self._waiting.get(key, deque())):
-            attempts.remove(mine)
+        attempts = self._waiting.get(key, deque())
+        if admission in attempts:
+            attempts.remove(admission)
             if not attempts:
                 del self._waiting[key]
             self._admit()
@@ -490,7 +506,7 @@ class SlotQueue:
 
     def _admit(self) -> None:
         """Start waiting attempts while they fit. Each moves its job to the back of the queue."""
-        while self._waiting and (key := self._borrower() or self._next()) is not None:
+        while self._waiting and (key := self._find_borrower() or self._find_next()) is not None:
             attempts = self._waiting.pop(key)
             following = attempts.popleft()
             if attempts:
@@ -498,12 +514,12 @@ class SlotQueue:
             if not following.done():
                 following.set_result(self._take(key[1]))
 
-    def _borrower(self) -> _Key | None:
+    def _find_borrower(self) -> _Key | None:
         """Return the first waiting claim that could begin an attempt on a borrowed slot."""
         keys = self._waiting if self.loans.awaited() else ()
         return next((key for key in keys if self.on_loan(key[1])), None)
 
-    def _next(self) -> _Key | None:
+    def _find_next(self) -> _Key | None:
         """Return the first claim whose attempt fits beside what is held for earlier claims."""
         if self._free.slots <= 0 and not any(claim.need.is_run for _, claim in self._waiting):
             return None
@@ -519,6 +535,6 @@ class SlotQueue:
         return None
 
 
-def _give_up(waiting: asyncio.Future[Seat | None]) -> None:
+def _expire(waiting: asyncio.Future[Seat | None]) -> None:
     if not waiting.done():
         waiting.set_result(None)

@@ -84,15 +84,17 @@ class InputLister:
         self, core: CoordinatorCore, inputs: Iterator[Input], commit: Callable[[], Awaitable[None]]
     ) -> None:
         """Pass the inputs to the core in pieces. An empty list still produces one piece."""
-        some, pieces = list(islice(inputs, PIECE_INPUTS)), 0
-        while some or not pieces:
-            following = list(islice(inputs, PIECE_INPUTS))
-            self.list_some(core, some, is_last=not following)
-            if pieces % PIECES_AT_A_TIME == 0 or not following:
+        piece = list(islice(inputs, PIECE_INPUTS))
+        pieces = 0
+        while piece or not pieces:
+            next_piece = list(islice(inputs, PIECE_INPUTS))
+            self.list_some(core, piece, is_last=not next_piece)
+            if pieces % PIECES_AT_A_TIME == 0 or not next_piece:
                 await commit()
             else:
                 await asyncio.sleep(0)
-            some, pieces = following, pieces + 1
+            piece = next_piece
+            pieces = pieces + 1
 
     def list_some(self, core: CoordinatorCore, inputs: Sequence[Input], *, is_last: bool) -> None:
         """Pass some inputs to the core, which commits them in a later turn."""
@@ -100,6 +102,6 @@ class InputLister:
         if not supports(self._wire, Feature.LONG_INPUT_LISTS):
             core.inputs.set_all(inputs, places(inputs, self._locate), wall)
             return
-        readable = [one for one in inputs if one.urls]
+        readable = [given for given in inputs if given.urls]
         nodes = places(readable, self._locate) if core.inputs.are_grouped_by_node else ()
         core.inputs.append(readable, nodes, wall, is_last=is_last)

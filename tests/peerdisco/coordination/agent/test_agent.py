@@ -132,7 +132,7 @@ async def test_never_more_attempts_run_than_there_are_slots(world):
     await world.until(lambda: len(ran(world)) == 25)
 
 
-async def test_short_attempts_share_heartbeats_and_long_ones_wait_where_another_node_finds_them(
+async def test_short_attempts_share_heartbeats_and_long_ones_are_handed_back(
     world,
 ):
     world.config = replace(world.config, slot_work_s=0.2)
@@ -149,7 +149,7 @@ async def test_short_attempts_share_heartbeats_and_long_ones_wait_where_another_
     assert boss.work["long"] == 7
 
 
-async def test_long_attempts_that_come_with_restored_ones_go_back_soon(world):
+async def test_long_attempts_queued_behind_restored_ones_are_handed_back_soon(world):
     """They were short as far as the node could tell, so they would have waited for each other."""
     world.config = replace(world.config, slot_work_s=0.2)
     await world.start("n0", slots=1)
@@ -254,7 +254,7 @@ async def test_an_offer_of_a_new_leader_ends_the_wait_for_the_old_one(world):
     assert len(old.seen) == 1
 
 
-async def test_a_redirection_is_followed(world):
+async def test_a_heartbeat_follows_a_redirect_to_the_leader(world):
     await world.start("n0", slots=1)
     old, new = await play(world, "old"), await play(world, "new")
     old.leader = "new"
@@ -279,7 +279,7 @@ async def test_a_job_that_is_over_is_forgotten_with_its_attempts(world):
     assert ran(world) == ["a"]
 
 
-async def test_a_job_whose_pointer_is_done_is_forgotten(world):
+async def test_a_job_whose_record_is_done_is_forgotten(world):
     await world.start("n0", slots=1)
     boss = await play(world)
     world.gates["map"] = asyncio.Event()
@@ -293,7 +293,7 @@ async def test_a_job_whose_pointer_is_done_is_forgotten(world):
     await world.until(lambda: world.nodes["n0"].execution.forgotten == ["a"])
 
 
-async def test_segments_of_jobs_that_ended_unheard_are_swept(world):
+async def test_segments_are_swept_if_the_end_of_their_job_was_missed(world):
     world.config = replace(world.config, garbage_interval_s=0.01)
     await world.start("n0")
     node = world.nodes["n0"]
@@ -339,7 +339,7 @@ async def test_a_job_that_was_out_of_reach_for_long_is_taken_up_again(world):
     await world.until(lambda: ran(world) == ["a"])
 
 
-async def test_the_end_of_a_task_is_no_business_of_all_jobs_that_wait(world, monkeypatch):
+async def test_the_end_of_a_task_does_not_wake_every_waiting_job(world, monkeypatch):
     """With a thousand in the queue each looked at all others, which took more than a second."""
     looks = 0
     share = Agent._count_attempts_to_request

@@ -109,7 +109,7 @@ async def test_a_lent_slot_is_free_only_when_lender_and_borrower_have_ended(site
     assert 1 == site.most("other")
 
 
-async def test_an_attempt_that_is_here_already_does_not_get_the_slot_of_a_borrower():
+async def test_a_queued_attempt_does_not_get_the_slot_of_a_borrower():
     queue = SlotQueue(Capacity(1), Policy.FAIR)
     outer, inner, other = (SlotClaim(name=name, submitted=0) for name in ("a", "b", "c"))
     async with AsyncExitStack() as borrower:

@@ -38,7 +38,7 @@ def test_the_job_with_the_fewest_attempts_is_next_when_slots_are_scarce():
     assert shares.next() == []
 
 
-def test_first_come_gives_all_to_the_oldest_job_that_can_use_them():
+def test_fifo_gives_all_slots_to_the_oldest_job_that_can_use_them():
     shares = Shares(Capacity(4), Policy.FIRST_COME)
     made = claims(shares, 2)
     assert [shares.free_for(claim) for claim in made] == [4, 0]

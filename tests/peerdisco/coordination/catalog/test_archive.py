@@ -26,7 +26,7 @@ def ended(name, phase=JobPhase.DEAD, **more):
 
 
 @pytest.mark.slow
-async def test_all_of_many_ended_jobs_are_named(world):
+async def test_the_names_of_many_archived_jobs_are_all_listed(world):
     archive = await archive_on(world, "n0")
     names = [f"job@703:{second:x}:{second % 7:x}" for second in range(NAMES_PER_PAGE + 500)]
     node = world.nodes["n0"]
@@ -50,7 +50,7 @@ STAMPS = st.lists(st.integers(0, 17) | st.integers(0, 16**13), max_size=4)
 
 
 @given(st.lists(st.tuples(st.text("ab @~é", max_size=3), STAMPS)))
-def test_names_are_ordered_by_the_numbers_in_their_stamps(jobs):
+def test_job_names_are_ordered_by_their_timestamps(jobs):
     stamps = {f"{text}@{':'.join(f'{n:x}' for n in stamp)}": stamp for text, stamp in jobs}
     expected = sorted(stamps, key=lambda name: (not stamps[name], [-n for n in stamps[name]], name))
     assert expected == sorted(stamps, key=newest_first)
@@ -68,7 +68,7 @@ async def test_a_list_is_incomplete_while_it_is_unknown_whether_a_tag_is_a_job(w
     assert (["oob:j", "plain"], True) == await archive.names("")
 
 
-async def test_what_a_client_pushed_for_a_job_that_never_came_goes_with_it(world):
+async def test_the_uploads_of_a_job_that_never_started_are_deleted_with_it(world):
     archive = await archive_on(world, "n0")
     for name in ("never-heard-of", "given-up"):
         await world.tags.replace(f"disco:input:{name}", [["raw://a"]])
@@ -78,7 +78,7 @@ async def test_what_a_client_pushed_for_a_job_that_never_came_goes_with_it(world
     assert await world.tag_names() == []
 
 
-async def test_many_results_are_given_up_a_few_at_a_time(world):
+async def test_many_results_are_released_a_few_at_a_time(world):
     """One after the other took a minute for six thousand: whoever purged the job gave up first."""
 
     await world.start_storage()
@@ -94,7 +94,7 @@ async def test_many_results_are_given_up_a_few_at_a_time(world):
 
 
 @pytest.mark.quick
-async def test_a_failure_to_give_up_a_result_is_told_as_it_is(world):
+async def test_a_failure_to_release_a_result_raises_its_own_error(world):
     await world.start_storage()
     archive = await archive_on(world, "n0")
     await archive.write(ended("j"))

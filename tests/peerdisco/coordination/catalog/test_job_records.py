@@ -20,7 +20,7 @@ async def ours(world):
     return job_records
 
 
-async def test_the_first_change_of_a_pointer_that_was_created_here_needs_no_read(
+async def test_the_first_change_of_a_record_that_was_created_here_needs_no_read(
     world, ours, monkeypatch
 ):
     monkeypatch.setattr(world.nodes["n1"].storage.registers, "read", None)
@@ -28,14 +28,14 @@ async def test_the_first_change_of_a_pointer_that_was_created_here_needs_no_read
     assert (await world.records.read("j")).state is RecordState.DONE
 
 
-async def test_what_somebody_else_changed_meanwhile_stays(world, ours):
+async def test_a_concurrent_change_of_the_record_is_preserved(world, ours):
     assert await world.records.release("j", ["n2"])
     assert await ours.finish("j", RecordState.DONE)
     expected = JobRecord(RecordState.DONE, ("n0", "n1"), b"digest", ("n2",))
     assert await world.records.read("j") == expected
 
 
-async def test_a_deposed_coordinator_releases_nobody_whom_its_successor_admitted(world, ours):
+async def test_a_deposed_coordinator_does_not_remove_its_successors_new_voters(world, ours):
     assert await ours.admit("j", ("n0", "n1", "n3")) == ("n0", "n1", "n3", "n2")
     assert await world.records.admit("j", ("n4",))
     assert await ours.release("j", ["n2"])

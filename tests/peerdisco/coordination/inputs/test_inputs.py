@@ -49,14 +49,14 @@ async def test_tags_expand_in_place_and_in_order():
     assert found == ["raw://x", "blob:1", "blob:2", "blob:3", "blob:4", "raw://y"]
 
 
-async def test_what_a_tag_lists_is_known_by_the_name_that_was_asked_for():
+async def test_the_origin_of_a_tags_entry_is_the_tag_that_the_job_named():
     tags = Tags(a=[["tag://b"]], b=[["blob:1"]])
     asked = [Input(("tag://a",)), Input(("blob:2",), origin="two.txt"), Input(("blob:3",))]
     found = list(await resolve(asked, tags.get))
     assert [item.origin for item in found] == ["tag://a", "two.txt", ""]
 
 
-async def test_what_was_a_file_is_known_by_its_name():
+async def test_the_origin_of_a_pushed_file_is_its_name():
     blob = "b3-" + "a" * 64
     entries = [
         [f"blob:{blob}", file_url(blob, "июнь.csv", 1.0)],
@@ -68,7 +68,7 @@ async def test_what_was_a_file_is_known_by_its_name():
     assert [item.urls for item in found] == [(f"blob:{blob}",)] * 2 + [("raw://x",)]
 
 
-async def test_a_job_does_without_names_that_are_too_long(monkeypatch):
+async def test_origins_are_dropped_if_the_input_list_is_too_large(monkeypatch):
     blob = "b3-" + "a" * 64
     entries = [[f"blob:{blob}", file_url(blob, "x" * 200, 1.0)]] * 3
     monkeypatch.setattr(subject, "INPUTS_BYTES_MAX", 3 * len(f"blob:{blob}"))
@@ -116,7 +116,7 @@ def test_the_names_of_inputs_have_a_limit_too():
         check_limits([(url,)] * 1300)
 
 
-def test_an_input_lies_at_its_homes_and_counts_as_lying_at_one_of_them():
+def test_an_input_is_located_on_its_replicas_and_assigned_to_one_of_them():
     locate = locator(lambda blob: {"b3-1": ["n0", "n1"]}[blob])
     blob = Input(("blob:b3-1",))
     segment = Input(("segment://n2/job/1/0",))
@@ -127,7 +127,7 @@ def test_an_input_lies_at_its_homes_and_counts_as_lying_at_one_of_them():
 
 
 @pytest.mark.parametrize("url", ["blob:b3-oops", "segment://[", "http://[broken/x"])
-def test_an_input_that_names_nothing_lies_nowhere(url):
+def test_an_invalid_input_is_located_on_no_node(url):
     """The job's own attempts say what is wrong; its coordinators ended, one after the other."""
 
     def home(blob):

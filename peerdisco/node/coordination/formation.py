@@ -1,0 +1,175 @@
+"""Creates a new job's record, and forms the Raft group that will elect its coordinator.
+
+The record is created first, and only if it is absent. Two nodes that receive the same submission
+therefore agree on the voters, and may both ask those voters to join without harm.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from functools import partial
+
+import msgspec
+
+from peerdisco.messages import JobSpec
+from peerdisco.node.coordination import calls
+from peerdisco.node.coordination.catalog.job_records import JobRecords
+from peerdisco.node.coordination.errors import (
+    JobRefused,
+)
+from peerdisco.node.coordination.ports import Ports
+from peerdisco.node.coordination.scheduling.config import CoordinationConfig
+from peerdisco.node.coordination.state.messages import (
+    Form,
+    JobRecord,
+    RecordState,
+    ResponseCode,
+)
+from peerdisco.node.coordination.voters import choose_voters
+from peerdisco.spec.wire_versions import (
+    Feature,
+    supporting_nodes,
+    supports,
+    wire_of_new_job,
+)
+from peerdisco_common.background import Spawn, both
+from peerdisco_common.codec import BadMessage
+
+logger = logging.getLogger(__name__)
+
+
+class GroupFormer:
+    """Chooses the voters of new jobs, and asks them to join the jobs' Raft groups.
+
+    Attributes:
+        spawn: Starts the calls that may outlive a submission. Set it before forming a group.
+    """
+
+    def __init__(self, ports: Ports, job_records: JobRecords, config: CoordinationConfig) -> None:
+        self._ports = ports
+        self._job_records = job_records
+        self._config = config
+        self.spawn: Spawn | None = None
+
+    async def form(self, spec: JobSpec, digest: bytes) -> JobRecord:
+        """Create the job record and form the Raft group if necessary, and return the record.
+
+        Only the job's original voters may be asked to form the group. Once a membership change has
+        begun, the group has had a leader, and new voters must read the configuration from its log.
+        """
+        name = spec.name
+        async with asyncio.timeout(self._config.submit_timeout_s):
+            proposed = await self._make_record(spec, digest)
+        record = await self._job_records.create(name, proposed)
+        if record.digest != digest:
+            raise JobRefused(f"another job named {name!r} already exists")
+        if record.state is RecordState.PURGED:
+            raise JobRefused(f"job {name!r} was purged")
+        founders = proposed.voters if record == proposed else await self._job_records.founders(name)
+        backoff = self._config.backoff()
+        async with asyncio.timeout(self._config.submit_timeout_s):
+            while founders and not await self.invite_voters(name, founders, record.wire):
+                await asyncio.sleep(backoff.next())
+                record = await self._job_records.read(name) or record
+                founders = await self._job_records.founders(name)
+        return record
+
+    async def _make_record(self, spec: JobSpec, digest: bytes) -> JobRecord:
+        """Choose a new job's voters and wire version, and return its record.
+
+        Above wire version 1, this waits until a majority of the voters have announced support for
+        the version. Otherwise the group might never form, because the first node to start after an
+        upgrade or a power cut does not yet know what the others support.
+        """
+        members = self._ports.members
+        me = self._ports.me
+        backoff = self._config.backoff()
+        while True:
+            wires = members.wires()
+            wire = wire_of_new_job(wires, spec.wire)
+            compatible = members.without_ephemeral(supporting_nodes(members.alive(), wires, wire))
+            incompatible = [
+                node for node in wires if node not in supporting_nodes(wires, wires, wire)
+            ]
+            known = members.without_ephemeral(
+                node for node in members.known() if node not in incompatible
+            )
+            zones = members.zones()
+            size = self._config.voters or members.group_size()
+            voters = choose_voters(me, compatible, known, zones, size, self._ports.rng)
+            has_majority = 2 * sum(node in compatible for node in voters) > len(voters)
+            if voters and (has_majority or not supports(wire, Feature.VERSIONED_GROUPS)):
+                now = self._ports.wall_time()
+                run = "" if spec.is_open else spec.parent_run  # an Executor's calls are repeated
+                return JobRecord(
+                    state=RecordState.ACTIVE,
+                    voters=voters,
+                    digest=digest,
+                    left_out=(),
+                    wire=wire,
+                    owner=spec.owner,
+                    submitted=now,
+                    needed_by_run=run,
+                )
+            await asyncio.sleep(backoff.next())
+
+    async def invite_voters(self, name: str, voters: tuple[str, ...], wire: int) -> bool:
+        """Ask the voters to form the group, and return True if a majority has joined.
+
+        The first voter starts an election immediately. If that is this node, all voters join in
+        parallel, and the others store their vote for it in the same disk sync. Otherwise, the first
+        voter joins last, so that the others exist when it asks for votes.
+
+        If the first voter does not respond, the others must form a majority without it, and elect a
+        leader a little later.
+        """
+        followers_needed = len(voters) // 2
+        form = Form(name, voters, campaign=False, wire=wire)
+        first = msgspec.structs.replace(form, campaign=True)
+        if voters[0] == self._ports.me:
+            followers = msgspec.structs.replace(form, candidate=voters[0])
+            if supports(wire, Feature.VERSIONED_GROUPS):
+                first = msgspec.structs.replace(first, candidate=voters[0])
+            is_led, formed = await both(
+                partial(self._invite, voters[0], first),
+                partial(self._invite_followers, followers, followers_needed),
+            )
+        else:
+            formed = await self._invite_followers(form, followers_needed)
+            is_led = await self._invite(voters[0], first)
+        if is_led:
+            return formed >= followers_needed
+        return await self._invite_followers(form, followers_needed + 1) > followers_needed
+
+    async def _invite_followers(self, request: Form, needed: int) -> int:
+        """Ask all voters but the first to join, and return how many have joined.
+
+        This returns as soon as `needed` have joined. The remaining calls finish in the background.
+        """
+        followers = request.voters[1:]
+        if not followers:
+            return 0
+        assert self.spawn is not None
+        settled = asyncio.Event()
+        responses: list[bool] = []
+
+        async def invite(node: str) -> None:
+            responses.append(await self._invite(node, request))
+            if sum(responses) >= needed or len(responses) == len(followers):
+                settled.set()
+
+        for node in followers:
+            self.spawn(invite(node))
+        await settled.wait()
+        return sum(responses)
+
+    async def _invite(self, node: str, form: Form) -> bool:
+        method = calls.form_method(form.wire)
+        timeout_s = self._config.call_timeout_s
+        try:
+            response = await calls.call(self._ports.rpc, node, method, form, timeout_s)
+            return response.code is ResponseCode.OK
+        except (OSError, BadMessage) as error:
+            logger.info("event=form_failed job=%s node=%s error=%s", form.job, node, error)
+            return False
