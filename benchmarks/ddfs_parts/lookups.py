@@ -26,7 +26,7 @@ class Network:
         self._tables = {contact.key: RoutingTable(contact.key) for contact in self._contacts}
         for number, contact in enumerate(self._contacts[1:], start=1):
             table = self._tables[contact.key]
-            table.seen(self._contacts[self._rng.randrange(number)])
+            table.note_contact(self._contacts[self._rng.randrange(number)])
             self._lookup(contact, contact.key)
             for low, high in table.ranges():
                 self._lookup(contact, self._rng.randint(low, high).to_bytes(20, "big"))
@@ -70,9 +70,9 @@ class Network:
                 now, _, contact = heapq.heappop(arriving)
                 answering = self._tables[contact.key]
                 answering.seen(me)
-                table.seen(contact)
+                table.note_contact(contact)
                 found = answering.nearest(target, BUCKET_SIZE, exclude=me.key)
-                send(crawl.responded(contact.key, found, now))
+                send(crawl.on_response(contact.key, found, now))
             else:
                 now = deadline
                 send(crawl.tick(now))

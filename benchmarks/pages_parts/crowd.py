@@ -139,8 +139,8 @@ class Crowd:
             await gossip()
 
         async def scan_nothing(**_: object) -> None:
-            node.storage._repair._coverage.scan_begins(0.0, node.storage.layout.since)
-            node.storage._repair._coverage.scan_ends()
+            node.storage._repair._coverage.begin_scan(0.0, node.storage.layout.since)
+            node.storage._repair._coverage.end_scan()
 
         async def count_once() -> NodeInventory:
             if not counted:

@@ -115,7 +115,7 @@ class Cluster:
         """Finish a change, as the leader of the layout does."""
         while self.machine.layout.previous:
             await asyncio.sleep(0.5)
-            if await self.nodes[self.up[0]].storage.handed_over():
+            if await self.nodes[self.up[0]].storage.is_handover_finished():
                 self.change(FinishHandover(self.machine.layout.since))
 
 

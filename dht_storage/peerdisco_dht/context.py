@@ -104,7 +104,7 @@ class StorageContext:
 
         self.rpc.serve(method.name, handle)
 
-    def why_unversioned(self, tag: str) -> str:
+    def find_versioning_obstacle(self, tag: str) -> str:
         """Return the reason why `tag` may not start keeping earlier versions, or "" if it may."""
         if self.is_internal_tag(tag):
             return "internal tags keep no earlier versions"
@@ -114,7 +114,7 @@ class StorageContext:
             return "versions are kept once every node runs 0.6.0 or later"
         return ""
 
-    def unique(self) -> str:
+    def make_unique_name(self) -> str:
         """Return a new, globally unique name that consists of letters, digits and a hyphen."""
         return self._make_unique_name()
 

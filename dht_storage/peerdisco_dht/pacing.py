@@ -72,7 +72,7 @@ class Traffic:
             self._running -= 1
             self._ended_at = loop.time()
 
-    def busy(self, now: float) -> bool:
+    def is_busy(self, now: float) -> bool:
         """Return True if foreground work is in progress, or ended less than QUIET_S seconds ago."""
         return self._running > 0 or now - self._ended_at < QUIET_S or self._has_other_work()
 
@@ -98,7 +98,7 @@ class Throttle:
         With `hurry`, the higher limit for an idle node applies even if the node is busy.
         """
         now = asyncio.get_running_loop().time()
-        rate = self._busy_rate if self._traffic.busy(now) and not hurry else self._idle_rate
+        rate = self._busy_rate if self._traffic.is_busy(now) and not hurry else self._idle_rate
         wait_s = self._limiter.reserve(size, rate, now)
         if wait_s:
             await asyncio.sleep(wait_s)

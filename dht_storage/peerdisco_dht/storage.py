@@ -113,7 +113,7 @@ class Storage:
         config = context.config
         self._background = context.background
         self._layouts = context.layouts
-        self._why_unversioned = context.why_unversioned
+        self._why_unversioned = context.find_versioning_obstacle
         self._owner_of = owner_of
         self._is_over = is_over
         router = self._make_registers(context)
@@ -132,7 +132,7 @@ class Storage:
             self._blob_store,
             verifier,
             replica_sets,
-            disk_space.refusal,
+            disk_space.explain_refusal,
             traffic,
             throttle(),
         )
@@ -195,7 +195,11 @@ class Storage:
         self.tree = TagTree(self.usage, context.background)
         self.quotas = Quotas(self.registers, self.usage, context.background)
         self._requests = ReplicaRequests(
-            context, self._blob_store, replica_sets, self.tags.named, self._repair.check_soon
+            context,
+            self._blob_store,
+            replica_sets,
+            self.tags.list_blob_ids,
+            self._repair.check_soon,
         )
 
     def _make_collector(self, context: StorageContext, router: Router) -> Collector:
@@ -204,7 +208,7 @@ class Storage:
         self._quarantine = Quarantine(router, context.wall_time, context.config.quarantine_s)
         self._retention = Retention(context, router, self.tags, self._pages, self.usage, is_low)
         Marker(context, router, self._read_references)
-        return Collector(context, self.registers, is_low, self._retention.objection)
+        return Collector(context, self.registers, is_low, self._retention.find_downgrade_obstacle)
 
     async def run(self) -> None:
         """Serve and maintain the data until cancelled."""
@@ -282,7 +286,7 @@ class Storage:
         """
         if replicas is not None:
             check_replicas(str(replicas))
-        quotas = await self.quotas.covering(tag, user)
+        quotas = await self.quotas.find_applicable(tag, user)
         await self.quotas.admit(quotas, size=size)
         if durability is None:
             durability = durability_of(await self.tags.attributes(tag) if tag else {})
@@ -293,7 +297,7 @@ class Storage:
 
     async def admit(self, tag: str, user: str, urls: Iterable[Sequence[str]] = ()) -> None:
         """Raise OverQuota if creating the tag, or adding these URLs to it, exceeds a quota."""
-        quotas = await self.quotas.covering(tag, user)
+        quotas = await self.quotas.find_applicable(tag, user)
         if quotas:
             is_new = not await self.tags.exists(tag)
             named = ids_in(chain.from_iterable(urls))
@@ -309,7 +313,7 @@ class Storage:
         """Return the number of partitions that each storage node is assigned."""
         return shares_of([self._layouts.replica_set(partition) for partition in range(PARTITIONS)])
 
-    async def handed_over(self, since: int | None = None) -> bool:
+    async def is_handover_finished(self, since: int | None = None) -> bool:
         """Return True if all registers have moved to their new replicas after a layout change.
 
         With `since`, the result is False unless the current placement began in that epoch. This
@@ -319,11 +323,11 @@ class Storage:
             return False
         return await self._handover.is_finished()
 
-    def handover_s(self) -> float:
+    def estimate_handover_s(self) -> float:
         """Estimate the seconds until this node has moved its registers, or return -1 if unknown."""
         return self._handover.estimate_remaining_s()
 
-    def awaited(self) -> tuple[NodeId, ...]:
+    def find_blocking_nodes(self) -> tuple[NodeId, ...]:
         """Return the dead nodes without which registers cannot move to their new replicas.
 
         If these nodes never return, an operator must give them up (see `GiveUp`).
@@ -357,14 +361,14 @@ class Storage:
     async def _read_tag_references(
         self, register: str, value: RegisterValue, generation: int
     ) -> References:
-        head = await self._quarantine.kept(register, value, generation)
+        head = await self._quarantine.find_protected_head(register, value, generation)
         if head is None:
             return References()
         try:
             if generation:
                 head = await self._retention.release(register, head, generation)
             kept = await self._retention.kept_blobs(head)
-            blobs = [*await self.tags.named(head), *kept.blobs]
+            blobs = [*await self.tags.list_blob_ids(head), *kept.blobs]
         except StorageError as error:
             tag = register.removeprefix(TAG_PREFIX)
             raise Unavailable(f"cannot tell which blobs tag {tag} references: {error}") from error

@@ -129,7 +129,7 @@ class Membership:
         record = self._core.members.get(node)
         return record.address if record is not None else None
 
-    def resident(self, address: Address) -> str | None:
+    def find_settled_member(self, address: Address) -> str | None:
         """Return the ID of the member that has been alive at `address` for a while, or None.
 
         The member must have been alive for at least `exchange_timeout_s`. By then, no connection to
@@ -175,7 +175,7 @@ class Membership:
         ]
         return sorted([*staying, *uncontacted])
 
-    async def must_stop(self) -> Duplicate:
+    async def wait_for_duplicate(self) -> Duplicate:
         """Wait until this node must stop because another has the same ID, and return that node."""
         await self._must_stop.wait()
         assert self._core.duplicate is not None
@@ -250,7 +250,7 @@ class Membership:
         """Leave the cluster for good, and wait up to `leave_timeout_s` for the news to spread."""
         await self._depart(None)
 
-    async def stopping(self, back_by_s: float) -> None:
+    async def announce_stop(self, back_by_s: float) -> None:
         """Announce that this node is stopping, and expects to be back in `back_by_s` seconds."""
         await self._depart(back_by_s)
 
@@ -264,7 +264,7 @@ class Membership:
         except TimeoutError:
             _log.info("departure_not_spread timeout_s=%s", self._config.leave_timeout_s)
 
-    def roster(self) -> bytes:
+    def encode_members(self) -> bytes:
         """Return the encoded member list, to be saved and passed to `restore` after a restart."""
         return encode(self._core.list_to_save(self._loop.time()))
 

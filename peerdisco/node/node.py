@@ -472,7 +472,7 @@ class Node:
 
         The number is -1 for groups without a majority, including jobs that have lost every voter.
         """
-        spare, groups = self._raft.weakest()
+        spare, groups = self._raft.find_most_endangered()
         voterless = self.coordination.groups.voterless.groups()
         if voterless:
             return -1, sorted({*voterless, *(groups if spare < 0 else ())})
@@ -628,7 +628,7 @@ class Node:
                 if self.config.is_ephemeral:
                     await self.membership.leave()
                 else:
-                    await self.membership.stopping(BACK_BY_S)
+                    await self.membership.announce_stop(BACK_BY_S)
 
     # Addresses and invitations.
 
@@ -721,7 +721,7 @@ class Node:
 
     async def _exchange(self, address: Address, request: bytes, *, timeout: float) -> bytes:
         """Exchange member lists with an address, reusing the connection if its node is known."""
-        resident = self.membership.resident(address)
+        resident = self.membership.find_settled_member(address)
         if resident is not None:
             return await self.peers.call(resident, EXCHANGE, request, timeout=timeout)
         return await self.peers.call_address(address, EXCHANGE, request, timeout=timeout)

@@ -457,7 +457,7 @@ class Cluster:
                 up = self.network.up.values()
                 leader = next(node for node in up if not self.network.island.get(node.id))
                 leader.storage.adopt(self.layout)
-                if await leader.storage.handed_over(self.layout.since):
+                if await leader.storage.is_handover_finished(self.layout.since):
                     self.change(FinishHandover(self.layout.since))
 
     async def eventually(self, holds, seconds=60.0, per_s=10):

@@ -77,18 +77,18 @@ async def test_tags_continue_after_most_of_their_replicas_are_lost_for_good(clus
     cluster.add(3)
     with pytest.raises(Unavailable):
         await cluster[0].storage.tags.get("tag:1")
-    assert {*cluster[0].storage.awaited()} == {*lost}
+    assert {*cluster[0].storage.find_blocking_nodes()} == {*lost}
     plan = await cluster[0].storage.movement(GiveUp(tuple(lost)))
     assert (plan.stale, plan.lost) == (4096, 0)
     cluster.change(GiveUp((lost[0],)))
-    assert cluster[0].storage.awaited() == (lost[1],)
+    assert cluster[0].storage.find_blocking_nodes() == (lost[1],)
     cluster.change(GiveUp((lost[1],)))
     await cluster.hand_over()
     for number in range(20):
         found = await cluster[3].storage.tags.get(f"tag:{number}")
         assert found.urls == ((f"raw://{number}",),)
         await cluster[3].storage.tags.append(f"tag:{number}", [["raw://more"]])
-    assert not cluster[0].storage.awaited()
+    assert not cluster[0].storage.find_blocking_nodes()
 
 
 @pytest.mark.quick

@@ -83,9 +83,9 @@ async def test_a_reader_that_stopped_taking_pieces_does_not_slow_repair_down(clu
     info = await blobs.put(stream(content(3 * MIB)))
     async with blobs.get(info.id) as pieces:
         await anext(pieces)
-        assert blobs._traffic.busy(loop.time())
+        assert blobs._traffic.is_busy(loop.time())
         await asyncio.sleep(5.0)
-        assert not blobs._traffic.busy(loop.time())
+        assert not blobs._traffic.is_busy(loop.time())
         assert 2 * MIB == sum([len(piece) async for piece in pieces])
 
 
@@ -375,8 +375,8 @@ async def test_disown_keeps_only_blobs_that_other_owners_pinned(cluster):
     ]
     await blobs.put_bytes(b"of a twin", owner="job-2")
     await cluster[1].storage.tags.append("t", [[f"blob:{tagged}"]])
-    await cluster[2].storage.blobs.disown(["job", "@tags"])
-    held = {blob for number in range(5) for blob, _ in cluster[number].storage.blobs.local()}
+    await cluster[2].storage.blobs.release_owners(["job", "@tags"])
+    held = {blob for number in range(5) for blob, _ in cluster[number].storage.blobs.list_local()}
     assert {twin, tagged} == held & {large, twin, tagged, small}
 
     late = await blobs.put_bytes(b"of an attempt that still ran", owner="job")
@@ -393,7 +393,7 @@ async def test_a_node_that_was_down_is_told_that_an_owner_has_ended(cluster):
     await cluster.crash("n2")
     cluster.start("n0")
     await cluster[0].storage.wait_started()
-    await cluster[0].storage.blobs.disown(["job"])
+    await cluster[0].storage.blobs.release_owners(["job"])
     cluster.start("n2")
     assert [cluster[2].id] == cluster.replicas(alone.id)
     await cluster.eventually(lambda: not cluster.replicas(alone.id), seconds=15)

@@ -281,7 +281,7 @@ def forgets_what_appends_named(patch):
     async def named(self, head):
         return []
 
-    patch.setattr(Tags, "named", named)
+    patch.setattr(Tags, "list_blob_ids", named)
 
 
 FOUND_BY = {

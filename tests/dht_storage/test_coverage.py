@@ -22,9 +22,9 @@ def test_the_rarest_blob_counts_until_it_has_a_majority_of_its_copies():
     coverage.note(B, 2, 5)
     coverage.note(C, 2, 3)
     assert told(coverage).fewest == 1
-    coverage.sent(A, 3)
+    coverage.note_sent(A, 3)
     assert told(coverage).fewest == 2
-    coverage.sent(B, 5)
+    coverage.note_sent(B, 5)
     assert told(coverage).fewest == 0
 
 
@@ -43,9 +43,9 @@ def test_blob_that_wants_one_copy_is_not_scarce():
 
 def test_placement_counts_as_scanned_when_the_scan_ends():
     coverage = Coverage()
-    coverage.scan_begins(100.0, 7)
+    coverage.begin_scan(100.0, 7)
     assert (0, -1.0) == (told(coverage).since, told(coverage).walk_s)
-    coverage.scan_passes("b3-" + "3fff" + "0" * 60, 5)
+    coverage.advance_scan("b3-" + "3fff" + "0" * 60, 5)
     progress = told(coverage, now=110.0)
     assert (0, 5, True, 30.0) == (
         progress.since,
@@ -53,22 +53,22 @@ def test_placement_counts_as_scanned_when_the_scan_ends():
         progress.walking,
         progress.walk_s,
     )
-    coverage.scan_ends()
+    coverage.end_scan()
     assert (7, 0.0) == (told(coverage).since, told(coverage).walk_s)
 
 
 def test_scan_with_too_many_scarce_blobs_is_incomplete(monkeypatch):
     monkeypatch.setattr(coverage_module, "SCARCE_MAX", 1)
     coverage = Coverage()
-    coverage.scan_begins(0.0, 7)
+    coverage.begin_scan(0.0, 7)
     coverage.note(A, 1, 3)
     coverage.note(B, 1, 3)
-    coverage.scan_ends()
+    coverage.end_scan()
     assert told(coverage).since == 0
     coverage.note(A, 3, 3)
-    coverage.scan_begins(0.0, 7)
+    coverage.begin_scan(0.0, 7)
     coverage.note(B, 1, 3)
-    coverage.scan_ends()
+    coverage.end_scan()
     assert told(coverage).since == 7
 
 
@@ -78,9 +78,9 @@ def test_third_copies_count_where_two_nodes_may_be_lost_even_if_too_many_lack_on
     for blob, copies in ((A, 2), (B, 2), (C, 1)):
         coverage.note(blob, copies, 3, 2)
     assert (1, (C, A)) == (told(coverage).fewest, told(coverage).scarce)
-    coverage.scan_begins(0.0, 7)
+    coverage.begin_scan(0.0, 7)
     assert told(coverage, A, C).fewest == 2
-    coverage.scan_ends()
+    coverage.end_scan()
     assert told(coverage).fewest == 0
 
 

@@ -85,7 +85,9 @@ async def test_a_former_replica_keeps_its_copy_until_others_have_read_theirs(clu
     await cluster.eventually(
         lambda: all(node.disk.files.get(file_path(blob)) == good for node in others)
     )
-    await cluster.eventually(lambda: not former.storage._blob_store.counts(blob), 120.0)
+    await cluster.eventually(
+        lambda: not former.storage._blob_store.has_healthy_replica(blob), 120.0
+    )
 
 
 def test_a_copy_that_takes_longer_to_read_than_a_call_is_read_once(world):
@@ -128,7 +130,7 @@ async def test_a_node_is_drained_although_a_disk_cannot_read_what_it_has(cluster
 async def test_cancelled_drain_deletes_no_copies(cluster):
     blobs = await fill(cluster, 12, LARGE)
     leaver = cluster[2]
-    before = [blob for blob in blobs if leaver.storage._blob_store.counts(blob)]
+    before = [blob for blob in blobs if leaver.storage._blob_store.has_healthy_replica(blob)]
     slow = asyncio.Event()
     for node in (cluster[0], cluster[1], cluster[3]):
         node.storage.blobs._verifier._read = _after(slow, node)

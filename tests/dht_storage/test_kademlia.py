@@ -48,7 +48,7 @@ class Network:
         self.tables = {contact.key: RoutingTable(contact.key) for contact in self.contacts}
         for number, contact in enumerate(self.contacts[1:], start=1):
             table = self.tables[contact.key]
-            table.seen(self.contacts[self.rng.randrange(number)])
+            table.note_contact(self.contacts[self.rng.randrange(number)])
             self.lookup(contact, contact.key)
             for low, high in table.ranges():
                 self.lookup(contact, self.rng.randint(low, high).to_bytes(20, "big"))
@@ -78,9 +78,9 @@ class Network:
                 now, _, contact = heapq.heappop(arriving)
                 answering = self.tables[contact.key]
                 answering.seen(me)
-                table.seen(contact)
+                table.note_contact(contact)
                 found = answering.nearest(target, BUCKET_SIZE, exclude=me.key)
-                send(crawl.responded(contact.key, found, now))
+                send(crawl.on_response(contact.key, found, now))
             else:
                 now = deadline
                 send(crawl.tick(now))
@@ -122,7 +122,7 @@ def test_neighbours_are_exact_and_buckets_split_by_range():
     table = RoutingTable(me)
     full = 0
     for number in range(1000):
-        full += table.seen(Contact(rng.randbytes(20), "h", number)) is not None
+        full += table.note_contact(Contact(rng.randbytes(20), "h", number)) is not None
     assert full
     everybody = table.nearest(me, 10_000)
     assert len(everybody) == len(table) > 150
@@ -141,13 +141,13 @@ def test_a_full_bucket_keeps_the_old_contact_until_it_is_lost():
     me = bytes(20)
     table = RoutingTable(me)
     far = [Contact(b"\xff" + bytes([i]) + bytes(18), "h", i) for i in range(60)]
-    oldest = next(o for o in (table.seen(contact) for contact in far) if o is not None)
+    oldest = next(o for o in (table.note_contact(contact) for contact in far) if o is not None)
     assert oldest in table.nearest(oldest.key, 1)
     before = len(table)
-    table.lost(oldest.key)
+    table.remove_contact(oldest.key)
     assert oldest not in table.nearest(oldest.key, 1)
     assert len(table) == before
-    assert table.seen(Contact(me, "h", 1)) is None
+    assert table.note_contact(Contact(me, "h", 1)) is None
     assert len(table) == before
 
 
@@ -155,21 +155,21 @@ def test_lookup_hedges_around_a_silent_contact_and_omits_it():
     silent, living = Contact(b"\x01" * 20, "a", 1), Contact(b"\x02" * 20, "b", 2)
     crawl = Crawl(b"\xff" * 20, bytes(20), [silent, living])
     assert [ask.contact for ask in crawl.start(0.0)] == [silent, living]
-    assert crawl.responded(living.key, [], 0.001) == []
+    assert crawl.on_response(living.key, [], 0.001) == []
     assert (crawl.done, crawl.deadline) == (False, HEDGE_S)
     assert crawl.tick(HEDGE_S) == []
     repeated = crawl.tick(crawl.deadline or 0.0)
     assert [ask.contact for ask in repeated] == [silent]
     assert crawl.tick(GIVE_UP_S) == []
     assert (crawl.done, crawl.result(9)) == (True, [living])
-    crawl.responded(silent.key, [], 0.2)
+    crawl.on_response(silent.key, [], 0.2)
     assert crawl.result(9) == [silent, living]
 
 
 def test_an_unexpected_answer_is_ignored():
     crawl = Crawl(b"\xff" * 20, bytes(20), [])
     assert crawl.done
-    assert crawl.responded(b"\x09" * 20, [Contact(b"\x08" * 20, "x", 1)], 0.0) == []
+    assert crawl.on_response(b"\x09" * 20, [Contact(b"\x08" * 20, "x", 1)], 0.0) == []
     assert crawl.result(9) == []
 
 

@@ -19,7 +19,7 @@ OWNER = Quota(QuotaKind.OWNER, "ann", bytes_max=5000)
 async def store(node, tag, size, *, owner=""):
     """What a client does."""
     storage = node.storage
-    covering = await storage.quotas.covering(tag, owner)
+    covering = await storage.quotas.find_applicable(tag, owner)
     new = not await storage.tags.exists(tag)
     await storage.quotas.admit(covering, size=size, tags=int(new))
     info = await storage.blobs.put_bytes(tag.encode() + bytes(size - len(tag)))
@@ -37,7 +37,7 @@ async def store(node, tag, size, *, owner=""):
     ],
 )
 def test_a_refusal_names_the_quota_its_limit_and_its_use(used, more, reason):
-    refusal = PREFIX.refusal(*used, *more)
+    refusal = PREFIX.explain_refusal(*used, *more)
     assert refusal == (f"quota of prefix 'logs:' exceeded: {reason}" if reason else "")
 
 
@@ -77,14 +77,14 @@ async def test_deleted_tags_free_their_quota_after_the_next_count(cluster):
 async def test_a_quota_that_is_changed_or_removed_holds_everywhere_soon(cluster):
     first, second = cluster[0].storage.quotas, cluster[1].storage.quotas
     await first.set(PREFIX)
-    assert await second.covering("logs:x", "") == [PREFIX]
+    assert await second.find_applicable("logs:x", "") == [PREFIX]
     larger = Quota(QuotaKind.PREFIX, "logs:", bytes_max=10_000)
     await first.set(larger)
     await asyncio.sleep(TABLE_AGE_S)
-    await second.covering("other", "")
+    await second.find_applicable("other", "")
     await asyncio.sleep(0.1)
-    assert await second.covering("logs:x", "") == [larger]
-    assert await second.covering("log", "") == []
+    assert await second.find_applicable("logs:x", "") == [larger]
+    assert await second.find_applicable("log", "") == []
     await second.remove(QuotaKind.PREFIX, "logs:")
     await second.remove(QuotaKind.PREFIX, "never there")
     assert await first.all() == ()
@@ -93,7 +93,7 @@ async def test_a_quota_that_is_changed_or_removed_holds_everywhere_soon(cluster)
 @in_cluster(3)
 async def test_nothing_is_refused_while_usage_cannot_be_counted(cluster):
     await cluster[0].storage.quotas.set(PREFIX)
-    covering = await cluster[0].storage.quotas.covering("logs:a", "")
+    covering = await cluster[0].storage.quotas.find_applicable("logs:a", "")
     await cluster.crash("n1")
     await cluster.crash("n2")
     await cluster[0].storage.quotas.admit(covering, size=10**9)
@@ -140,7 +140,7 @@ async def test_invalid_quota_prefix_is_rejected_and_harmless_if_stored(cluster):
     with pytest.raises(BadName):
         await cluster[0].storage.quotas.set(bad)
     await cluster[0].storage.registers.create(REGISTER, encode(QuotaTable((bad,))))
-    covering = await cluster[0].storage.quotas.covering("logs.2026", "")
+    covering = await cluster[0].storage.quotas.find_applicable("logs.2026", "")
     assert covering == [bad]
     await cluster[0].storage.quotas.admit(covering, size=1)
     await asyncio.sleep(1)  # a storage that ended would be noticed now
@@ -150,12 +150,12 @@ async def test_invalid_quota_prefix_is_rejected_and_harmless_if_stored(cluster):
 async def test_unreadable_quotas_delay_no_write(cluster):
     loop = asyncio.get_running_loop()
     await cluster[0].storage.quotas.set(PREFIX)
-    assert await cluster[0].storage.quotas.covering("logs:a", "") == [PREFIX]
+    assert await cluster[0].storage.quotas.find_applicable("logs:a", "") == [PREFIX]
     await cluster.crash("n1")
     await cluster.crash("n2")
     await asyncio.sleep(TABLE_AGE_S + 1)
     began = loop.time()
-    assert await cluster[0].storage.quotas.covering("logs:a", "") == [PREFIX]
+    assert await cluster[0].storage.quotas.find_applicable("logs:a", "") == [PREFIX]
     assert loop.time() == began
 
 
@@ -163,7 +163,7 @@ async def test_unreadable_quotas_delay_no_write(cluster):
 async def test_a_count_that_takes_long_holds_writers_up_only_once(cluster, monkeypatch):
     loop, storage = asyncio.get_running_loop(), cluster[0].storage
     await storage.quotas.set(PREFIX)
-    covering = await storage.quotas.covering("logs:a", "")
+    covering = await storage.quotas.find_applicable("logs:a", "")
 
     async def endless(_questions):
         await asyncio.sleep(3600)

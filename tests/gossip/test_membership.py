@@ -99,7 +99,7 @@ async def test_three_nodes_join_share_metadata_and_notice_a_crash_and_a_restart(
             await until(
                 two, lambda: (m := two.member(three_id)) is not None and "slots" in m.metadata
             )
-            roster = three.roster()
+            roster = three.encode_members()
         one.suspect(three_id, "connection refused")
         await until(two, lambda: state_of(two, three_id) == MemberState.DEAD)
         assert two.alive() == sorted(IDS[:2])
@@ -116,7 +116,7 @@ async def test_three_nodes_join_share_metadata_and_notice_a_crash_and_a_restart(
             assert returned.metadata == {}
             await again.leave()
             await until(one, lambda: state_of(one, three_id) == MemberState.LEFT)
-        await two.stopping(60.0)
+        await two.announce_stop(60.0)
         await until(one, lambda: state_of(one, two_id) == MemberState.DEAD)
         stopped = one.member(two_id)
         assert stopped is not None
@@ -269,7 +269,7 @@ async def test_a_flood_does_not_keep_timers_from_firing():
 async def test_member_list_from_a_different_sender_is_refused():
     membership = hand_fed(HandFed())
     with pytest.raises(BadMessage, match="member list of"):
-        await membership.serve_exchange(IDS[1], membership.roster())
+        await membership.serve_exchange(IDS[1], membership.encode_members())
     with pytest.raises(BadMessage):
         await membership.serve_exchange(IDS[1], b"garbage")
     with pytest.raises(BadMessage):

@@ -105,7 +105,7 @@ class World:
         for core in cores[1:]:
             cores[0].merge(core.member_list(self.now), self.now)
         for core in cores:
-            core.merge(cores[0].roster(self.now), self.now)
+            core.merge(cores[0].member_list(self.now), self.now)
             core._queue.clear()
 
     def join(self, name, seed):

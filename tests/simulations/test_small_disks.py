@@ -15,7 +15,7 @@ from peerdisco.functions import Task
 from peerdisco.jobpack import PYTHON, build
 from peerdisco.messages import WIRE, JobSpec
 from peerdisco.node.coordination import JobPhase
-from peerdisco.node.coordination.state.history import forecasts_in
+from peerdisco.node.coordination.state.history import select_forecasts
 from peerdisco.spec.disk_space import reserve_of
 from peerdisco.worker.service import Service
 from peerdisco_common.urls import blob_id, raw_url
@@ -133,8 +133,8 @@ def test_with_enough_room_nothing_is_deleted_or_said(world):
 @pytest.mark.quick
 def test_results_whose_replicas_will_not_fit_are_announced_while_there_is_room(world):
     disks = Disks(world, 4 * MB, stages=0, last=scatter)
-    status = disks.until(lambda status: forecasts_in(status.events))
-    (warning,) = forecasts_in(status.events)
+    status = disks.until(lambda status: select_forecasts(status.events))
+    (warning,) = select_forecasts(status.events)
     assert "the outputs of s0 may not fit the disks" in warning
     assert "with 3 replicas" in warning
     assert status.stages[0].done <= INPUTS // 3

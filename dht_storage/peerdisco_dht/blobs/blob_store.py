@@ -125,7 +125,7 @@ class BlobStore:
     def _is_usable(self, blob: str, row: BlobRow | None) -> bool:
         return row is not None and row.where is not Where.NOWHERE and blob not in self._suspects
 
-    def counts(self, blob: str) -> bool:
+    def has_healthy_replica(self, blob: str) -> bool:
         """Return True if this node has a healthy replica of the blob, and not just a cache."""
         row = self.row(blob)
         return row is not None and row.role is Role.REPLICA and self._is_usable(blob, row)
@@ -164,7 +164,7 @@ class BlobStore:
 
         With `cached=False`, its contents need not stay in the page cache.
         """
-        path = f"{SPOOL}/{self._context.unique()}"
+        path = f"{SPOOL}/{self._context.make_unique_name()}"
         return Spool(path, await self._context.disk.create(path, durable=True, cached=cached))
 
     async def discard(self, spool: Spool) -> None:
@@ -190,7 +190,7 @@ class BlobStore:
         async with self._locks.hold(blob):
             await self._context.disk.rename(path, file_path(blob))
             hashes: Write = (CHUNKS + blob.encode(), chunks.hashes)
-            lease = self._leases.of_copy(lease)
+            lease = self._leases.keep_or_grant(lease)
             new = BlobRow(chunks.size, Where.FILE, role, pins, lease, replicas=replicas)
             return await self._keep(blob, new, [hashes])
 
@@ -199,7 +199,7 @@ class BlobStore:
         blob = chunk_list_of(data).id
         row = self.row(blob)
         replicas = row.replicas if row is not None and row.where is not Where.NOWHERE else 0
-        return Keep(id=blob, pins=pins, data=data, lease=self._leases.fresh(), replicas=replicas)
+        return Keep(id=blob, pins=pins, data=data, lease=self._leases.grant(), replicas=replicas)
 
     async def keep_inline(
         self,
@@ -216,7 +216,7 @@ class BlobStore:
         """
         async with self._locks.hold(blob):
             content: Write = (INLINE + blob.encode(), data)
-            lease = self._leases.of_copy(lease)
+            lease = self._leases.keep_or_grant(lease)
             new = BlobRow(len(data), Where.INLINE, role, pins, lease, replicas=replicas)
             return await self._keep(blob, new, [content])
 
@@ -257,7 +257,7 @@ class BlobStore:
                 return Stored(Copy.MISSING)
             pins = merge(row.pins, Pins((pin,)))
             new = msgspec.structs.replace(row, pins=pins, role=Role.REPLICA)
-            await self._commit(blob, row, self._leases.touch(new, self._leases.renewed(row)))
+            await self._commit(blob, row, self._leases.touch(new, self._leases.renew(row)))
             return Stored(Copy.HELD, pins, replicas=row.replicas)
 
     async def release(self, blob: str, owner: str) -> None:
@@ -288,7 +288,7 @@ class BlobStore:
             await self._commit(blob, row, msgspec.structs.replace(row, replicas=replicas))
             return True
 
-    async def settle(self) -> None:
+    async def wait_for_changes(self) -> None:
         """Wait until all changes to blobs that are currently in progress are durable."""
         await self._locks.wait_for_holders()
 
@@ -349,11 +349,11 @@ class BlobStore:
         """Return True if a blob of `size` bytes should be transferred by a helper process."""
         return size > INLINE_BYTES_MAX and size >= self._context.rpc.movers.bytes_min
 
-    def file_on(self, node: NodeId, chunks: ChunkList) -> BlobFile:
+    def make_remote_file(self, node: NodeId, chunks: ChunkList) -> BlobFile:
         """Return a handle with which helper processes can copy a large blob's file from `node`."""
         return BlobFile(self._context.rpc.movers, node, file_path(chunks.id), chunks)
 
-    async def unverified(self, blob: str, chunks: ChunkList, steps: Steps) -> range:
+    async def verify_in_helper(self, blob: str, chunks: ChunkList, steps: Steps) -> range:
         """Verify a large local blob in a helper process, and return the chunks it did not verify.
 
         The caller must check those chunks itself. For a small blob, these are all of its chunks.
@@ -361,7 +361,7 @@ class BlobStore:
         is_bulk = self.is_bulk(chunks.size) and chunks.matches(blob)
         if not is_bulk or await self._context.disk.size(file_path(blob)) != chunks.size:
             return range(chunks.count)
-        sizes = self.file_on(self._context.me, chunks).copy(0, chunks.size, None, steps)
+        sizes = self.make_remote_file(self._context.me, chunks).copy(0, chunks.size, None, steps)
         verified = sum([size async for size in sizes])
         return range(-(-verified // CHUNK_BYTES), chunks.count)
 
@@ -436,7 +436,7 @@ class BlobStore:
         known = self._inline_files.get(blob)
         if known is not None:
             return known
-        path = f"{INLINE_FILES}/{self._context.unique()}"
+        path = f"{INLINE_FILES}/{self._context.make_unique_name()}"
         await self._write(path, self._context.index.get(INLINE + blob.encode()) or b"")
         self._inline_files[blob] = path
         return path

@@ -82,7 +82,7 @@ class Blobs:
         if not vital:
             await self._admit()
         options = PutOptions(replicas=replicas, durability=durability, owner=owner, vital=vital)
-        return await self._tracked(options, self._putter.put(source, options))
+        return await self._track_upload(options, self._putter.put(source, options))
 
     async def adopt(self, path: str, size: int, *, owner: str = "") -> BlobInfo:
         """Turn a local file into a blob without copying it. The file must not change any more.
@@ -92,7 +92,7 @@ class Blobs:
         """
         await self._admit()
         options = PutOptions(owner=owner)
-        return await self._tracked(options, self._putter.adopt(path, size, options))
+        return await self._track_upload(options, self._putter.adopt(path, size, options))
 
     async def admit(self, data: bytes) -> str:
         """Return the blob ID that `data` would have, without storing it.
@@ -109,7 +109,7 @@ class Blobs:
         """
         await self._pinner.pin(blobs, owner)
 
-    async def _tracked(self, options: PutOptions, storing: Awaitable[BlobInfo]) -> BlobInfo:
+    async def _track_upload(self, options: PutOptions, storing: Awaitable[BlobInfo]) -> BlobInfo:
         """Await an upload as foreground work, and record that its blob needs no further pin."""
         began = asyncio.get_running_loop().time()
         with self._traffic.foreground():
@@ -274,15 +274,15 @@ class Blobs:
         if all(isinstance(responses[node], Exception) for node in self.replica_set(blob)):
             raise Unavailable(f"no replica of {blob} is reachable")
 
-    async def disown(self, owners: Sequence[str], others: Sequence[str] = ()) -> None:
+    async def release_owners(self, owners: Sequence[str], others: Sequence[str] = ()) -> None:
         """Release all pins of `owners` on all blobs. These owners must never be used again.
 
         `others` lists additional nodes that may have cached copies. Pins that were recorded by a
         release before 0.4.0 are not found.
         """
-        await self._pin_releaser.disown(owners, others)
+        await self._pin_releaser.release_owners(owners, others)
 
-    def local(self, *, after: str = "", limit: int = 1000) -> list[tuple[str, int]]:
+    def list_local(self, *, after: str = "", limit: int = 1000) -> list[tuple[str, int]]:
         """Return one page of (ID, size) pairs for this node's blobs, ordered by ID."""
         rows = self._blob_store.scan(after, limit)
         return [(blob, row.size) for blob, row in rows if self._blob_store.holds(blob)]

@@ -24,14 +24,14 @@ class Leases:
         self.generation = 0
         """The newest generation of the collection that this node has heard of."""
 
-    def fresh(self) -> float:
+    def grant(self) -> float:
         """Return the wall time at which a lease would expire if it were granted now."""
         return self.wall_time() + self._lease_s
 
-    def of_copy(self, lease: float | None) -> float:
-        return self.fresh() if lease is None else lease
+    def keep_or_grant(self, lease: float | None) -> float:
+        return self.grant() if lease is None else lease
 
-    def renewed(self, row: BlobRow) -> float:
+    def renew(self, row: BlobRow) -> float:
         """Return the expiry time of a blob's lease after a renewal.
 
         A lease with at least half of its time left is not extended, which saves a disk sync.

@@ -56,7 +56,7 @@ class PinReleaser:
         blob_store.on_claimed(self._on_pinned)
         context.serve(DISOWN, self._serve)
 
-    async def disown(self, owners: Sequence[str], others: Sequence[NodeId] = ()) -> None:
+    async def release_owners(self, owners: Sequence[str], others: Sequence[NodeId] = ()) -> None:
         """Release all pins of `owners` on every node. Unresponsive nodes are asked again later.
 
         `others` are nodes that have only cached copies. They are asked once, because caches expire.

@@ -95,7 +95,7 @@ class Pinner:
         ]
         if not wanted:
             return
-        name = pin(owner, self._context.unique())
+        name = pin(owner, self._context.make_unique_name())
         for _ in range(EPOCH_CHANGES_MAX):
             try:
                 await self._pin(wanted, name, missing_ok=missing_ok)

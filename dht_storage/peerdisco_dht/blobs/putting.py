@@ -198,7 +198,7 @@ class Putter:
         return pins, targets
 
     def _make_pins(self, options: PutOptions) -> Pins:
-        return Pins((pin(options.owner, self._context.unique()),))
+        return Pins((pin(options.owner, self._context.make_unique_name()),))
 
     def _choose_role(self, targets: Targets) -> Role:
         return Role.REPLICA if self._context.me in targets.now else Role.CACHE
@@ -329,7 +329,7 @@ class Putter:
             stored = await self._sender.send_whole(node, whole)
         results.put_nowait((node, stored))
         if stored.copy in (Copy.FAILED, Copy.FULL):
-            await self._blob_store.settle()  # repair needs this node's copy to be durable
+            await self._blob_store.wait_for_changes()  # repair needs this node's copy to be durable
             self._repair(blob)
 
 

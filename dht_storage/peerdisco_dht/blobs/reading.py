@@ -108,7 +108,9 @@ class BlobReader:
         assert self._download.chunks is not None
         self.size = self._download.chunks.size
         if self._download.is_bulk:
-            self.file = self._blob_store.file_on(self._download.node, self._download.chunks)
+            self.file = self._blob_store.make_remote_file(
+                self._download.node, self._download.chunks
+            )
         return self.size
 
     async def move(self, offset: int, size: int, target: Target) -> AsyncGenerator[int, None]:

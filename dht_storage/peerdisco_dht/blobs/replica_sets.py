@@ -92,9 +92,9 @@ class ReplicaSets:
             return replica_set
         if replicas <= len(replica_set):
             return replica_set[:replicas]
-        return (*replica_set, *self.others(blob)[: replicas - len(replica_set)])
+        return (*replica_set, *self.list_other_nodes(blob)[: replicas - len(replica_set)])
 
-    def others(self, blob: str) -> list[NodeId]:
+    def list_other_nodes(self, blob: str) -> list[NodeId]:
         """Return the storage nodes outside a blob's replica set, in the order for extra copies."""
         replica_set = self._layouts.replica_set(partition_of_blob(blob))
         nodes = [node.id for node in self._layouts.layout.nodes if node.state is NodeState.UP]
@@ -102,7 +102,7 @@ class ReplicaSets:
             (node for node in nodes if node not in replica_set), key=lambda node: rank(blob, node)
         )
 
-    def defers(self, node: NodeId, peer: NodeId, blob: str) -> bool:
+    def should_adopt_count(self, node: NodeId, peer: NodeId, blob: str) -> bool:
         """Return True if `node` should accept the number of copies that `peer` reports for a blob.
 
         Only the nodes in the blob's replica set know that number reliably.

@@ -136,7 +136,7 @@ class BlobService:
                 return await self._refuse_if_full() or self._report_missing(item.id)
             replicas = (
                 item.replicas
-                if self._replica_sets.defers(self._context.me, peer, item.id)
+                if self._replica_sets.should_adopt_count(self._context.me, peer, item.id)
                 else None
             )
             stored = await self._blob_store.hold(item.id, item.pins, item.lease, replicas)
@@ -267,7 +267,7 @@ class BlobService:
         _check(self._blob_store.is_bulk(chunks.size), "too small for this node's movers")
         step_bytes = min(offer.step_bytes, self._throttle.step_bytes)
         steps = Steps(step_bytes, pace) if offer.background else UNPACED
-        source = self._blob_store.file_on(peer, chunks)
+        source = self._blob_store.make_remote_file(peer, chunks)
         missing = chunks.size
         async with aclosing(source.copy(0, chunks.size, spool.writer, steps)) as sizes:
             async for size in sizes:

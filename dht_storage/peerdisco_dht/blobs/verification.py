@@ -119,7 +119,7 @@ class Verifier:
 
         steps = Steps(throttle.step_bytes, pace) if throttle else UNPACED
         try:
-            for index in await self._blob_store.unverified(blob, chunks, steps):
+            for index in await self._blob_store.verify_in_helper(blob, chunks, steps):
                 await pace(len(await self._blob_store.read_chunk(blob, chunks, index)))
         except CorruptCopy:
             return False

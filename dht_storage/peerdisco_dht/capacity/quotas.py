@@ -72,7 +72,7 @@ class Quota(Message, frozen=True, array_like=True):
             return UsageQuery(owner=self.name)
         return UsageQuery(self.name)
 
-    def refusal(self, used_bytes: int, used_tags: int, size: int, tags: int) -> str:
+    def explain_refusal(self, used_bytes: int, used_tags: int, size: int, tags: int) -> str:
         """Return an error message if adding `size` bytes and `tags` tags exceeds this quota.
 
         Returns an empty string if the addition fits.
@@ -150,7 +150,7 @@ class Quotas:
         used = await self._usage.count([quota.query for quota in quotas])
         return list(zip(quotas, used, strict=True))
 
-    async def covering(self, tag: str, owner: str) -> list[Quota]:
+    async def find_applicable(self, tag: str, owner: str) -> list[Quota]:
         """Return the quotas that apply to `tag` when it belongs to `owner`.
 
         The result comes from a cache that is refreshed in the background, so it may be outdated.
@@ -183,7 +183,7 @@ class Quotas:
         for quota, count, new_bytes in more:
             used_bytes = count.used.bytes + count.bytes_since
             used_tags = count.used.tags + count.tags_since
-            if refusal := quota.refusal(used_bytes, used_tags, new_bytes, tags):
+            if refusal := quota.explain_refusal(used_bytes, used_tags, new_bytes, tags):
                 raise OverQuota(refusal)
         for _, count, new_bytes in more:
             count.bytes_since += new_bytes

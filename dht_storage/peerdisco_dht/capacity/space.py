@@ -115,7 +115,7 @@ class DiskSpace:
                 f"of {space.total >> 20} MB free. Free some space, or use another node."
             )
 
-    async def refusal(self, vital: bool) -> str:
+    async def explain_refusal(self, vital: bool) -> str:
         """Return the reason why this node has no space for another replica, or "" if it has.
 
         A `vital` blob is still accepted when space is low, but not when the node is read-only.

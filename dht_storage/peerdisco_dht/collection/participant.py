@@ -122,7 +122,7 @@ class Participant:
         self._open = None
         await self._context.index.commit([(GENERATION_ROW, b"%d" % number)])
         # Writes that were stamped with the previous number must end before this generation begins.
-        await self._blob_store.settle()
+        await self._blob_store.wait_for_changes()
         expected = await self._count_blobs()
         is_low = (await self._disk_space.measure()).state is not SpaceState.OK
         if number != self._leases.generation:
@@ -215,7 +215,7 @@ class Participant:
             row = await self._set_replicas(blob, row, current)
         decision = self._decide(blob, row, current, is_replicated=is_replicated)
         is_unchanged = decision.verdict is Verdict.KEEP and decision.trashed == row.trashed
-        if dry_run or (is_unchanged and row.lease <= self._leases.fresh()):
+        if dry_run or (is_unchanged and row.lease <= self._leases.grant()):
             return decision
         latest = decision
 
@@ -223,7 +223,7 @@ class Participant:
             nonlocal latest
             latest = self._decide(blob, row, current, is_replicated=is_replicated)
             # A lease that ends later than a fresh one comes from a wrong clock.
-            lease = min(row.lease, self._leases.fresh())
+            lease = min(row.lease, self._leases.grant())
             updated = msgspec.structs.replace(row, trashed=latest.trashed, lease=lease)
             return latest.verdict, updated
 

@@ -112,7 +112,7 @@ class Crawl:
         """Begin the lookup, and return the first queries to send."""
         return self._make_queries(now)
 
-    def responded(self, key: bytes, contacts: Sequence[Contact], now: float) -> list[Query]:
+    def on_response(self, key: bytes, contacts: Sequence[Contact], now: float) -> list[Query]:
         """Record a candidate's response with its contacts; return the next queries to send."""
         candidate = self._candidates.get(key)
         if candidate is None or candidate.state is CandidateState.KNOWN:

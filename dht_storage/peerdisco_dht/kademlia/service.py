@@ -149,7 +149,7 @@ class Kademlia:
                 continue
             queries = []
             if isinstance(response, Nodes):
-                queries = crawl.responded(key, response.contacts, loop.time())
+                queries = crawl.on_response(key, response.contacts, loop.time())
 
     def _send_queries(self, queries: Sequence[Query], request: int, target: bytes) -> None:
         data = encode(FindNode(request, target))
@@ -197,7 +197,7 @@ class Kademlia:
         # Datagrams are authenticated, but a recorded one can be sent again from anywhere. So the
         # address is taken from the membership, and from the datagram only for other nodes.
         where = self._members.address_of(node_of_key(sender)) or address
-        oldest = self._table.seen(Contact(sender, *where))
+        oldest = self._table.note_contact(Contact(sender, *where))
         if oldest is not None and not self._pings.full():
             self._pings.put_nowait(oldest)
         match message:
@@ -240,7 +240,7 @@ class Kademlia:
                 async with asyncio.timeout(PING_TIMEOUT_S):
                     await responses.get()
             except TimeoutError:
-                self._table.lost(contact.key)
+                self._table.remove_contact(contact.key)
             finally:
                 self._waiting.pop(request, None)
 

@@ -37,7 +37,7 @@ class RoutingTable:
     def __contains__(self, key: bytes) -> bool:
         return self._holds(int.from_bytes(key, "big"), key)
 
-    def seen(self, contact: Contact) -> Contact | None:
+    def note_contact(self, contact: Contact) -> Contact | None:
         """Add or refresh a contact from which a message has arrived.
 
         If its bucket is full, return the bucket's least recently seen contact. The caller should
@@ -59,7 +59,7 @@ class RoutingTable:
             if self._holds(node.long_id, contact.key):
                 return None
 
-    def lost(self, key: bytes) -> None:
+    def remove_contact(self, key: bytes) -> None:
         """Remove an unresponsive contact, and fill its place with a waiting replacement, if any."""
         node = Node(key)
         self._buckets[self._find_bucket(node.long_id)].remove_node(node)

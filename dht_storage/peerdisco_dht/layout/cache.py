@@ -1,9 +1,9 @@
 """`LayoutCache`: one node's copy of the layout, and the replica sets computed from it.
 
 A newer layout takes effect in memory at once. Every promise that is made under it is committed
-together with `unsaved()`, or after it. So a restarted node never falls back to an epoch before one
-in which it has responded. The tables of recent placements are kept, because blobs may still be
-where an older placement put them.
+together with `list_unsaved_writes()`, or after it. So a restarted node never falls back to an epoch
+before one in which it has responded. The tables of recent placements are kept, because blobs may
+still be where an older placement put them.
 """
 
 from __future__ import annotations
@@ -156,12 +156,12 @@ class LayoutCache:
         """Return the failure zone of `node`, or the node's own ID if it has no zone."""
         return self._zones.get(node) or node
 
-    def down(self, alive: Sequence[NodeId]) -> list[NodeId]:
+    def list_down_nodes(self, alive: Sequence[NodeId]) -> list[NodeId]:
         """Return the storage nodes that are not in the list `alive`."""
         living = set(alive)
         return [node.id for node in self.layout.placement.candidates() if node.id not in living]
 
-    def unsaved(self) -> list[Write]:
+    def list_unsaved_writes(self) -> list[Write]:
         """Return the writes that save the current layout, which are none if it is saved."""
         if self._saved_epoch >= self.layout.epoch:
             return []
@@ -170,10 +170,10 @@ class LayoutCache:
     async def save(self) -> None:
         """Write the current layout to disk, and wait for all earlier commits to the store too."""
         epoch = self.layout.epoch
-        await self._store.commit(self.unsaved())
-        self.saved(epoch)
+        await self._store.commit(self.list_unsaved_writes())
+        self.note_saved(epoch)
 
-    def saved(self, epoch: int) -> None:
+    def note_saved(self, epoch: int) -> None:
         """Record that the layout of `epoch` has been written to disk."""
         self._saved_epoch = max(self._saved_epoch, epoch)
 

@@ -135,7 +135,7 @@ class Proposer:
         self._context = context
         self._acceptors = acceptors
         self._rows = rows
-        self._session = context.unique()
+        self._session = context.make_unique_name()
         self._kind_of = kind_of
         self._observe = observe
         self._queues: dict[str, _Queue] = {}

@@ -57,7 +57,7 @@ class Router:
         self._batcher: Batcher[Submit, SubmitResponse] = Batcher(
             self._send, _estimate_size, context.background, CALLS_MAX
         )
-        self._session = context.unique()
+        self._session = context.make_unique_name()
         self._sequence = 0
         self._epoch = context.layouts.epoch
         self._refuse_writes_until = 0.0

@@ -246,10 +246,10 @@ class AcceptorRows:
         Without the layout, a restarted node could accept requests from an epoch that it had left.
         """
         epoch = self._layouts.epoch
-        batch = [*self._layouts.unsaved(), *writes]
+        batch = [*self._layouts.list_unsaved_writes(), *writes]
         if batch:
             await self._writes.commit(batch)
-            self._layouts.saved(epoch)
+            self._layouts.note_saved(epoch)
 
     async def list_partitions(self, request: PartitionsRequest) -> PartitionsPage:
         """Return one page of the names of this node's registers in the requested partitions.

@@ -94,7 +94,7 @@ class Coverage:
         self._rarest = ScarceBlobs()
         self._in_one_zone = ScarceBlobs()
 
-    def scan_begins(self, now: float, since: int) -> None:
+    def begin_scan(self, now: float, since: int) -> None:
         """Record that a scan of all blobs begins, under the placement of the epoch `since`."""
         self._scanning = True
         self._checked = 0
@@ -105,12 +105,12 @@ class Coverage:
         self._unlisted = 0
         self._overflowed = False
 
-    def scan_passes(self, blob: str, count: int) -> None:
+    def advance_scan(self, blob: str, count: int) -> None:
         """Record that the scan has checked `count` more blobs, and has reached the ID `blob`."""
         self._checked += count
         self._passed = (partition_of_blob(blob) + 1) / PARTITIONS
 
-    def scan_ends(self) -> None:
+    def end_scan(self) -> None:
         """Record that the scan has ended. It is complete unless too many blobs were at risk."""
         self._scanning = False
         self._unlisted_before = 0
@@ -137,11 +137,11 @@ class Coverage:
     def is_at_risk(self, blob: str) -> bool:
         return bool(self._rarest.copies(blob) or self._in_one_zone.copies(blob))
 
-    def at_risk(self) -> list[str]:
+    def list_at_risk(self) -> list[str]:
         """Return the blobs that are on too few nodes or in too few zones, most endangered first."""
         return list(dict.fromkeys(chain(self._rarest, self._in_one_zone)))
 
-    def sent(self, blob: str, wanted: int, tolerated: int = 0) -> None:
+    def note_sent(self, blob: str, wanted: int, tolerated: int = 0) -> None:
         """Record that one more node has a copy of the blob."""
         copies = self._rarest.copies(blob)
         if copies is not None:

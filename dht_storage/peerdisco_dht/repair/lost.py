@@ -81,7 +81,9 @@ class LostBlobs:
         while True:
             given_up = layouts.layout.lost
             await asyncio.sleep(INTERVAL_S)
-            down = layouts.down(self._context.members.alive()) if self._is_first() else []
+            down = (
+                layouts.list_down_nodes(self._context.members.alive()) if self._is_first() else []
+            )
             is_news = len(down) > 1 and down != before
             if is_news and layouts.layout.placement.survives(down):  # else tags are unreadable
                 self._due.set()

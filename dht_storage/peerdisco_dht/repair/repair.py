@@ -165,7 +165,7 @@ class Repair:
         """Tell a peer which of some blobs are here, and check them unless `report_only` is set."""
         blobs = request.ids[:BATCH_MAX]
         if request.report_only:
-            return Held(tuple(self._blob_store.counts(blob) for blob in blobs))
+            return Held(tuple(self._blob_store.has_healthy_replica(blob) for blob in blobs))
         for blob in blobs:
             if blob not in self._backlog:
                 self.check_soon(blob)
@@ -243,12 +243,12 @@ class Repair:
         before: list[NodeId] = []
         while await self._survives_several.wait():
             await asyncio.sleep(self._context.config.retry_s)
-            down = self._context.layouts.down(self._context.members.alive())
+            down = self._context.layouts.list_down_nodes(self._context.members.alive())
             if down != before:
                 before = down
                 if len(down) > 1:
                     self._scan_due.set()
-                for rows in self._read_in_batches(self._coverage.at_risk()):
+                for rows in self._read_in_batches(self._coverage.list_at_risk()):
                     await self._check(rows)
 
     async def _wait_for_news(self, seconds: float) -> bool:
@@ -269,7 +269,7 @@ class Repair:
     async def _scan(self, *, caches: bool) -> None:
         """Check the replication of every local replica and, with `caches`, of every cached copy."""
         after = ""
-        self._coverage.scan_begins(
+        self._coverage.begin_scan(
             asyncio.get_running_loop().time(), self._context.layouts.layout.since
         )
         # The scan goes on however many transfers wait, because a blob's last copy may come later.
@@ -277,8 +277,8 @@ class Repair:
             after = rows[-1][0]
             chosen = [(blob, row) for blob, row in rows if caches or row.role is Role.REPLICA]
             await self._check(chosen, scanning=True)
-            self._coverage.scan_passes(after, len(rows))
-        self._coverage.scan_ends()
+            self._coverage.advance_scan(after, len(rows))
+        self._coverage.end_scan()
 
     async def _check(
         self,
@@ -347,7 +347,7 @@ class Repair:
     def _find_stranded(self, rows: Mapping[str, BlobRow]) -> dict[str, None]:
         """Return the blobs that have at least two dead replicas, and at most one live replica."""
         layouts = self._context.layouts
-        down = set(layouts.down(self._context.members.alive()))
+        down = set(layouts.list_down_nodes(self._context.members.alive()))
         # If more nodes are down than the layout survives, the network is probably partitioned.
         if len(down) < 2 or not layouts.layout.placement.survives(down):
             return {}
@@ -470,7 +470,9 @@ class Repair:
         nodes = self._list_replicas(blob, row)
         alive = self._context.members.alive()
         return [
-            node for node in self._replica_sets.others(blob) if node in alive and node not in nodes
+            node
+            for node in self._replica_sets.list_other_nodes(blob)
+            if node in alive and node not in nodes
         ]
 
     def _try_again(self, blob: str) -> None:
@@ -568,7 +570,7 @@ class Repair:
                 self._try_again(transfer.blob)
             elif row := self._blob_store.row(transfer.blob):
                 nodes = self._list_replicas(transfer.blob, row)
-                self._coverage.sent(
+                self._coverage.note_sent(
                     transfer.blob, len(nodes), self._context.layouts.failures_tolerated
                 )
                 if self._must_recount(transfer.blob):

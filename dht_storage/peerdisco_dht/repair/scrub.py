@@ -160,7 +160,7 @@ class Scrub:
         if not chunks.matches(blob):
             return 0
         steps = Steps(self._throttle.step_bytes, self._throttle.take)
-        for index in await self._blob_store.unverified(blob, chunks, steps):
+        for index in await self._blob_store.verify_in_helper(blob, chunks, steps):
             await self._throttle.take(min(CHUNK_BYTES, chunks.size - index * CHUNK_BYTES))
             if not chunks.verifies(index, await self._blob_store.read_raw(blob, chunks, index)):
                 return index

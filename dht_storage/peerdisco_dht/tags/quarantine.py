@@ -24,7 +24,9 @@ class Quarantine:
         self._wall_time = wall_time
         self._quarantine_s = quarantine_s
 
-    async def kept(self, register: str, value: RegisterValue, generation: int) -> TagHead | None:
+    async def find_protected_head(
+        self, register: str, value: RegisterValue, generation: int
+    ) -> TagHead | None:
         """Return the tag whose blobs garbage collection must keep, or None if the tag is gone.
 
         If a deleted tag has expired, this also records that in its register, unless `generation`

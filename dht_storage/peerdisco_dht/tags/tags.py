@@ -484,7 +484,7 @@ class Tags:
         following = page.next.removeprefix(PREFIX) if page.next is not None else None
         return TagPage(names, following, page.missing)
 
-    async def named(self, head: TagHead) -> Sequence[str]:
+    async def list_blob_ids(self, head: TagHead) -> Sequence[str]:
         """Return the IDs of the blobs in a tag's entries, and of the blobs that store the entries.
 
         Raises StorageError if some of the entries cannot be read.
@@ -507,7 +507,7 @@ class Tags:
     async def contents(self, name: str) -> tuple[str, Sequence[str]] | None:
         """Return a tag's owner and blob IDs, or None if it is missing. Tokens are not checked."""
         _, head = await self._head(name, stale_ok=False)
-        return (head.owner, await self.named(head)) if head is not None else None
+        return (head.owner, await self.list_blob_ids(head)) if head is not None else None
 
     async def read_unconfirmed(self, names: Sequence[str]) -> dict[str, tuple[str, Sequence[str]]]:
         """Read many tags cheaply, and return the owner and blob IDs of each, for display only.

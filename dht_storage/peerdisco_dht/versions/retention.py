@@ -91,13 +91,13 @@ class Retention:
             if kept.deleted is not None:
                 wanted = replicas_of(kept.deleted.attributes)
             removed = _make_removed_head(kept)
-            blobs = await self._tags.named(removed)
+            blobs = await self._tags.list_blob_ids(removed)
             found.blobs += blobs
             # A new tag that asks for one copy must not take copies from its predecessor.
             found.vital += segments(removed) if wanted == replicas else blobs
         return found
 
-    async def objection(self) -> str:
+    async def find_downgrade_obstacle(self) -> str:
         """Return the reason why releases before 0.6.0 must not collect garbage, or "" if they may.
 
         Those releases would delete the blobs that only earlier versions of tags still need.
@@ -171,15 +171,17 @@ class Retention:
         ]
         if not replaced:
             return 0
-        current = await self._tags.named(head)
+        current = await self._tags.list_blob_ids(head)
         # A blob is charged to the newest version that needs it. Blobs of the current version and of
         # deleted tags stay in any case, and are charged to nobody, which is written as 0.
         charged_to = dict.fromkeys(current, 0)
         for kept in versions:
             if kept.deleted is not None:
-                charged_to |= dict.fromkeys(await self._tags.named(_make_removed_head(kept)), 0)
+                charged_to |= dict.fromkeys(
+                    await self._tags.list_blob_ids(_make_removed_head(kept)), 0
+                )
         for kept in replaced:
-            async for blob in in_steps(await self._tags.named(_make_removed_head(kept))):
+            async for blob in in_steps(await self._tags.list_blob_ids(_make_removed_head(kept))):
                 charged_to.setdefault(blob, kept.event.version)
         sizes = await self._usage.sizes(list(charged_to))
         costs = {kept.event.version: 0 for kept in replaced}

@@ -278,7 +278,7 @@ class VersionedTags(Tags):
         return rewinder.entries
 
     def _make_not_kept_error(self, name: str, version: int) -> NoSuchVersion:
-        reason = self._context.why_unversioned(name) or (
+        reason = self._context.find_versioning_obstacle(name) or (
             "it has expired, was dropped, exceeded the space budget, or dates from a release "
             "before 0.6.0"
         )

@@ -152,7 +152,7 @@ class Group:
         return self.core.log.reaches_floor
 
     @property
-    def electorate(self) -> tuple[str, ...]:
+    def all_voters(self) -> tuple[str, ...]:
         """The IDs of all voters, including both old and new voters during a membership change."""
         return all_voters(self.core.configuration)
 

@@ -2,7 +2,7 @@
 
 Each node reports on its own members, and the node that was asked combines the reports. A forced
 recovery (`recovery.py`) runs on the node whose copy is kept. It should be refused if a majority
-could still form, or if another survivor has newer entries (`Overview.objection`).
+could still form, or if another survivor has newer entries (`Overview.find_recovery_obstacle`).
 """
 
 from __future__ import annotations
@@ -150,7 +150,7 @@ class Overview:
         return next(leading, "")
 
     @property
-    def silent(self) -> tuple[list[str], bool]:
+    def missing_voters(self) -> tuple[list[str], bool]:
         """The list of unavailable voters, and True if the remaining voters are not a majority."""
         return _find_missing_voters(self.newest, self.available)
 
@@ -161,7 +161,7 @@ class Overview:
         forced = (report.forced for report in self.reports.values() if report.forced is not None)
         return next((entry.recovery for entry in forced if entry.recoveries == recoveries), None)
 
-    def objection(self, kept: str, name_of: Callable[[str], str]) -> str:
+    def find_recovery_obstacle(self, kept: str, name_of: Callable[[str], str]) -> str:
         """Return why the group should not be force-recovered from the node `kept`, or "" if it may.
 
         `name_of` converts a node ID to the name to use in the message.
@@ -169,7 +169,7 @@ class Overview:
         name = self.newest.group
         if self.leader:
             return f"group {name} has a leader ({name_of(self.leader)}) and needs no recovery"
-        if not self.silent[1]:
+        if not self.missing_voters[1]:
             return f"a majority of group {name} is alive: it will elect a leader by itself"
         kept_report = self.reports[kept]
         kept_end = (kept_report.last_term, kept_report.last)
@@ -209,7 +209,7 @@ class Inspector:
         rpc.serve(INSPECT, self._serve_inspect)
         rpc.serve(RECOVER, self._serve_recover)
 
-    def weakest(self) -> tuple[int, Sequence[str]]:
+    def find_most_endangered(self) -> tuple[int, Sequence[str]]:
         """Return how many more voters the most endangered groups can lose, and their names.
 
         Only the groups that this node leads, and its groups that are stuck without a leader, are
@@ -262,7 +262,7 @@ class Inspector:
                 found.setdefault(report.group, {})[node] = report
         return {name: Overview(found[name], alive) for name in sorted(found)}
 
-    async def one(self, name: str) -> Overview:
+    async def inspect_group(self, name: str) -> Overview:
         """Ask all live nodes about the group `name`, and return an overview of their reports."""
         alive = tuple(self.alive())
         responses = await self._request_reports(name, alive)

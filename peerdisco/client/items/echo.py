@@ -1,7 +1,7 @@
 """`Echo`: shows in the program what the calls of a job have warned of and printed.
 
 All of it is untrusted text from nodes: it is escaped, and nothing that it names is imported or
-opened. The nodes' side is `coordination/state/said.py`.
+opened. The nodes' side is `coordination/state/captured_output.py`.
 """
 
 from __future__ import annotations

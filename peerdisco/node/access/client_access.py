@@ -72,13 +72,13 @@ class ClientAccess:
     def policy(self) -> Policy:
         """Return the access policy of the client port. Only a loopback port trusts local users."""
         if not is_loopback(self._config.http_host):
-            return Policy(self._verify, lambda _: False, self.confirmed, self._name_of)
+            return Policy(self._verify, lambda _: False, self.confirm, self._name_of)
         trusts = any_client if self.is_open else OwnUser(self._machine.from_own_user)
-        return Policy(self._verify, trusts, self.confirmed, self._name_of)
+        return Policy(self._verify, trusts, self.confirm, self._name_of)
 
     def public_policy(self) -> Policy:
         """Return the access policy for a port on a trusted network, where no token is needed."""
-        return Policy(self._verify, any_client, self.confirmed, self._name_of)
+        return Policy(self._verify, any_client, self.confirm, self._name_of)
 
     @property
     def wall_time(self) -> Callable[[], float]:
@@ -135,7 +135,7 @@ class ClientAccess:
         spares = _list_open_ports(others)[:SPARE_ADDRESSES_MAX] if is_strict else []
         return str(Token(CLIENT_PREFIX, authority, grant, (address, *spares)))
 
-    async def confirmed(self, token: str) -> str:
+    async def confirm(self, token: str) -> str:
         """Check a token against the revocation list. Return its grant, or "" if it is invalid.
 
         Raises Unauthorized if the token was revoked, or is strict and has expired. Such a token

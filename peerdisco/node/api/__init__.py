@@ -134,7 +134,7 @@ class Api:
             config=config,
             members=loads,
             layout=lambda: storage.layout,
-            awaited=lambda: tuple(map(name_of, storage.awaited())),
+            awaited=lambda: tuple(map(name_of, storage.find_blocking_nodes())),
             now=asyncio.get_running_loop().time,
             name_of=name_of,
             join_after_s=layout_group.join_after_s,

@@ -16,7 +16,7 @@ from peerdisco.node.coordination.details.messages import (
     Description,
     DescriptionRequest,
     JobErrors,
-    JobSurvey,
+    JobStatistics,
     Stack,
     StackRequest,
     TaskPage,
@@ -85,7 +85,7 @@ ADD_ITEMS = Method("job/add_items", AddItems, DoneBatches)
 DONE_BATCHES = Method("job/done_batches", DoneRequest, DoneBatches)
 CALLS = Method("job/calls", CallsAsked, CallResponse)
 TASKS = Method("job/tasks", TasksRequest, TaskPage)
-SURVEY = Method("job/survey", JobRequest, JobSurvey)
+SURVEY = Method("job/survey", JobRequest, JobStatistics)
 ERRORS = Method("job/errors", JobRequest, JobErrors)
 DESCRIPTION = Method("job/description", DescriptionRequest, Description)
 HEARTBEAT = Method("job/exchange", Heartbeat, HeartbeatResponse)

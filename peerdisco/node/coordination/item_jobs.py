@@ -8,9 +8,9 @@ from peerdisco.node.coordination.jobs import Jobs
 from peerdisco.node.coordination.leader_client import LeaderClient
 from peerdisco.node.coordination.ports import Ports
 from peerdisco.node.coordination.scheduling.config import CoordinationConfig
+from peerdisco.node.coordination.state.captured_output import add_captured_output
 from peerdisco.node.coordination.state.log_events import JobPhase
 from peerdisco.node.coordination.state.messages import AddItems, DoneBatch, DoneBatches, DoneRequest
-from peerdisco.node.coordination.state.said import add_captured_output
 from peerdisco.node.coordination.state.view import build_batch_page, build_empty_page
 
 

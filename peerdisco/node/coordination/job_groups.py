@@ -29,7 +29,7 @@ from peerdisco.node.coordination.details.messages import (
     Description,
     DescriptionRequest,
     JobErrors,
-    JobSurvey,
+    JobStatistics,
     TaskPage,
     TasksRequest,
 )
@@ -136,7 +136,7 @@ class JobGroups:
             await self._sweep()
 
     def route(self, job: str) -> tuple[str, tuple[str, ...]] | None:
-        """Return the leader and the voters of a job's group, or None if this node does not host it."""
+        """Return the leader and voters of a job's group, or None if this node is not in it."""
         hosted = self._hosted.get(job)
         return None if hosted is None else (hosted.group.leader or "", hosted.group.voters)
 
@@ -327,7 +327,7 @@ class JobGroups:
         group = hosted.group
         if record is None:
             return
-        if any(node in record.left_out or node not in record.voters for node in group.electorate):
+        if any(node in record.left_out or node not in record.voters for node in group.all_voters):
             return
         founders = await self.job_records.founders(hosted.job)
         form = Form(
@@ -338,7 +338,7 @@ class JobGroups:
             floor=group.known_commit,
             wire=hosted.wire,
         )
-        for node in group.electorate:
+        for node in group.all_voters:
             if node != self._ports.me and group.leader is None:
                 await self._notify(node, calls.form_method(hosted.wire), form)
 
@@ -485,7 +485,7 @@ class JobGroups:
             hosted.replica.state, self._ports.wall_time(), request
         )
 
-    async def _collect_statistics(self, leader: Coordinator, request: JobRequest) -> JobSurvey:
+    async def _collect_statistics(self, leader: Coordinator, request: JobRequest) -> JobStatistics:
         hosted = self._hosted[request.job]
         found = await hosted.details.collect_statistics(
             hosted.replica.state, self._ports.wall_time()

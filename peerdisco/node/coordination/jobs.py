@@ -48,7 +48,7 @@ from peerdisco.node.coordination.scheduling.placement import (
     find_sole_nodes,
     list_needs,
 )
-from peerdisco.node.coordination.state.giving_up import abandoned
+from peerdisco.node.coordination.state.giving_up import make_abandoned_error
 from peerdisco.node.coordination.state.log_events import JobPhase
 from peerdisco.node.coordination.state.messages import (
     ArchivedJob,
@@ -230,7 +230,7 @@ class Jobs:
             status = (await self.archived(name)).status
         except NoSuchJob:
             raise JobRefused(f"job {name!r} was purged") from None
-        if status.error == abandoned():
+        if status.error == make_abandoned_error():
             raise JobRefused(
                 f"job {name!r} was abandoned: its submission took longer than "
                 f"{self._config.abandoned_s:.0f} s; submit it again under another name"
@@ -422,7 +422,7 @@ class Jobs:
         owners = [owner for _, job_owners in deleted.values() for owner in job_owners]
         if owners:
             with record_failure(next(iter(deleted))):
-                await self._ports.blobs.disown(owners, self._ports.members.alive())
+                await self._ports.blobs.release_owners(owners, self._ports.members.alive())
                 await each(list(deleted), finish, PURGES_MAX)
         if failures:
             raise failures[0]

@@ -186,7 +186,7 @@ class VoterUpkeep:
     async def _invite_absent_voters(self, alive: Sequence[str]) -> None:
         """Ask the live voters that are not following this leader to join the group."""
         known = (self._ports.me, *self._group.followers)
-        for node in self._group.electorate:
+        for node in self._group.all_voters:
             if node in known or node not in alive:
                 continue
             try:

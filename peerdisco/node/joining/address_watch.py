@@ -45,7 +45,7 @@ async def stop_if_duplicate(membership: Membership) -> None:
     The error ends the node. If both nodes kept running, they could vote twice under one ID, and
     requests for one node's data could reach the other node.
     """
-    duplicate = await membership.must_stop()
+    duplicate = await membership.wait_for_duplicate()
     where = f" at {format_address(duplicate.address)}" if duplicate.address[0] else ""
     reason = (
         "the other one has been a member without interruption, so this one stops. To run both, "

@@ -513,7 +513,9 @@ class LayoutGroup:
         await self._commit_current_layout(group)
         now = asyncio.get_running_loop().time()
         layout = self._machine.layout
-        handed_over = bool(layout.previous) and await self._storage.handed_over(layout.since)
+        handed_over = bool(layout.previous) and await self._storage.is_handover_finished(
+            layout.since
+        )
         lost = self._lost.recent(now, self._config)
         is_mixed = bool(self._list_without_register_sets())
         if is_mixed and (layout.register_replicas or now < self._mixed_until):
@@ -623,7 +625,7 @@ class LayoutGroup:
         core = group.status().core
         living = [member.node.id for member in members if member.alive]
         for voter in [node for node in living if self._unfit_until.get(node) != math.inf]:
-            if voter in group.electorate and core.match.get(voter, core.commit) < core.commit:
+            if voter in group.all_voters and core.match.get(voter, core.commit) < core.commit:
                 try:
                     await self._invite(group, voter)
                 except OSError as error:

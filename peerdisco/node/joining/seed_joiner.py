@@ -204,7 +204,7 @@ async def keep_saving_members(disk: Disk, membership: Membership) -> None:
         if len(membership.members()) == 1 == len(membership.known()):
             continue
         try:
-            await disk.write(ROSTER_PATH, membership.roster())
+            await disk.write(ROSTER_PATH, membership.encode_members())
             failed = False
         except OSError as error:
             if not failed:

@@ -143,7 +143,7 @@ class OutputReuser:
         """Check that the stored outputs are still valid, and restore them. Raises on any miss."""
         assignment = attempt.assignment
         outcome = stored.outcome
-        stamp = Stamp.decoded(outcome.stamp)
+        stamp = Stamp.decode(outcome.stamp)
         if assignment.missing or assignment.final == bool(outcome.digest):
             raise _Miss("results and temporary outputs are not written alike")
         self._compare_facts(assignment, stamp, installed)
@@ -242,7 +242,7 @@ class OutputReuser:
         place = assignment.cache
         if place is None or assignment.missing:
             return
-        stamp = Stamp.decoded(outcome.stamp)
+        stamp = Stamp.decode(outcome.stamp)
         if reason := stamp.reuse_obstacle:
             raise _Miss(reason)
         if stamp.output.startswith(IN_FOLDER):

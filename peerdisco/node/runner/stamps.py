@@ -55,7 +55,7 @@ class Stamp(Message, frozen=True, array_like=True):
     warnings: tuple[str, ...] = ()
 
     @classmethod
-    def decoded(cls, data: bytes) -> Stamp:
+    def decode(cls, data: bytes) -> Stamp:
         """Decode a stamp. Raises BadMessage."""
         return decode(data, cls) if data else cls()
 

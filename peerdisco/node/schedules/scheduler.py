@@ -21,7 +21,7 @@ from peerdisco.node.coordination.catalog.job_records import JobRecords
 from peerdisco.node.coordination.errors import JobRefused, JobUnreachable, NoSuchJob
 from peerdisco.node.coordination.jobs import Jobs
 from peerdisco.node.coordination.ports import STORAGE_ERRORS, Ports
-from peerdisco.node.coordination.state.giving_up import abandoned
+from peerdisco.node.coordination.state.giving_up import make_abandoned_error
 from peerdisco.node.coordination.state.messages import JobRecord, RecordState
 from peerdisco.node.schedules import core, requests
 from peerdisco.node.schedules.clock import read_clocks
@@ -316,7 +316,7 @@ class Scheduler:
         except NoSuchJob:  # A node of 0.6.0 purges without recording the outcome first.
             error = "the run was purged before its outcome was recorded"
             return core.end_run(schedule, Outcome(RunState.KILLED, error), now)
-        if run.error == abandoned():
+        if run.error == make_abandoned_error():
             return core.withdraw_run(schedule)
         outcome, appends = await find_outcome(self.ports, self._jobs, run)
         if core.must_hold(schedule, outcome):

@@ -115,7 +115,7 @@ class Loads:
                 free_bytes,
                 condition,
                 self._storage.layout,
-                self._storage.handover_s(),
+                self._storage.estimate_handover_s(),
                 self._weakest(),
             )
             if since != self._storage.layout.since:

@@ -178,7 +178,7 @@ class JobChecker:
         taps.around_async(node.storage.tags, "replace", replacing)
         taps.around_async(node.storage.blobs, "put_bytes", put)
         taps.around_async(node.storage.blobs, "pin", pin)
-        taps.around_async(node.storage.blobs, "_tracked", storing)
+        taps.around_async(node.storage.blobs, "_track_upload", storing)
 
     def _observe_ends(self, _: str, node: Node) -> None:
         me, directory = node.identity.node_id, node.coordination.jobs

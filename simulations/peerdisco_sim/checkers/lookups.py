@@ -53,7 +53,7 @@ class LookupChecker:
         def responded(key: bytes, contacts: Sequence[Contact], _: float) -> None:
             trail.reported(key, [contact.key for contact in contacts])
 
-        taps.before(crawl, "responded", responded)
+        taps.before(crawl, "on_response", responded)
 
     def at_rest(self) -> None:
         draws = self._arena.world.stream("lookups")

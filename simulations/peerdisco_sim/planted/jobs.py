@@ -158,10 +158,12 @@ def _written(seed: int) -> Schedule:
 def shallow_purge() -> None:
     """A purge releases only the blobs that the job's archive lists."""
 
-    async def disown(self: Blobs, owners: Sequence[str], others: Sequence[str] = ()) -> None:
+    async def release_owners(
+        self: Blobs, owners: Sequence[str], others: Sequence[str] = ()
+    ) -> None:
         del self, owners, others
 
-    put(Blobs, "disown", disown)
+    put(Blobs, "release_owners", release_owners)
 
 
 def _lost_outputs(seed: int, *kinds: str) -> Schedule:

@@ -24,6 +24,7 @@ LIKELY_SEEDS = {
     "key-without-producers": 14,
     "lost-append": 4,
     "revenant": 5,
+    "stale-consumer": 3,
     "stale-decision": 6,
     "unchecked-outputs": 13,
 }

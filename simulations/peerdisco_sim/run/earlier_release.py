@@ -68,7 +68,7 @@ def imitate_unversioned(storage: Any) -> None:
         _UnversionedKind() if name.startswith(PREFIX) else kind_of(name)
     )
     storage._retention = _NoRetention()
-    collector._objection = storage._retention.objection
+    collector._objection = storage._retention.find_downgrade_obstacle
     collector._call = call_unaware
 
 

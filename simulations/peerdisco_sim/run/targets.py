@@ -134,7 +134,7 @@ class TargetResolver:
         """All nodes that hold the blob with the fewest copies."""
         holders: dict[str, list[str]] = {}
         for name, node in self._nodes():
-            for blob, _size in node.storage.blobs.local(limit=ROWS_MAX):
+            for blob, _size in node.storage.blobs.list_local(limit=ROWS_MAX):
                 holders.setdefault(blob, []).append(name)
         rarest = min(map(len, holders.values()), default=0)
         blobs = [blob for blob, names in holders.items() if len(names) == rarest]

@@ -17,7 +17,7 @@ from contextlib import suppress
 import msgspec
 from aiohttp import web
 
-from peerdisco.node.coordination.state.giving_up import abandoned
+from peerdisco.node.coordination.state.giving_up import make_abandoned_error
 from peerdisco.node.coordination.state.log_events import JobPhase
 from peerdisco.node.coordination.state.state import JobState
 from peerdisco_common.rest.schedules import RunState, ScheduleView
@@ -143,7 +143,9 @@ class NotificationsWork(Work):
         if state.spec is None or state.spec.run is None or state.spec.run.schedule != NAME:
             return
         name = state.spec.name
-        if state.error == abandoned():  # The schedule withdraws such a run, which never started.
+        if (
+            state.error == make_abandoned_error()
+        ):  # The schedule withdraws such a run, which never started.
             self._phases.pop(name, None)
         elif state.phase is not JobPhase.ACTIVE or name not in self._phases:
             self._phases[name] = state.phase

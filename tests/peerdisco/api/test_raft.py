@@ -95,7 +95,7 @@ async def test_a_group_without_a_majority_is_recovered_when_confirmed():
         offices.net.kill("c")
         offices.net.kill("b")
         await offices.net.until(lambda: groups["a"].leader is None)
-        assert (-1, ["job/x"]) == offices.inspector("a").weakest()
+        assert (-1, ["job/x"]) == offices.inspector("a").find_most_endangered()
         (listed,) = (await views["a"].list()).groups
         assert GroupState.STUCK is listed.state
         assert "2 of 3 voters are not responding: B, C" in listed.detail
@@ -110,7 +110,7 @@ async def test_a_group_without_a_majority_is_recovered_when_confirmed():
         done = await views["a"].recover("job/x", "A", confirmed=True)
         assert done.done
         assert 2 == await groups["a"].propose(b"y", timeout=9)
-        assert (0, ["job/x"]) == offices.inspector("a").weakest()
+        assert (0, ["job/x"]) == offices.inspector("a").find_most_endangered()
         (listed,) = (await views["a"].list()).groups
         assert (GroupState.LED, ("A",)) == (listed.state, listed.voters)
         shown = await views["a"].show("job/x")

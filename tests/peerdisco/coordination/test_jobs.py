@@ -132,7 +132,7 @@ async def test_a_long_job_holds_the_blobs_that_it_names_only_until_it_ends(world
     blob = await world.blobs.put_bytes(encode({"a": 1}), owner="earlier@1")
     await submit(world, "n0", pack(inputs=(f"blob:{blob.id}", "raw://a")))
     await world.until(lambda: world.tag("disco:inputs:job@1"))
-    await world.blobs.disown(["earlier@1"])
+    await world.blobs.release_owners(["earlier@1"])
     assert blob.id in world.blob_ids()
     world.gates["map"].set()
     assert await world.counts(await world.ended("n0", "job@1")) == {"a": 2}
@@ -703,7 +703,7 @@ async def test_amid_a_change_of_voters_the_old_ones_may_join_too(world):
     await world.records.admit("job@1", ("n3",))
     groups = world.members()
     world.spawn(world.nodes["n0"].do(groups["n0"].change_voters(("n0", "n1", "n3"), timeout=1.0)))
-    await world.until(lambda: len(groups["n1"].electorate) == 4, every_s=10e-6)
+    await world.until(lambda: len(groups["n1"].all_voters) == 4, every_s=10e-6)
     await world.crash("n0")
     await asyncio.sleep(3.0)
     assert world.leader() is None

@@ -178,7 +178,7 @@ async def test_the_record_lists_old_voters_until_the_change_is_committed(world, 
     assert {*(await world.records.read("job@1")).voters} == {*FOUNDERS, "n3"}
     delay.end()
     await led.until_recorded("n0", "n1", "n3")
-    assert sorted(led.group.electorate) == ["n0", "n1", "n3"]
+    assert sorted(led.group.all_voters) == ["n0", "n1", "n3"]
 
 
 async def test_a_late_voter_receives_the_initial_voters_while_they_are_unchanged(world, led):
@@ -252,7 +252,7 @@ async def test_a_voter_that_lives_and_cannot_read_its_log_is_replaced(world, led
     await world.start("n2")
     led.keep_up()
     await led.until_recorded("n0", "n1", "n3")
-    assert sorted(led.group.electorate) == ["n0", "n1", "n3"]
+    assert sorted(led.group.all_voters) == ["n0", "n1", "n3"]
 
 
 async def test_the_next_leader_finishes_a_change_that_was_left_half_done(world, led):
@@ -285,7 +285,7 @@ async def test_a_group_of_one_grows_to_three_and_replaces_the_dead_one_after_the
     async def is_settled():
         alive, groups = world.members().keys(), world.members().values()
         record = await world.records.read("job@1")
-        lists = [record.voters, *(group.electorate for group in groups)]
+        lists = [record.voters, *(group.all_voters for group in groups)]
         is_joint = any(group.core.configuration.outgoing for group in groups)
         return not is_joint and len(alive) == 3 and all(alive == {*voters} for voters in lists)
 

@@ -234,7 +234,7 @@ class World:
     def voters(self, job=JOB):
         """The voters as the leader knows them, old and new ones amid a change; () without one."""
         leader = self.leader(job)
-        return self.members(job)[leader].electorate if leader else ()
+        return self.members(job)[leader].all_voters if leader else ()
 
     def replica(self, job=JOB):
         """The leader's state machine."""
@@ -288,7 +288,7 @@ class World:
         """The blobs of which a living node that stores data has a copy."""
         nodes = [self._storage_node] if self._storage_node else self.living()
         keepers = [node for node in nodes if self.layout.node(node.name)]
-        return {blob for node in keepers for blob, _size in node.storage.blobs.local()}
+        return {blob for node in keepers for blob, _size in node.storage.blobs.list_local()}
 
     async def counts(self, status):
         """The words that the results of a job count."""

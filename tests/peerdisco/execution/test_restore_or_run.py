@@ -215,7 +215,7 @@ async def test_a_silent_node_is_waited_for_once(jobs, one, world):
 @pytest.mark.parametrize("final", [False, True])
 async def test_a_collected_blob_is_a_miss_and_its_entry_is_replaced(jobs, one, world, final):
     await jobs.run(one, final=final)
-    await world.ddfs.blobs.disown(("job@1", "tag"))
+    await world.ddfs.blobs.release_owners(("job@1", "tag"))
     assert "lost" in why(await jobs.run(one, final=final))
     again = await jobs.run(one, final=final)
     assert ("job@2", ()) == (again.made_by, again.warnings)
@@ -229,7 +229,7 @@ async def test_results_and_side_results_belong_to_the_new_job(jobs, one, world):
     jobs.pack = await world.pack({"map": putting})
     await jobs.run(one, final=True)
     again = await jobs.run(one, final=True)
-    await world.ddfs.blobs.disown(("job@1", "tag"))
+    await world.ddfs.blobs.release_owners(("job@1", "tag"))
     for url in (again.side_results.url, *(output.url for output in again.outputs)):
         assert await world.read(url)
     assert again.made_by

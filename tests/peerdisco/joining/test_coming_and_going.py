@@ -164,7 +164,7 @@ def test_ephemeral_nodes_never_change_the_verdict_and_are_forgotten(scene):
     assert ["x", "y"] == [name for name, one in scene.listed().items() if one.ephemeral]
     assert "2 ephemeral nodes" in scene.verdict().detail
     membership, gone = scene.node("a").membership, scene.node("x").identity.node_id
-    assert 3 == len(addresses_in(membership.roster()))
+    assert 3 == len(addresses_in(membership.encode_members()))
     scene.cluster.cut_power("x")
     scene.cluster.node("y").stop()
     scene.until(lambda: [*THREE] == [*scene.listed()], 10.0)
@@ -303,7 +303,7 @@ def drain(scene):
 def test_a_drained_node_leaves_when_it_is_stopped(scene, is_graceful):
     api, removal = drain(scene)
     scene.settle()
-    assert [] == scene.node("d").storage.blobs.local()
+    assert [] == scene.node("d").storage.blobs.list_local()
     assert "drained" == scene.listed()["d"].drain
     assert "can be stopped: d" in status_of(scene.node("a"))[0].notices[0]
     scene.cluster.node("d").stop() if is_graceful else scene.cluster.kill("d")

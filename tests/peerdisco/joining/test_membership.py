@@ -132,9 +132,9 @@ async def test_a_member_counts_as_stable_after_a_call_timeout() -> None:
     for incarnation, state in enumerate((MemberState.ALIVE, MemberState.LEFT, MemberState.ALIVE)):
         row = Row(B, 1, incarnation, state, *there)
         await membership.serve_exchange(A, encode(MemberList(A, (row,))))
-        assert membership.resident(there) is None
+        assert membership.find_settled_member(there) is None
         await asyncio.sleep(0.06)
-        assert (B if state is MemberState.ALIVE else None) == membership.resident(there)
+        assert (B if state is MemberState.ALIVE else None) == membership.find_settled_member(there)
 
 
 class SeedsFile:

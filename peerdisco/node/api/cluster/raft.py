@@ -65,7 +65,7 @@ class RaftApi:
 
     async def show(self, name: str) -> GroupDetail:
         """Return the state of a group, as reported by its responding members."""
-        group = await self._groups.one(name)
+        group = await self._groups.inspect_group(name)
         if not group.reports:
             raise self._build_not_found(name, group)
         newest = group.newest
@@ -90,12 +90,12 @@ class RaftApi:
         Without `confirmed`, this only describes the consequences. Raises Conflict if the group
         still has a majority, or if another member has a longer log.
         """
-        group = await self._groups.one(name)
+        group = await self._groups.inspect_group(name)
         if not group.reports and name not in self._groups.rebuilders:
             raise self._build_not_found(name, group)
         kept = self._find_node_id(keep, group.reports or self._groups.alive())
         if group.reports:
-            objection = group.objection(kept, self._name_of)
+            objection = group.find_recovery_obstacle(kept, self._name_of)
             if objection:
                 raise Conflict(objection)
         try:
@@ -112,7 +112,7 @@ class RaftApi:
     def _describe_group(self, name: str, group: Overview) -> GroupView:
         newest = group.newest
         leader = group.leader
-        silent, is_stuck = group.silent
+        silent, is_stuck = group.missing_voters
         state = GroupState.LED
         detail = ""
         if not leader:

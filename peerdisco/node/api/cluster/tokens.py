@@ -83,7 +83,7 @@ class TokensApi:
         self._issuer = issuer
         self._members = members
         now = asyncio.get_running_loop().time
-        self.logins = Logins(lambda: issuer.web_address, access.confirmed, machine.entropy, now)
+        self.logins = Logins(lambda: issuer.web_address, access.confirm, machine.entropy, now)
 
     def routes(self) -> tuple[Route, ...]:
         return (

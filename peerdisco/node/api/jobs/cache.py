@@ -120,7 +120,7 @@ class CacheApi:
         job = request.query["job"]
         text = request.query.get("input")
         with translate_job_errors():
-            names = [survey.name for survey in (await self._details.survey(job)).stages]
+            names = [stage.name for stage in (await self._details.read_statistics(job)).stages]
             stage = request.query.get("stage", names[0] if names else "")
             if stage not in names:
                 raise errors.NotFound(f"job {job} has not run a stage {stage[:80]!r}")

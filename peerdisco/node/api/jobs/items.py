@@ -10,8 +10,8 @@ from peerdisco.node.api.jobs.jobs import STATES, WAIT_S_MAX, describe_error, tra
 from peerdisco.node.api.masking import choose_mask
 from peerdisco.node.coordination import JobPhase
 from peerdisco.node.coordination.item_jobs import ItemJobs
+from peerdisco.node.coordination.state.captured_output import PRINTED
 from peerdisco.node.coordination.state.messages import AddItems, DoneRequest
-from peerdisco.node.coordination.state.said import PRINTED
 from peerdisco_common.rest import errors
 from peerdisco_common.rest.jobs import DoneBatch, DoneBatches, NewItems, Said
 from peerdisco_webui.http.routes import Route

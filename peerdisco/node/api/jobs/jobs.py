@@ -29,10 +29,10 @@ from peerdisco.node.coordination.errors import JobLost
 from peerdisco.node.coordination.item_jobs import ItemJobs
 from peerdisco.node.coordination.jobs import Jobs
 from peerdisco.node.coordination.state.history import (
-    forecasts_in,
-    numbered,
-    preparing_in,
-    urgent_in,
+    find_preparation_message,
+    number_events,
+    select_forecasts,
+    select_urgent,
 )
 from peerdisco.node.coordination.state.view import job_summary
 from peerdisco.spec.bad_records import bad_records_in
@@ -355,7 +355,7 @@ class JobsApi:
         with translate_job_errors():
             status = await self._directory.status(name)
         views: list[EventView] = []
-        for number, event in numbered(status):
+        for number, event in number_events(status):
             if number > after:
                 if number > after + 1:
                     views.append(_describe_omitted_events(after, number - 1, event.at))
@@ -423,9 +423,9 @@ class JobsApi:
             side_results=tuple(
                 (key, result.url) for result in job.side_results for key in result.keys
             ),
-            forecasts=tuple(map(mask, forecasts_in(job.events))),
+            forecasts=tuple(map(mask, select_forecasts(job.events))),
             warnings=tuple(map(mask, _list_warnings(job))),
-            preparing=preparing_in(job),
+            preparing=find_preparation_message(job),
             counters=visible(pair for stage in job.stages for pair in stage.counters),
             sampling=tuple(_describe_stage(stage, job.error) for stage in job.sampling),
             ranges=job.ranges,
@@ -459,7 +459,10 @@ def _list_warnings(job: JobStatus) -> tuple[str, ...]:
     """Return the warnings that clients always show to the user."""
     is_active = job.status is JobPhase.ACTIVE
     lacks = job.lacks if is_active else ()
-    return (*urgent_in(job.events, is_active=is_active), *(f"WARNING: {lack}" for lack in lacks))
+    return (
+        *select_urgent(job.events, is_active=is_active),
+        *(f"WARNING: {lack}" for lack in lacks),
+    )
 
 
 def _describe_omitted_events(after: int, number: int, at: float) -> EventView:

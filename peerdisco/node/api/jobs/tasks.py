@@ -8,9 +8,9 @@ from aiohttp import web
 
 from peerdisco.node.api.jobs.jobs import describe_timing, translate_job_errors
 from peerdisco.node.api.masking import Mask, choose_mask, mask_credentials
-from peerdisco.node.coordination.details.diagnosis import diagnose, waiting
+from peerdisco.node.coordination.details.diagnosis import describe_longest_wait, diagnose
 from peerdisco.node.coordination.details.messages import (
-    JobSurvey,
+    JobStatistics,
     SlowTask,
     Span,
     Spread,
@@ -133,33 +133,33 @@ class TasksApi:
     async def timeline(self, name: str, mask: Mask = mask_credentials) -> JobTimeline:
         """Return when each node ran a job's attempts, with statistics and the job's bottleneck."""
         with translate_job_errors():
-            survey = await self._details.survey(name)
-        diagnosis = diagnose(survey, self._name_of)
+            statistics = await self._details.read_statistics(name)
+        diagnosis = diagnose(statistics, self._name_of)
         return JobTimeline(
-            at=survey.at,
+            at=statistics.at,
             stages=tuple(
-                self._describe_stage(survey, number) for number in range(len(survey.stages))
+                self._describe_stage(statistics, number) for number in range(len(statistics.stages))
             ),
-            spans=tuple(self._describe_span(survey, span, mask) for span in survey.spans),
+            spans=tuple(self._describe_span(statistics, span, mask) for span in statistics.spans),
             coordinators=tuple(
                 CoordinatorChange(at=at, node=self._name_of(node))
-                for at, node in survey.coordinators
+                for at, node in statistics.coordinators
             ),
-            slow=tuple(self._describe_outlier(survey, task) for task in survey.slow),
+            slow=tuple(self._describe_outlier(statistics, task) for task in statistics.slow),
             builds=tuple(
                 BuildView(node=self._name_of(node), started_at=since, finished_at=until)
-                for node, since, until in survey.builds
+                for node, since, until in statistics.builds
             ),
             diagnosis=Diagnosis(cause=diagnosis.cause, text=mask(diagnosis.text))
             if diagnosis
             else None,
-            waiting=mask(waiting(survey)),
+            waiting=mask(describe_longest_wait(statistics)),
         )
 
-    def _describe_stage(self, survey: JobSurvey, number: int) -> StageTimes:
-        stage = survey.stages[number]
-        # Older nodes fill only `survey.slow`.
-        slow = stage.slow or [task for task in survey.slow if task.stage == number]
+    def _describe_stage(self, statistics: JobStatistics, number: int) -> StageTimes:
+        stage = statistics.stages[number]
+        # Older nodes fill only `statistics.slow`.
+        slow = stage.slow or [task for task in statistics.slow if task.stage == number]
         return StageTimes(
             name=stage.name,
             started_at=stage.opened_at,
@@ -167,8 +167,8 @@ class TasksApi:
             median_s=stage.median_s,
             median_bytes=stage.median_bytes,
             spread=_describe_spread(stage.spread) if stage.spread else None,
-            slow=tuple(self._describe_outlier(survey, task) for task in slow),
-            large=tuple(self._describe_outlier(survey, task) for task in stage.large),
+            slow=tuple(self._describe_outlier(statistics, task) for task in slow),
+            large=tuple(self._describe_outlier(statistics, task) for task in stage.large),
         )
 
     def _find_node_name(self, node: str) -> str:
@@ -216,12 +216,12 @@ class TasksApi:
             timing=describe_timing(attempt.timing),
         )
 
-    def _describe_span(self, survey: JobSurvey, span: Span, mask: Mask) -> SpanView:
+    def _describe_span(self, statistics: JobStatistics, span: Span, mask: Mask) -> SpanView:
         return SpanView(
             node=self._find_node_name(span.node),
             started_at=span.since,
             finished_at=span.until,
-            stage=survey.stages[span.stage].name,
+            stage=statistics.stages[span.stage].name,
             task=span.task,
             state=AttemptState(span.state),
             attempts=span.attempts,
@@ -233,8 +233,8 @@ class TasksApi:
             timing=describe_timing(span.timing),
         )
 
-    def _describe_outlier(self, survey: JobSurvey, task: SlowTask) -> SlowTaskView:
-        stage = survey.stages[task.stage]
+    def _describe_outlier(self, statistics: JobStatistics, task: SlowTask) -> SlowTaskView:
+        stage = statistics.stages[task.stage]
         return SlowTaskView(
             stage=stage.name,
             task=task.task,

@@ -221,7 +221,7 @@ class StorageApi:
             register_replicas=layout.placement.register_set_size,
             requested=layout.requested,
             moving=bool(layout.previous),
-            awaited=tuple(map(self._name_of, self._storage.awaited())),
+            awaited=tuple(map(self._name_of, self._storage.find_blocking_nodes())),
             given_up=tuple(map(self._name_of, layout.lost)),
             voters=tuple(self._name_of(voter) for voter in layout.voters),
             nodes=_sort_by_name(nodes),

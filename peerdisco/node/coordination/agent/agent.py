@@ -605,8 +605,8 @@ class Agent:
         """Apply the response to a heartbeat that requested `slots` and reported `sent`."""
         job.heard_at = asyncio.get_running_loop().time()
         job.is_unreachable = False
-        # Reports are dropped only once they are committed. Until then every heartbeat repeats them,
-        # so that they survive the failure of the coordinator.
+        # A coordinator sets `keep` until it has committed the reports. Meanwhile every heartbeat
+        # repeats them, so that they survive the failure of the coordinator.
         job.uncommitted = dict.fromkeys(sent) if response.keep else {}
         if not response.keep:
             job.acknowledge(sent)

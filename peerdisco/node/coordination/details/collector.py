@@ -17,7 +17,7 @@ from msgspec.structs import replace
 from peerdisco.messages import WHOLE, Grouping
 from peerdisco.node.coordination.details.lanes import MERGE_LANES_ABOVE, Lanes, merge_across_lanes
 from peerdisco.node.coordination.details.messages import (
-    JobSurvey,
+    JobStatistics,
     SlowTask,
     Span,
     Spread,
@@ -71,7 +71,7 @@ class StatisticsCollector:
         self._lanes = Lanes()
         self._unplaced_spans: list[Span] = []
 
-    def collect(self, state: JobState, now: float) -> Generator[None, None, JobSurvey]:
+    def collect(self, state: JobState, now: float) -> Generator[None, None, JobStatistics]:
         """Process the changes in `state`, yielding between steps, and return the statistics.
 
         `now` is wall-clock time.
@@ -86,7 +86,7 @@ class StatisticsCollector:
                 merged += node_spans
                 yield
             spans = merged
-        return JobSurvey(
+        return JobStatistics(
             at=now,
             stages=stages,
             spans=tuple(spans),

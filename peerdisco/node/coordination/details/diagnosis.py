@@ -13,7 +13,7 @@ from operator import attrgetter
 from statistics import median
 from typing import NamedTuple
 
-from peerdisco.node.coordination.details.messages import JobSurvey, Span
+from peerdisco.node.coordination.details.messages import JobStatistics, Span
 from peerdisco.node.coordination.state.messages import AttemptState
 from peerdisco.spec.sampling import STAGE_NAMES
 from peerdisco.spec.timing import MICROSECONDS
@@ -52,7 +52,7 @@ class Finding(NamedTuple):
     text: str
 
 
-def diagnose(statistics: JobSurvey, name_of: Callable[[str], str] = str) -> Finding | None:
+def diagnose(statistics: JobStatistics, name_of: Callable[[str], str] = str) -> Finding | None:
     """Return the job's bottleneck, or None if there is no clear one."""
     # The statistics from an earlier release lack the submission time.
     if statistics.submitted_at is None:
@@ -81,7 +81,7 @@ def diagnose(statistics: JobSurvey, name_of: Callable[[str], str] = str) -> Find
     return max((finding for finding in findings if finding.cause is top), key=attrgetter("lost_s"))
 
 
-def waiting(statistics: JobSurvey) -> str:
+def describe_longest_wait(statistics: JobStatistics) -> str:
     """Describe the stage that lost the most time waiting for something external.
 
     Returns "" if no stage lost a significant part of the job's time that way.
@@ -94,12 +94,12 @@ def waiting(statistics: JobSurvey) -> str:
     return text if lost_s >= max(LOST_S_MIN, LOST_SHARE_MIN * took_s) else ""
 
 
-def _list_stages(statistics: JobSurvey) -> list[_StageAnalysis]:
+def _list_stages(statistics: JobStatistics) -> list[_StageAnalysis]:
     numbers = dict.fromkeys(span.stage for span in statistics.spans)
     return [_StageAnalysis(statistics, number) for number in numbers]
 
 
-def _check_environment(statistics: JobSurvey, took_s: float) -> Finding:
+def _check_environment(statistics: JobStatistics, took_s: float) -> Finding:
     # A build only delays the job until its first attempt starts.
     first_start = min((span.since for span in statistics.spans), default=statistics.at)
     lost_s = _measure_union(
@@ -112,7 +112,7 @@ def _check_environment(statistics: JobSurvey, took_s: float) -> Finding:
     return Finding(Cause.ENVIRONMENT, lost_s, text)
 
 
-def _check_slots(statistics: JobSurvey, took_s: float) -> Finding:
+def _check_slots(statistics: JobStatistics, took_s: float) -> Finding:
     lost_s = min(statistics.held_s, took_s)
     text = (
         f"Other jobs held the slots, which cost about {duration(lost_s)} of this job's "
@@ -134,7 +134,7 @@ def _check_imports(stages: Sequence[_StageAnalysis], took_s: float) -> Finding:
 class _StageAnalysis:
     """Applies the diagnosis rules to one stage that has attempts."""
 
-    def __init__(self, statistics: JobSurvey, number: int) -> None:
+    def __init__(self, statistics: JobStatistics, number: int) -> None:
         self._statistics = statistics
         self._number = number
         self._stage = statistics.stages[number]

@@ -9,7 +9,7 @@ from typing import TypeVar
 
 from peerdisco.node.coordination.details.collector import TASKS_MAX, StatisticsCollector
 from peerdisco.node.coordination.details.messages import (
-    JobSurvey,
+    JobStatistics,
     TaskArchive,
     TaskFilter,
     TaskPage,
@@ -34,14 +34,14 @@ class LiveDetails:
         self._collector = StatisticsCollector()
         self._lock = asyncio.Lock()
 
-    async def collect_statistics(self, state: JobState, now: float) -> JobSurvey:
+    async def collect_statistics(self, state: JobState, now: float) -> JobStatistics:
         """Return the timeline and statistics of the job's attempts. `now` is wall-clock time."""
         async with self._lock:
             return await _run_steps(self._collector.collect(state, now))
 
     async def list_tasks(self, state: JobState, now: float, request: TasksRequest) -> TaskPage:
         """Return a page of one stage's tasks. The page is empty if the stage has not begun."""
-        statistics = JobSurvey(now)
+        statistics = JobStatistics(now)
         if request.only in (TaskFilter.FAILED, TaskFilter.SLOWEST):
             statistics = await self.collect_statistics(state, now)
         stage = request.stage

@@ -192,7 +192,7 @@ class Span(Message, frozen=True, array_like=True, gc=False):
     records: int = 0
 
 
-class JobSurvey(Message, frozen=True, array_like=True):
+class JobStatistics(Message, frozen=True, array_like=True):
     """The timeline and statistics of all of a job's attempts.
 
     Attributes:
@@ -225,7 +225,7 @@ class TaskArchive(Message, frozen=True, array_like=True):
             not decode them all.
     """
 
-    survey: JobSurvey
+    survey: JobStatistics
     blocks: tuple[tuple[bytes, ...], ...]
 
 

@@ -12,7 +12,7 @@ from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from msgspec.structs import replace
 
 from peerdisco.messages import Capacity
-from peerdisco.node.coordination.details.messages import JobSurvey, Span
+from peerdisco.node.coordination.details.messages import JobStatistics, Span
 from peerdisco.node.coordination.scheduling.eligibility import ALL_ELIGIBLE, NodeEligibility
 from peerdisco.node.coordination.state.messages import Heartbeat, JobStatus, LiveAttempt
 from peerdisco.node.coordination.state.state import JobState
@@ -91,7 +91,7 @@ class LiveProgress:
             stages[number] = replace(stages[number], counters=tuple(totals.items()))
         return replace(status, stages=tuple(stages))
 
-    def add_to_statistics(self, statistics: JobSurvey, state: JobState) -> JobSurvey:
+    def add_to_statistics(self, statistics: JobStatistics, state: JobState) -> JobStatistics:
         """Return `statistics` with live timings, each stage's `room` and the time lost."""
         timings = {
             (attempt.stage, attempt.task, attempt.node): live.timing

@@ -8,7 +8,7 @@ from peerdisco.node.coordination.details.description import describe_spec
 from peerdisco.node.coordination.details.messages import (
     Description,
     DescriptionRequest,
-    JobSurvey,
+    JobStatistics,
     StackRequest,
     TaskArchive,
     TaskDetail,
@@ -46,7 +46,7 @@ class DetailReader:
         self._cache: BoundedDict[str, TaskArchive] = BoundedDict(CACHED_MAX)
         ports.on_forgetting(self._cache.clear)
 
-    async def survey(self, job: str) -> JobSurvey:
+    async def read_statistics(self, job: str) -> JobStatistics:
         """Return the timeline and the statistics of a job's attempts."""
         try:
             return await self._leader_client.call(
@@ -123,7 +123,7 @@ class DetailReader:
             if record.tasks_blob:
                 limit = RECORD_BYTES_MAX
                 data = await self._ports.blobs.read(record.tasks_blob, limit_bytes=limit)
-            archive = decode(data, TaskArchive) if data else TaskArchive(JobSurvey(0.0), ())
+            archive = decode(data, TaskArchive) if data else TaskArchive(JobStatistics(0.0), ())
         except STORAGE_ERRORS as error:
             raise JobUnreachable(f"cannot read the tasks of job {job!r}: {error}") from None
         self._cache[job] = archive

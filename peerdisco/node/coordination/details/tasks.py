@@ -6,7 +6,7 @@ from collections.abc import Callable, Sequence
 
 from peerdisco.messages import WHOLE, Grouping
 from peerdisco.node.coordination.details.messages import (
-    JobSurvey,
+    JobStatistics,
     TaskDetail,
     TaskFilter,
     TaskPage,
@@ -28,7 +28,7 @@ RESULTS_SHOWN_MAX = 10
 
 def build_task_page(
     request: TasksRequest,
-    statistics: JobSurvey,
+    statistics: JobStatistics,
     *,
     running: Sequence[int],
     task_count: int,

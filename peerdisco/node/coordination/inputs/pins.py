@@ -87,5 +87,5 @@ class InputPins:
             if self._may_exist:
                 with suppress(LookupError):
                     await self._tags.delete(self._name, now=True)
-                    await self._blobs.disown([self._name])
+                    await self._blobs.release_owners([self._name])
                 self._may_exist = False

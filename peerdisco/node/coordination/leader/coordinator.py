@@ -45,7 +45,7 @@ from peerdisco.node.coordination.scheduling.config import CoordinationConfig
 from peerdisco.node.coordination.scheduling.core import CoordinatorCore
 from peerdisco.node.coordination.scheduling.decisions import Decisions, DueResponse
 from peerdisco.node.coordination.scheduling.eligibility import ALL_ELIGIBLE, evaluate_eligibility
-from peerdisco.node.coordination.state.giving_up import abandoned
+from peerdisco.node.coordination.state.giving_up import make_abandoned_error
 from peerdisco.node.coordination.state.input_list import PIECE_INPUTS
 from peerdisco.node.coordination.state.kept_outputs import KeptOutputs, OutputsRequest
 from peerdisco.node.coordination.state.log_events import (
@@ -722,7 +722,7 @@ class Coordinator:
         """Fail the job if its specification never arrives, as when the submitting node died."""
         await asyncio.sleep(self._config.abandoned_s)
         if not core.is_submitted:
-            self._fail_job(core, abandoned())
+            self._fail_job(core, make_abandoned_error())
 
     async def _archive(self, pins: InputPins, stored_outputs: StoredOutputs) -> None:
         """Archive the ended job, and renew the cache entries that it has used."""

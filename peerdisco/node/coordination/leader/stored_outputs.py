@@ -106,6 +106,6 @@ async def _find_partition_count(entries: Iterable[StoredTask]) -> int:
     counts: set[int] = set()
     async for entry in in_steps(entries):
         with suppress(BadMessage):  # The node that receives a bad stamp treats it as a miss.
-            counts.add(Stamp.decoded(entry.outcome.stamp).partitioned_into)
+            counts.add(Stamp.decode(entry.outcome.stamp).partitioned_into)
     counts.discard(0)
     return max(counts) if len(counts) == 1 else 0

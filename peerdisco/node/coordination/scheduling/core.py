@@ -17,8 +17,13 @@ Between these steps, `checks.py` and `stranding.py` handle a job that cannot mak
 Each decision is a log event, which is applied at once to the *draft*: a copy of the replicated
 state that is ahead of the log. Later decisions can therefore build on earlier ones without waiting
 for a commit. The driver, `leader/coordinator.py`, commits the turn's events and only then sends the
-responses. A deposed coordinator cannot commit, so it cannot assign tasks either.
-(`commit_batcher.py` describes two kinds of event whose commit may be delayed.)
+responses. A deposed coordinator cannot commit, so it cannot assign tasks either. The one exception
+is a new job, whose first coordinator may briefly run tasks on its own node before the first commit
+(`commit_batcher.py`).
+
+A turn without events needs no commit. Until a deposed coordinator notices that it was replaced, it
+may therefore still respond to a heartbeat, and cancel attempts that only its successor knows. This
+wastes work but loses nothing: the successor finds those attempts missing, and assigns them again.
 
 Suppose that A coordinates a job, and B has just finished the last map task as attempt 20:
 

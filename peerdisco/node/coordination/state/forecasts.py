@@ -12,7 +12,7 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 
 from peerdisco.messages import Finished, Grouping
-from peerdisco.node.coordination.state.history import FORECAST, forecasts_in
+from peerdisco.node.coordination.state.history import FORECAST, select_forecasts
 from peerdisco.node.coordination.state.state import JobState
 from peerdisco.spec.written_output import COMMIT
 from peerdisco_common.units import format_size
@@ -70,7 +70,7 @@ class Forecasts:
     def __init__(self, draft: JobState, config: SizeConfig) -> None:
         self._draft = draft
         self._config = config
-        issued = (text.removeprefix(FORECAST) for text in forecasts_in(draft.history.warnings))
+        issued = (text.removeprefix(FORECAST) for text in select_forecasts(draft.history.warnings))
         self._issued_subjects = dict.fromkeys(map(_get_subject, issued))
         self._stage = 0
         """The stage whose keys are being counted."""

@@ -181,7 +181,7 @@ def make_newer_release_error() -> TaskError:
     )
 
 
-def abandoned() -> TaskError:
+def make_abandoned_error() -> TaskError:
     """Return the error for a job whose coordinator never received its specification."""
     return TaskError(
         ErrorKind.NODE, "the node that accepted the job failed before the job was stored"

@@ -178,7 +178,7 @@ def _strip_line_numbers(message: str) -> str:
     return LINE_NUMBER.sub("", message)
 
 
-def urgent_in(events: Sequence[Event], *, is_active: bool) -> tuple[str, ...]:
+def select_urgent(events: Sequence[Event], *, is_active: bool) -> tuple[str, ...]:
     """Return the warnings among `events` that clients always show."""
     messages = [event.message for event in events]
     prefixes = (*VERSIONS_WARNINGS, *ALWAYS_SHOWN, f"WARNING: {SERVER_WARNING}")
@@ -200,7 +200,7 @@ def _find_starved_jobs(text: str) -> list[str]:
     return re.findall(rf"job (\S+)(?:: WARNING: the job|, which) {NO_SLOT}", text)
 
 
-def preparing_in(job: JobStatus) -> str:
+def find_preparation_message(job: JobStatus) -> str:
     """Return a node's progress message if the job is waiting for its environment to be built.
 
     Otherwise, return an empty string.
@@ -213,14 +213,14 @@ def preparing_in(job: JobStatus) -> str:
     return next((text for text in latest_by_node.values() if text.startswith(PREPARING)), "")
 
 
-def forecasts_in(events: Iterable[Event]) -> tuple[str, ...]:
+def select_forecasts(events: Iterable[Event]) -> tuple[str, ...]:
     """Return the messages of the forecasts among `events`."""
     return tuple(
         event.message for event in events if not event.node and event.message.startswith(FORECAST)
     )
 
 
-def numbered(status: JobStatus) -> list[tuple[int, Event]]:
+def number_events(status: JobStatus) -> list[tuple[int, Event]]:
     """Return (number, event) for each event, inferring numbers that the first release omitted."""
     pairs = []
     number = status.events_total + 1

@@ -258,7 +258,7 @@ class DoneBatches(Message, frozen=True, array_like=True):
         items: The job's number of items, or -1 if it is not a job over items.
         has_more: True if more finished batches follow this page.
         warnings: The warnings that clients always show.
-        said: The requested warnings and printed lines from the job's calls. See `said.py`.
+        said: The requested warnings and printed lines; see `captured_output.py`.
         lacks_lines: True if printed lines before those in `said` may have been dropped.
     """
 

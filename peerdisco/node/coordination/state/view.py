@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from peerdisco.messages import JobSpec, TaskError
 from peerdisco.node.coordination.state.contributions import describe_decisions
 from peerdisco.node.coordination.state.dependencies import can_start_task, is_stage_blocked
-from peerdisco.node.coordination.state.history import urgent_in
+from peerdisco.node.coordination.state.history import select_urgent
 from peerdisco.node.coordination.state.log_events import JobPhase
 from peerdisco.node.coordination.state.messages import (
     AttemptState,
@@ -110,7 +110,7 @@ def build_batch_page(
         has_more=end < len(done),
         phase=phase,
         error=error,
-        warnings=urgent_in(events, is_active=phase is JobPhase.ACTIVE),
+        warnings=select_urgent(events, is_active=phase is JobPhase.ACTIVE),
     )
 
 

@@ -10,7 +10,7 @@ from peerdisco.client.jobs.progress import show_new
 from peerdisco.messages import GPU, Capacity
 from peerdisco.node.coordination.agent.slots import SlotClaim, SlotQueue
 from peerdisco.node.coordination.scheduling.config import Policy
-from peerdisco.node.coordination.state.history import urgent_in
+from peerdisco.node.coordination.state.history import select_urgent
 from peerdisco.node.coordination.state.messages import Event
 from tests.peerdisco.coordination.scheduling.test_placement import GB, Site
 
@@ -155,9 +155,9 @@ async def test_memory_and_gpus_are_not_lent_and_the_job_says_so_after_a_minute(s
     for job in ("gpu@7:a", "middle@7:b"):  # each client in a task prints it for the job above
         show_new(job, shown, ())
         printed = [Event(0.0, "n0", f"MSG: [map:0] {capsys.readouterr().err[:200]}")]
-        shown = urgent_in(printed, is_active=True)
+        shown = select_urgent(printed, is_active=True)
         assert "a task has waited for job gpu@7:a, which has had no slot" in shown[0]
-        assert not urgent_in(printed, is_active=False)
+        assert not select_urgent(printed, is_active=False)
 
 
 @pytest.mark.quick

@@ -309,12 +309,12 @@ async def test_any_node_knows_the_tasks_of_a_job_that_has_ended(world, pack, inp
     page = await details.tasks(TasksRequest("job@1", 0, TaskFilter.ALL, 1, 2000))
     assert [*range(1, len(inputs))] == [task.number for task in page.tasks]
     assert all(task.state is TaskState.DONE and task.tries for task in page.tasks)
-    assert len(inputs) == (await details.survey("job@1")).stages[0].tasks
+    assert len(inputs) == (await details.read_statistics("job@1")).stages[0].tasks
     record = await world.nodes["n1"].jobs.archived("job@1")
     assert len(record.tasks) <= TASKS_BYTES_MAX
     assert bool(record.tasks_blob) == (len(inputs) > 100)
     with pytest.raises(NoSuchJob):
-        await details.survey("job@2")
+        await details.read_statistics("job@2")
 
 
 async def test_attempts_on_a_dead_node_are_lost():

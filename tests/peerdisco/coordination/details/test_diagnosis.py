@@ -6,7 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 from peerdisco.messages import Capacity, Finished, Output, RunOptions
-from peerdisco.node.coordination.details.diagnosis import diagnose, waiting
+from peerdisco.node.coordination.details.diagnosis import describe_longest_wait, diagnose
 from peerdisco.node.coordination.details.progress import LiveProgress
 from peerdisco.node.coordination.scheduling.eligibility import ALL_ELIGIBLE
 from peerdisco.node.coordination.state.log_events import AttemptEnded, NodeChecked, StageOpened
@@ -112,13 +112,17 @@ async def test_an_environment_is_named_unless_another_cause_is_as_large(loading_
 )
 async def test_tasks_that_wait_long_for_something_outside_are_named(work_s, cpu_s, waits):
     run = Run().stage(work_s, cpu=int(cpu_s * MICROSECONDS))
-    said = waiting(run.progress.add_to_statistics(await run.survey(run.now), run.state))
+    said = describe_longest_wait(
+        run.progress.add_to_statistics(await run.survey(run.now), run.state)
+    )
     assert "map mostly wait" in said and "2.4 s of CPU in 4 min 0 s" in said if waits else not said
 
 
 async def test_one_waiting_task_does_not_make_its_stage_count_as_waiting():
     run = Run().stage(lambda task, _: 0.1 if task else 300, cpu=MICROSECONDS // 10)
-    assert not waiting(run.progress.add_to_statistics(await run.survey(run.now), run.state))
+    assert not describe_longest_wait(
+        run.progress.add_to_statistics(await run.survey(run.now), run.state)
+    )
 
 
 async def test_a_slow_node():

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from peerdisco.messages import Finished, Grouping, Output, StageSpec
-from peerdisco.node.coordination.state.history import forecasts_in
+from peerdisco.node.coordination.state.history import select_forecasts
 from tests.peerdisco.coordination.world import STORAGE
 
 SINGLE = (StageSpec("map", Grouping.SPLIT), StageSpec("reduce", Grouping.GROUP_ALL))
@@ -36,7 +36,7 @@ async def warnings(world, node):
     await asyncio.sleep(1.0)
     status = await world.nodes[node].jobs.status("job@1")
     assert status.status == "active"
-    return forecasts_in(status.events)
+    return select_forecasts(status.events)
 
 
 @pytest.mark.parametrize(

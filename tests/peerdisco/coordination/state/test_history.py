@@ -9,7 +9,7 @@ from peerdisco.node.coordination.state.history import (
     PRINTED_MAX,
     WARNINGS_MAX,
     JobHistory,
-    numbered,
+    number_events,
 )
 from peerdisco.node.coordination.state.messages import Event
 from peerdisco.spec.column_orders import order_of
@@ -50,7 +50,7 @@ def test_events_are_bounded():
 def test_events_of_the_first_release_are_numbered_by_position():
     events = (Event(1.0, "", "a"), Event(1.0, "", "b"), Event(1.0, "", "c", 9))
     status = JobStatus("j", "me", JobPhase.ACTIVE, 1, events=events, events_total=9)
-    assert [7, 8, 9] == [number for number, _ in numbered(status)]
+    assert [7, 8, 9] == [number for number, _ in number_events(status)]
 
 
 def test_a_warning_about_other_lines_of_the_same_file_is_the_same_warning():
