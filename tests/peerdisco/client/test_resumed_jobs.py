@@ -524,6 +524,23 @@ def test_another_number_for_partitioned_output_fails_instead_of_parting_keys(clu
         assert sorted(job.result()) == sorted(COUNTS.items())
 
 
+def test_tasks_that_pass_several_numbers_to_partitioned_output_can_be_resumed(cluster):
+    def start(bad=None, **options):
+        def scatter(interface, state, label, lines):
+            for line in lines:
+                if line == bad:
+                    raise ValueError(line)
+                for partitions in (2, 3):
+                    interface.partitioned_output(partitions).add(line, partitions)
+
+        stages = [("split", Stage("scatter", process=scatter))]
+        return Job("mixed", cluster).run(input=INPUTS, pipeline=stages, max_cores=1, **options)
+
+    with pytest.raises(JobError):
+        (first := start(LINES[4])).wait()
+    assert sorted(start(resume=first).result()) == sorted(start().result())
+
+
 @pytest.mark.quick
 def test_a_resumed_task_repeats_its_warnings(run, tmp_path):
     (file := tmp_path / "latin").write_bytes(b"caf\xe9\n")

@@ -108,4 +108,5 @@ async def _find_partition_count(entries: Iterable[StoredTask]) -> int:
         with suppress(BadMessage):  # The node that receives a bad stamp treats it as a miss.
             counts.add(Stamp.decode(entry.outcome.stamp).partitioned_into)
     counts.discard(0)
-    return max(counts) if len(counts) == 1 else 0
+    # A task that has passed several different counts reports -1.
+    return max(0, *counts) if len(counts) == 1 else 0

@@ -14,7 +14,6 @@ Permits expire quickly, so a disconnected task stops by itself, and nothing has 
 a failover, the new coordinator grants nothing until all its predecessor's permits have expired.
 
 This module is pure.
-This module performs no I/O.
 """
 
 from __future__ import annotations

@@ -121,7 +121,7 @@ def _precedes_ready_results(state: JobState, stage: int) -> bool:
 
 
 def _explain_no_recomputation(state: JobState, stage: int) -> str:
-    """Return why the job does not recompute a stage's lost outputs, or "" if it does."""
+    """Return the reason if ready results or the job's end rule out a recomputation, or ""."""
     if _precedes_ready_results(state, stage):
         return "that could change its results, which are ready"
     return explain_end(state.error) if state.ended else ""
