@@ -62,7 +62,7 @@ def merge(ours: Pins, theirs: Pins) -> Pins:
     live: dict[str, str] = {}
     # With one pin per owner, an owner that deletes a blob and uploads it again can lose the copy on
     # a replica that missed the deletion, until repair sends another. Only the cache of task
-    # outputs does this, and it may lose blobs. A purged job's name cannot be used again, and
+    # outputs does this, and it may lose blobs. A purged job's name is refused for a day, and
     # TAG_OWNER never releases its pins.
     for name in (*ours.live, *theirs.live):
         if name == SHARED or name not in gone:

@@ -41,7 +41,7 @@ class RoutingTable:
         """Add or refresh a contact from which a message has arrived.
 
         If its bucket is full, return the bucket's least recently seen contact. The caller should
-        ping that one, and call `lost` if it does not respond, so that the new contact replaces it.
+        ping that one, and call `remove_contact` if it does not respond, so that the new contact replaces it.
         """
         if contact.key == self._me:
             return None

@@ -218,7 +218,7 @@ class VoterUpkeep:
 
         Voters from an earlier change that failed stay in the record until this change is committed.
         As long as no voter was removed, a group that loses its leader can still be repaired by
-        `JobGroups._complete`.
+        `JobGroups._invite_missing_voters`.
         """
         logger.info("event=change_voters job=%s voters=%s", self._job, ",".join(voters))
         # The record must list the old voters until the change is committed. Otherwise, one that

@@ -49,7 +49,7 @@ class _NoRetention:
     async def kept_blobs(self, _head: TagHead) -> KeptBlobs:
         return KeptBlobs()
 
-    async def objection(self) -> str:
+    async def find_downgrade_obstacle(self) -> str:
         return ""
 
 
