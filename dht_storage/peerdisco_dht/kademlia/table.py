@@ -41,7 +41,8 @@ class RoutingTable:
         """Add or refresh a contact from which a message has arrived.
 
         If its bucket is full, return the bucket's least recently seen contact. The caller should
-        ping that one, and call `remove_contact` if it does not respond, so that the new contact replaces it.
+        ping that contact, and call `remove_contact` if it does not respond. The new contact then
+        replaces it.
         """
         if contact.key == self._me:
             return None
