@@ -94,7 +94,9 @@ async def test_peek_returns_only_durable_values(failing):
     """Regression: a reader counted a value that was not yet synced, and a crash lost it."""
     disk = SlowDisk()
     disk.failing = failing
-    layouts = SimpleNamespace(epoch=1, layout=Layout(), unsaved=list, saved=lambda _: None)
+    layouts = SimpleNamespace(
+        epoch=1, layout=Layout(), list_unsaved_writes=list, note_saved=lambda _: None
+    )
     rows = AcceptorRows(disk, layouts)
     asked = asyncio.create_task(rows.respond([propose(Ballot(3, "a"), b"new")]))
     await asyncio.sleep(0)

@@ -112,7 +112,7 @@ def _proposer(background):
         me="a",
         layouts=_Keeper(),
         background=background,
-        unique=lambda: "session",
+        make_unique_name=lambda: "session",
         rng=random.Random(1),
     )
     return Proposer(

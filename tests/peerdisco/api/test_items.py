@@ -50,7 +50,7 @@ def all_done(cluster, name):
 
 
 def until_archived(whole_node, name):
-    whole_node.do(whole_node.node.coordination.jobs._until_over, name)
+    whole_node.do(whole_node.node.coordination.jobs._wait_until_over, name)
 
 
 def refusal(request, *arguments, **more):
@@ -125,7 +125,7 @@ def test_a_job_that_was_killed_when_its_log_was_lost_is_shown_as_ended(cluster, 
     archive = Archive(node.storage.blobs, node.storage.tags, 0)
     status = JobStatus(name, "ann@here", JobPhase.KILLED, version=1)
     whole_node.do(archive.write, ArchivedJob(status, None, ""))
-    page = whole_node.do(node.coordination.items._archived, DoneRequest(name))
+    page = whole_node.do(node.coordination.items._read_archived, DoneRequest(name))
     assert (0, JobPhase.KILLED) == (page.items, page.phase)
     whole_node.do(archive.delete, name)
 

@@ -37,7 +37,7 @@ async def rerun_as(web, cluster, name, new):
 def archived(whole_node, *names):
     """Wait until these jobs are known from the archive alone."""
     for name in names:
-        whole_node.do(whole_node.node.coordination.jobs._until_over, name)
+        whole_node.do(whole_node.node.coordination.jobs._wait_until_over, name)
 
 
 @pytest.mark.parametrize("prefix", ["oob:", "results:"])

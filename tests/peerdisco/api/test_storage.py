@@ -101,7 +101,7 @@ async def test_a_node_that_does_not_respond_is_not_reported_as_empty():
         layout=machine.layout,
         health=SimpleNamespace(inventory=inventory),
         shares=dict,
-        awaited=tuple,
+        find_blocking_nodes=tuple,
     )
     changer: Any = None
     api = StorageApi(storage, changer, lambda: ["a", "b"], lambda node: node)

@@ -47,7 +47,7 @@ async def get(web, path, status=200):
 
 async def test_a_task_reports_its_input_work_and_output(web, whole_node):
     path = await submit(web, "raw://word", "raw://other", origins=("words.txt", ""))
-    whole_node.do(whole_node.node.coordination.jobs._until_over, path.rpartition("/")[2])
+    whole_node.do(whole_node.node.coordination.jobs._wait_until_over, path.rpartition("/")[2])
     page = await get(web, f"{path}/stages/0/tasks?limit=1")
     (task,) = page["tasks"]
     assert (2, 1) == (page["total"], page["next"])

@@ -59,7 +59,7 @@ class Jobs:
         return Job(name, self.cluster).run(**options)
 
     def archived(self, job):
-        self.node.do(self.node.node.coordination.jobs._until_over, job.name)
+        self.node.do(self.node.node.coordination.jobs._wait_until_over, job.name)
         return job.name
 
     def ready(self, name, **options):

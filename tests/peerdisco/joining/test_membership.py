@@ -208,7 +208,7 @@ async def test_a_full_disk_does_not_stop_a_node(
 ) -> None:
     """The roster is saved again later, with one warning per failure period."""
     monkeypatch.setattr(subject, "ROSTER_INTERVAL_S", 0.001)
-    members = SimpleNamespace(members=lambda: [ME, A], known=list, roster=lambda: b"")
+    members = SimpleNamespace(members=lambda: [ME, A], known=list, encode_members=lambda: b"")
     disk = FullDisk()
     keeping = asyncio.ensure_future(
         subject.keep_saving_members(cast("Any", disk), cast("Any", members))
