@@ -92,7 +92,7 @@ class Health:
         return await self._counter.inventory()
 
     async def copies(self, blobs: Sequence[str], attributes: Mapping[str, str]) -> Copies:
-        """Count the copies of `blobs`, and report how many a tag with `attributes` wants."""
+        """Count the copies of `blobs`, and report how many their tag's `attributes` request."""
         return await count_copies(self._context, blobs, attributes)
 
     async def is_drained(self) -> bool | None:

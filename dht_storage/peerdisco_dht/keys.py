@@ -20,7 +20,7 @@ NAMES_CACHED_MAX = 4096
 
 
 def key_of_name(name: str) -> bytes:
-    """Return the key of a register, which is the first 160 bits of the SHA-256 hash of its name."""
+    """Return the position of a name in the key space: the first 160 bits of its SHA-256 hash."""
     return hashlib.sha256(name.encode()).digest()[:KEY_BYTES]
 
 
@@ -31,7 +31,7 @@ def partition_of_key(key: bytes) -> int:
 
 @lru_cache(NAMES_CACHED_MAX)
 def partition_of_name(name: str) -> int:
-    """Return the number of the partition that stores the register `name`."""
+    """Return the number of the partition that stores the metadata record called `name`."""
     return partition_of_key(key_of_name(name))
 
 

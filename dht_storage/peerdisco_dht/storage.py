@@ -85,16 +85,15 @@ from peerdisco_dht.versions.versioned_tags import VersionedTags
 
 
 class Storage:
-    """One node's access to the cluster's blobs, tags and registers, and its share of that data.
+    """One node's access to the cluster's blobs, tags and key-value store, and its share of them.
 
     Operations work only while `run` is running.
 
     Args:
         datagrams: The transport for Kademlia lookups, or None to disable them.
-        owner_of: Given a plain register's key and value, returns the owner, such as a job, whose
+        owner_of: Given a key and its value, returns the name of an owner, such as a job, whose
             blobs garbage collection must keep. Returns None if there is no such owner.
-        is_over: Given a plain register's key and value, returns True if the register is obsolete,
-            and may be removed like a deleted one.
+        is_over: Given a key and its value, returns True if the key is obsolete and may be erased.
         busy: Returns True while the node has other foreground work, which slows repair down.
 
     Attributes:
@@ -243,9 +242,9 @@ class Storage:
         self._layouts.subscribe(listener)
 
     def on_forgetting(self, listener: Callable[[], None]) -> None:
-        """Call `listener` whenever the tombstones of deleted registers are about to be removed.
+        """Call `listener` whenever the cluster is about to erase the last traces of deleted keys.
 
-        The names of those registers can then be used again, so cached facts about them must go.
+        The names of those keys can then be used again, so the listener must clear its caches.
         """
         epoch = self.layout.forgetting.epoch
 
@@ -265,7 +264,7 @@ class Storage:
         return self._layouts.replica_set_of_key(key)
 
     def register_set(self, key: bytes) -> tuple[NodeId, ...]:
-        """Return the nodes that store the register with this key, in order of preference."""
+        """Return the nodes that store the metadata with this hash, in order of preference."""
         return self._layouts.register_set(partition_of_key(key))
 
     async def put(
@@ -314,23 +313,23 @@ class Storage:
         return shares_of([self._layouts.replica_set(partition) for partition in range(PARTITIONS)])
 
     async def is_handover_finished(self, since: int | None = None) -> bool:
-        """Return True if all registers have moved to their new replicas after a layout change.
+        """Return True if all metadata has moved to its new nodes, after the storage nodes changed.
 
-        With `since`, the result is False unless the current placement began in that epoch. This
-        keeps a leader that knows a newer layout from finishing the wrong handover.
+        With `since`, the result is False unless the move began with that version of the storage
+        layout. This keeps a leader that knows a newer layout from finishing the wrong move.
         """
         if since is not None and since != self.layout.since:
             return False
         return await self._handover.is_finished()
 
     def estimate_handover_s(self) -> float:
-        """Estimate the seconds until this node has moved its registers, or return -1 if unknown."""
+        """Estimate the seconds until this node has moved its metadata, or return -1 if unknown."""
         return self._handover.estimate_remaining_s()
 
     def find_blocking_nodes(self) -> tuple[NodeId, ...]:
-        """Return the dead nodes without which registers cannot move to their new replicas.
+        """Return the dead nodes without which metadata cannot move to its new nodes.
 
-        If these nodes never return, an operator must give them up (see `GiveUp`).
+        If these nodes never return, an operator must declare them lost (see `GiveUp`).
         """
         return self._handover.find_blocking_nodes()
 
@@ -345,7 +344,7 @@ class Storage:
     async def _read_references(
         self, name: str, value: RegisterValue, generation: int
     ) -> References:
-        """Return the blobs and owners that a register protects from garbage collection.
+        """Return the blobs that a tag or job record protects from garbage collection.
 
         This also expires old versions and deleted tags, unless `generation` is 0 for a dry run.
         """
@@ -376,7 +375,7 @@ class Storage:
         return References(blobs, replicas=replicas, segments=[*segments(head), *kept.vital])
 
     def _is_dead(self, name: str, value: RegisterValue) -> bool:
-        """Return True if a register is permanently deleted or obsolete, and may be removed."""
+        """Return True if a replicated key is permanently deleted or obsolete, and may be erased."""
         if value.data is None:
             return value.hidden is None
         is_plain = name.startswith(PLAIN_PREFIX)

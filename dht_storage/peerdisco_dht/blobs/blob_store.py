@@ -58,11 +58,11 @@ Judgement = Callable[[str, BlobRow], tuple[Verdict, BlobRow]]
 
 
 class CorruptCopy(Exception):
-    """A copy on this node does not match its hash; it was set aside."""
+    """This node's copy of a blob does not match its hash, and was moved out of the store."""
 
 
 class BlobStore:
-    """Stores this node's copies of blobs, and indexes their pins and leases.
+    """Stores this node's copies of blobs on disk, with an index of who still needs each blob.
 
     Changes to one blob are serialized by a lock, and are durable when the method returns.
     """
@@ -96,7 +96,7 @@ class BlobStore:
         self._stored_listeners.append(listener)
 
     def on_claimed(self, listener: Callable[[str], None]) -> None:
-        """Call `listener` with an owner's name whenever that owner pins another local blob."""
+        """Call `listener` with the name of an owner, such as a job, that claims a local blob."""
         self._claim_listeners.append(listener)
 
     def row(self, blob: str) -> BlobRow | None:
@@ -126,7 +126,10 @@ class BlobStore:
         return row is not None and row.where is not Where.NOWHERE and blob not in self._suspects
 
     def has_healthy_replica(self, blob: str) -> bool:
-        """Return True if this node has a healthy replica of the blob, and not just a cache."""
+        """Return True if this node stores the blob as a replica, and has no sign of corruption.
+
+        A copy that is only cached does not count.
+        """
         row = self.row(blob)
         return row is not None and row.role is Role.REPLICA and self._is_usable(blob, row)
 
@@ -152,7 +155,7 @@ class BlobStore:
         return [(blob, self._decode_row(blob, data)) for blob, data in named if is_id(blob)]
 
     def owned_by(self, owner: str, after: str, limit: int) -> list[str]:
-        """Return up to `limit` IDs of local blobs that `owner` has pinned, following `after`."""
+        """Return up to `limit` IDs of local blobs that `owner` claims, after the ID `after`."""
         first = _owned_key(owner, "")
         rows = self._context.index.scan(
             first + after.encode() + b"\0", first + b"\xff", limit=limit
@@ -183,8 +186,8 @@ class BlobStore:
     ) -> Stored:
         """Move a file into the store as a blob, and record it durably in the index.
 
-        The file must already be synced, and verified against `chunks`. Without `lease`, the copy
-        gets a fresh lease.
+        The file must already be synced, and verified against `chunks`. `lease` is the time until
+        which garbage collection must spare the copy. The default is a full lease period from now.
         """
         blob = chunks.id
         async with self._locks.hold(blob):
@@ -195,7 +198,7 @@ class BlobStore:
             return await self._keep(blob, new, [hashes])
 
     def whole_copy(self, data: bytes, pins: Pins) -> Keep:
-        """Build a request that asks another node to store `data` as a blob with a fresh lease."""
+        """Build a request that asks another node to store `data` as a new blob."""
         blob = chunk_list_of(data).id
         row = self.row(blob)
         replicas = row.replicas if row is not None and row.where is not Where.NOWHERE else 0
@@ -210,9 +213,10 @@ class BlobStore:
         lease: float | None = None,
         replicas: int = 0,
     ) -> Stored:
-        """Store a small blob durably in the index. The caller must have verified `data`.
+        """Store a small blob durably inside the index. The caller must have verified `data`.
 
-        Without `lease`, the copy gets a fresh lease.
+        `lease` is the time until which garbage collection must spare the copy. The default is a
+        full lease period from now.
         """
         async with self._locks.hold(blob):
             content: Write = (INLINE + blob.encode(), data)
@@ -223,10 +227,12 @@ class BlobStore:
     async def hold(
         self, blob: str, pins: Pins, lease: float, replicas: int | None = None
     ) -> Stored:
-        """Merge another node's pins and lease into the local copy of a blob, making it a replica.
+        """Keep the local copy of a blob as a replica, and merge another node's metadata into it.
 
-        If all pins turn out to be released, the copy is deleted. `replicas`, if given, becomes the
-        requested number of copies. The result says whether this node has the blob.
+        The metadata consists of `pins` (the claims of the blob's owners), `lease` (the time until
+        which garbage collection must spare the blob) and `replicas` (the requested number of
+        copies). The copy is deleted if all owners have given up their claims. The result says
+        whether this node has the blob.
         """
         async with self._locks.hold(blob):
             row = self.row(blob)
@@ -250,7 +256,11 @@ class BlobStore:
             return Stored(Copy.HELD, merged, replicas=replicas, trashed=trashed)
 
     async def pin(self, blob: str, pin: str) -> Stored:
-        """Add a pin to the local copy of a blob, renew its lease, and take it out of the trash."""
+        """Record an owner's claim (pin) on a local blob, which protects the blob from deletion.
+
+        This also renews the blob's lease, and cancels a deletion that garbage collection has
+        scheduled.
+        """
         async with self._locks.hold(blob):
             row = self.row(blob)
             if row is None or not self._is_usable(blob, row):
@@ -261,7 +271,7 @@ class BlobStore:
             return Stored(Copy.HELD, pins, replicas=row.replicas)
 
     async def release(self, blob: str, owner: str) -> None:
-        """Release the pins of `owner` on a blob, and delete the local copy if no pin remains."""
+        """Drop the claims of `owner` on a blob, and delete the copy if no claim remains."""
         async with self._locks.hold(blob):
             row = self.row(blob)
             if row is None:
@@ -273,7 +283,10 @@ class BlobStore:
                 await self._remove(blob, row, pins)
 
     async def demote(self, blob: str) -> None:
-        """Turn a local replica into an evictable cache. All real replicas must have the blob."""
+        """Turn a local replica into a cached copy, which may be deleted to free space.
+
+        The caller must have checked that the blob's proper nodes all have their copies.
+        """
         async with self._locks.hold(blob):
             row = self.row(blob)
             if row is not None and row.where is not Where.NOWHERE:
@@ -293,9 +306,10 @@ class BlobStore:
         await self._locks.wait_for_holders()
 
     async def judge(self, blob: str, judgement: Judgement) -> Verdict:
-        """Call `judgement` on a blob's index entry under its lock, and carry out the verdict.
+        """Keep or delete a blob, as the function `judgement` decides from the blob's index entry.
 
-        Garbage collection uses this, so that no pin can arrive between deciding and deleting.
+        The blob stays locked throughout, so that nobody can claim it between the decision and the
+        deletion.
         """
         async with self._locks.hold(blob):
             row = self.row(blob)
@@ -330,7 +344,10 @@ class BlobStore:
             return True
 
     async def drop(self, blob: str) -> None:
-        """Delete the local copy of a blob unconditionally. Its replicas must have their copies."""
+        """Delete the local copy of a blob, even if it is still in use.
+
+        The caller must have checked that other nodes have enough copies.
+        """
         async with self._locks.hold(blob):
             row = self.row(blob)
             if row is not None:
@@ -481,7 +498,7 @@ class BlobStore:
             await self._write_row(blob, row, new)
 
     async def _remove(self, blob: str, row: BlobRow, pins: Pins) -> None:
-        """Delete a blob's data, but keep its index entry to remember the released pins."""
+        """Delete a blob's data, but keep the index entry that records who dropped it."""
         new = BlobRow(row.size, Where.NOWHERE, row.role, pins, lease=row.lease, touched=row.touched)
         await self._write_row(blob, row, new, _make_content_deletions(blob))
         await self._drop_files(blob, row)
@@ -509,7 +526,7 @@ class BlobStore:
                 listener(owner)
 
     async def _read_file(self, blob: str, index: int, size: int) -> bytes:
-        """Read a chunk from a blob's file; a missing file reads as empty, and so as corrupt."""
+        """Read a chunk from a blob's file. A missing file is treated as empty."""
         try:
             return await self._context.disk.read(file_path(blob), index * CHUNK_BYTES, size)
         except FileNotFoundError:

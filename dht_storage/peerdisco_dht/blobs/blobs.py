@@ -103,14 +103,17 @@ class Blobs:
         return chunk_list_of(data).id
 
     async def pin(self, blobs: Sequence[str], *, owner: str) -> None:
-        """Keep existing blobs alive for `owner`, as if that owner had uploaded them.
+        """Protect existing blobs from deletion for `owner`, as if that owner had uploaded them.
 
         Raises NoSuchBlob if a blob is missing, and Unavailable if too few replicas respond.
         """
         await self._pinner.pin(blobs, owner)
 
     async def _track_upload(self, options: PutOptions, storing: Awaitable[BlobInfo]) -> BlobInfo:
-        """Await an upload as foreground work, and record that its blob needs no further pin."""
+        """Await an upload, and record that its owner has just claimed the new blob.
+
+        Background transfers, such as repair, slow down while the upload runs.
+        """
         began = asyncio.get_running_loop().time()
         with self._traffic.foreground():
             info = await storing
@@ -175,7 +178,7 @@ class Blobs:
     async def _in_foreground(
         self, pieces: AsyncGenerator[bytes, None]
     ) -> AsyncGenerator[bytes, None]:
-        """Yield the pieces, counting only the wait for each one as foreground work."""
+        """Yield the pieces of a download, slowing background transfers while waiting for one."""
         async with aclosing(pieces):
             while True:
                 with self._traffic.foreground():
@@ -235,11 +238,14 @@ class Blobs:
         return await self.local_path(blob)
 
     def replica_set(self, blob: str) -> tuple[NodeId, ...]:
-        """Return the nodes that should store a blob under the current layout, without any I/O."""
+        """Return the nodes that should currently store a blob. This needs no I/O."""
         return self._context.layouts.replica_set(partition_of_blob(check_id(blob)))
 
     async def holders(self, blob: str) -> list[NodeId]:
-        """Ask all nodes, and return those that have a copy of a blob, with its replicas first."""
+        """Ask all nodes for a blob, and return the nodes that have a copy.
+
+        The nodes that are supposed to store the blob come first.
+        """
         check_id(blob)
         holders, _ = await self._find_holders(blob)
         replica_set = self.replica_set(blob)
@@ -258,9 +264,9 @@ class Blobs:
         return bool(holders)
 
     async def delete(self, blob: str, *, owner: str = "") -> None:
-        """Release the pin that `owner` holds on a blob. The blob is deleted if no pin remains.
+        """Drop the claim of `owner` on a blob, and delete the blob if nobody else claims it.
 
-        Unreachable replicas learn of the release later. Raises Unavailable if no replica responds.
+        Unreachable replicas learn of the change later. Raises Unavailable if no replica responds.
         """
         check_id(blob)
         nodes = [
@@ -275,10 +281,10 @@ class Blobs:
             raise Unavailable(f"no replica of {blob} is reachable")
 
     async def release_owners(self, owners: Sequence[str], others: Sequence[str] = ()) -> None:
-        """Release all pins of `owners` on all blobs. These owners must never be used again.
+        """Drop the claims of `owners` on all blobs, and delete the blobs that nobody else claims.
 
-        `others` lists additional nodes that may have cached copies. Pins that were recorded by a
-        release before 0.4.0 are not found.
+        The names in `owners` must never be used again. `others` lists additional nodes that may
+        have cached copies. Claims that were recorded before version 0.4.0 are not found.
         """
         await self._pin_releaser.release_owners(owners, others)
 

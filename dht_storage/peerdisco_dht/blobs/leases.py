@@ -40,5 +40,9 @@ class Leases:
         return row.lease if row.lease >= now + self._lease_s / 2 else now + self._lease_s
 
     def touch(self, row: BlobRow, lease: float) -> BlobRow:
-        """Return `row` with the given lease, out of the trash, and safe from the current sweep."""
+        """Return a blob's index entry, updated so that garbage collection spares the blob.
+
+        The entry gets the expiry time `lease`, loses any mark for deletion, and is exempt from the
+        collection that is running.
+        """
         return msgspec.structs.replace(row, lease=lease, touched=self.generation, trashed=None)

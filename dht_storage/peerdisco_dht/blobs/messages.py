@@ -12,7 +12,7 @@ BATCH_MAX = 256
 
 
 class Role(enum.StrEnum):
-    """Whether a node's copy is a replica or a cache."""
+    """Whether a node's copy of a blob is a durable replica, or a cache that may be deleted."""
 
     REPLICA = "replica"
     """The copy counts towards durability, and is kept until it is released."""
@@ -83,10 +83,10 @@ class Ids(Message, frozen=True, array_like=True):
 
 
 class CheckRequest(Message, frozen=True, array_like=True):
-    """Asks a node which of these blobs it has, and to restore their missing replicas.
+    """Asks a node which of some blobs it has, and to send copies to nodes that lack them.
 
     Attributes:
-        report_only: True to repair nothing, and to report only replicas and not cached copies.
+        report_only: True if the node should send no copies. It then does not count cached copies.
     """
 
     ids: tuple[str, ...]
@@ -106,12 +106,14 @@ class Sizes(Message, frozen=True, array_like=True):
 
 
 class Hold(Message, frozen=True, array_like=True):
-    """Asks a node to add pins and a lease to its copy of a blob, and to keep it as a replica.
+    """Asks a node to keep its copy of a blob as a replica, and tells it who needs the blob.
 
     Attributes:
-        replicas: The requested number of copies, which nodes outside the replica set cannot know.
-        read_within_s: If not 0, the node must verify its copy unless it did so within this many
-            seconds, because the sender is about to delete its own.
+        pins: The claims of the blob's owners, which the node merges with those that it knows.
+        lease: The wall time until which garbage collection must spare the blob.
+        replicas: The requested number of copies.
+        read_within_s: If this is not 0, the sender is about to delete its own copy. The node must
+            then verify its copy, unless it has done so within this many seconds.
     """
 
     id: str
@@ -141,11 +143,11 @@ class Copy(enum.StrEnum):
 
 
 class Stored(Message, frozen=True, array_like=True):
-    """A node's response to a request to store, keep or pin a blob.
+    """A node's response to a request to store, keep or protect a blob.
 
     Attributes:
         copy: Whether the node now has the blob, and if not, why.
-        pins: The pins of the node's copy, after merging.
+        pins: The owners' claims on the node's copy, including those from the request.
         reason: An error message, if the request failed.
         replicas: The requested number of copies, if the node has the blob.
         arriving: True if the blob is missing, but another node is already sending it.
@@ -164,8 +166,8 @@ class PinRequest(Message, frozen=True, array_like=True):
     """Asks a node to protect its copies of blobs from garbage collection before they are tagged.
 
     Attributes:
-        pin: The name of the pin to add to each copy.
-        read: True to verify the copies first, because few others are left.
+        pin: The name of the claim to record on each copy. It identifies the blobs' new owner.
+        read: True if the node must verify its copies first, because few other copies are left.
     """
 
     ids: tuple[str, ...]
@@ -199,7 +201,8 @@ class Offer(Message, frozen=True, array_like=True):
     Attributes:
         hashes: The concatenated hashes of the blob's chunks.
         background: True if no client waits for the copy, so that it must not delay other transfers.
-        step_bytes: For a background transfer, the most bytes that may be pulled per Permit.
+        step_bytes: In a background transfer, how many bytes the receiver may fetch before it asks
+            the sender for permission again.
     """
 
     id: str
@@ -260,13 +263,13 @@ class ReplicaRequest(Message, frozen=True, array_like=True):
 
 
 class Release(Message, frozen=True, array_like=True):
-    """Tells a node that `owner` no longer needs a blob, so that the owner's pins are released."""
+    """Tells a node that `owner`, such as a job, no longer needs a blob."""
 
     id: str
     owner: str
 
 
 class Disown(Message, frozen=True, array_like=True):
-    """Asks a node to release all pins of these owners, which will never need a blob again."""
+    """Tells a node that some owners, such as purged jobs, will never need any blob again."""
 
     owners: tuple[str, ...]

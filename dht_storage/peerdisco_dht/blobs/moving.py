@@ -33,10 +33,10 @@ UNPACED = Steps()
 
 @dataclass(slots=True)
 class FileWanted:
-    """A request from an upload's source for the destination file, so it can write there directly.
+    """An upload's request for its destination file, so that it can write to the file directly.
 
-    The source yields this between two chunks, and the consumer sets `file`. If `file` stays None,
-    the source continues to yield bytes.
+    The upload's generator yields this object between two chunks, and the consumer sets `file`. If
+    `file` stays None, the generator continues to yield bytes.
     """
 
     file: Writer | None = None

@@ -36,11 +36,13 @@ RETRIES_MAX = 120
 
 
 class PinReleaser:
-    """Releases all pins of finished owners, such as purged jobs, so that their blobs are deleted.
+    """Drops the claims that finished owners, such as purged jobs, have on blobs.
+
+    A blob is deleted when its last claim is dropped.
 
     Args:
-        repair: Called with each blob that stays here for another owner. A replica that has missed
-            that owner's pin deletes its copy, and needs a new one.
+        repair: Called with each blob that this node keeps because another owner claims it. Other
+            nodes may not know of that claim, so their copies may have to be restored.
     """
 
     def __init__(
@@ -57,7 +59,7 @@ class PinReleaser:
         context.serve(DISOWN, self._serve)
 
     async def release_owners(self, owners: Sequence[str], others: Sequence[NodeId] = ()) -> None:
-        """Release all pins of `owners` on every node. Unresponsive nodes are asked again later.
+        """Make every node drop the claims of `owners`. Unresponsive nodes are asked again later.
 
         `others` are nodes that have only cached copies. They are asked once, because caches expire.
         """
@@ -78,7 +80,7 @@ class PinReleaser:
                 self._missed[node][owner] = None
 
     def forget(self) -> None:
-        """Stop releasing the pins of owners that have ended, because their names may be reused."""
+        """Forget which owners have finished, because new owners may reuse their names."""
         self._ended.clear()
         for missed in self._missed.values():
             missed.clear()
@@ -98,7 +100,7 @@ class PinReleaser:
         del self._missed[node], self._retries[node]
 
     async def _serve(self, _peer: NodeId, request: Disown) -> Nothing:
-        """Release pins for a peer. The release goes on even if the peer stops waiting."""
+        """Drop some owners' claims at a peer's request, even if the peer stops waiting."""
         for owner in request.owners:
             self._ended.setdefault(owner, False)
         with suppress(Unavailable):
@@ -107,7 +109,7 @@ class PinReleaser:
         return NOTHING
 
     def _on_pinned(self, owner: str) -> None:
-        """Release a new pin soon if its owner has already ended, as after a delayed upload."""
+        """Schedule the removal of a claim that has arrived after its owner finished."""
 
         async def release_later() -> None:
             await asyncio.sleep(LATE_S)

@@ -43,7 +43,7 @@ RECENT_SHARE = 4
 
 
 class Pinner:
-    """Protects blobs from garbage collection by pinning them on the nodes that store them.
+    """Protects blobs from garbage collection, by recording a claim (pin) on each of their copies.
 
     Args:
         repair: Called with the ID of each local blob that turns out to have too few replicas.
@@ -65,7 +65,7 @@ class Pinner:
         context.epochs.serve(PIN, self._serve)
 
     def note_put(self, blob: str, owner: str, began: float) -> None:
-        """Record that `owner` has uploaded a blob, so that pinning it again soon can be skipped.
+        """Record that `owner` has just uploaded a blob, so that the blob needs no protection yet.
 
         `began` is the event loop's time at the start of the upload.
         """
@@ -77,12 +77,12 @@ class Pinner:
     async def pin_urls(
         self, entries: Sequence[Sequence[str]], owner: str, *, missing_ok: bool = False
     ) -> None:
-        """Pin every blob that the URLs in `entries` refer to. Errors are as for `pin`."""
+        """Protect every blob that the URLs in `entries` refer to. See `pin` for the errors."""
         blobs = [blob_id(url) for entry in entries for url in entry if url.startswith(BLOB)]
         await self.pin(blobs, owner, missing_ok=missing_ok)
 
     async def pin(self, blobs: Sequence[str], owner: str, *, missing_ok: bool = False) -> None:
-        """Pin `blobs` for `owner`, and return when enough copies are safe from garbage collection.
+        """Claim `blobs` for `owner`, and wait until enough copies are safe from deletion.
 
         Raises NoSuchBlob if all nodes report that a blob is missing, and Unavailable if too few
         nodes respond. With `missing_ok`, a blob that no responding node has is skipped.
@@ -156,7 +156,7 @@ class Pinner:
     async def _pin_on_nodes(
         self, nodes_by_blob: dict[str, tuple[NodeId, ...]], name: str, *, read: bool = False
     ) -> tuple[dict[str, int], list[NodeId]]:
-        """Pin blobs on the given nodes, and return each blob's copy count and the failed nodes.
+        """Claim blobs on the given nodes. Return each blob's copy count, and the nodes that failed.
 
         A blob for which only one replica was requested counts as having a quorum of copies.
         """
@@ -183,7 +183,7 @@ class Pinner:
     async def _pin_on_node(
         self, node: NodeId, blobs: list[str], name: str, *, read: bool
     ) -> list[tuple[str, int]]:
-        """Pin blobs on one node, and return (ID, requested copies) for each blob that it has."""
+        """Claim blobs on one node, and return (ID, requested copies) for each blob that it has."""
         held = []
         for start in range(0, len(blobs), BATCH_MAX):
             batch = blobs[start : start + BATCH_MAX]
@@ -195,7 +195,7 @@ class Pinner:
         return held
 
     async def _serve(self, _peer: NodeId, request: PinRequest) -> StoredItems:
-        """Pin copies for a peer, all at once, so that the changed rows share one commit."""
+        """Record a peer's claim on several local blobs at once, so that one disk sync suffices."""
         async with asyncio.TaskGroup() as group:
             tasks = [
                 group.create_task(self._pin_one(blob, request.pin, read=request.read))

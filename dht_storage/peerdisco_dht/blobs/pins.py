@@ -31,14 +31,20 @@ SEGMENT_OWNER = "tags"
 
 
 class Pins(Message, frozen=True, array_like=True):
-    """The names of the pins that keep a blob (`live`), and of those released (`gone`)."""
+    """The claims (pins) that owners such as jobs have on a blob, to keep it from deletion.
+
+    Attributes:
+        live: The names of the claims that are in force.
+        gone: The names of claims that were dropped. They are kept so that a merge cannot revive
+            them.
+    """
 
     live: tuple[str, ...] = ()
     gone: tuple[str, ...] = ()
 
 
 def pin(owner: str, number: str) -> str:
-    """Return the name of a new pin for `owner`. `number` must never have been used before."""
+    """Return the name of a new claim by `owner`. `number` must never have been used before."""
     return f"{owner}/{number}"
 
 
@@ -48,15 +54,16 @@ def owner_of(pin: str) -> str:
 
 
 def owners_that_end(pins: Pins) -> list[str]:
-    """Return the owners of live pins that can be released in bulk, such as jobs but not tags."""
+    """Return a blob's owners that will finish one day, such as jobs. Tags are not included."""
     owners = map(owner_of, pins.live)
     return [owner for owner in owners if owner not in ("", TAG_OWNER, SEGMENT_OWNER)]
 
 
 def merge(ours: Pins, theirs: Pins) -> Pins:
-    """Combine two replicas' pins of a blob. A pin that either replica has released stays released.
+    """Combine the claims (pins) that two nodes have recorded for one blob.
 
-    Each owner keeps only one live pin, preferably the one in `ours`.
+    A claim that either node has dropped stays dropped. Each owner keeps only one claim, preferably
+    the one in `ours`.
     """
     gone = sorted({*ours.gone, *theirs.gone})
     live: dict[str, str] = {}
@@ -73,7 +80,7 @@ def merge(ours: Pins, theirs: Pins) -> Pins:
 
 
 def release(pins: Pins, owner: str) -> Pins:
-    """Return the pins with those of one owner moved from `live` to `gone`."""
+    """Return a blob's claims (pins) with all claims of `owner` marked as dropped."""
     released = [name for name in pins.live if name != SHARED and owner_of(name) == owner]
     live = tuple(name for name in pins.live if name not in released)
     gone = sorted({*pins.gone, *released})

@@ -189,7 +189,10 @@ class Putter:
     async def _keep_file(
         self, path: str, chunks: ChunkList, options: PutOptions
     ) -> tuple[Pins, Targets]:
-        """Store a file as the local copy of a blob, and return its pins and target nodes."""
+        """Store a file as the local copy of a blob.
+
+        Returns the owner's claim on the blob, and the nodes to which the blob must be sent.
+        """
         pins = self._make_pins(options)
         targets = self._choose_targets(chunks.id, options)
         _check_held(

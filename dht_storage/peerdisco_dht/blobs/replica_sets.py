@@ -77,7 +77,7 @@ def raised(attributes: Mapping[str, str] | None, replicas: int, usual: int) -> d
 
 
 class ReplicaSets:
-    """Computes which nodes should have a blob, under this node's layout."""
+    """Computes which nodes should store a blob, from the cluster's list of storage nodes."""
 
     def __init__(self, layouts: LayoutCache) -> None:
         self._layouts = layouts
@@ -95,7 +95,10 @@ class ReplicaSets:
         return (*replica_set, *self.list_other_nodes(blob)[: replicas - len(replica_set)])
 
     def list_other_nodes(self, blob: str) -> list[NodeId]:
-        """Return the storage nodes outside a blob's replica set, in the order for extra copies."""
+        """Return the storage nodes that do not normally store a blob, but could take a copy.
+
+        The nodes are in order of preference.
+        """
         replica_set = self._layouts.replica_set(partition_of_blob(blob))
         nodes = [node.id for node in self._layouts.layout.nodes if node.state is NodeState.UP]
         return sorted(

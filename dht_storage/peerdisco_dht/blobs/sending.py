@@ -129,7 +129,7 @@ class Sender:
             return Stored(Copy.FAILED, reason=f"{peer}: {error}")
 
     async def hold(self, peer: NodeId, items: list[Hold]) -> Sequence[Stored]:
-        """Ask `peer` to add pins to its copies of some blobs, and return the result for each.
+        """Ask `peer` to keep its copies of some blobs as replicas, and return the result for each.
 
         Raises OSError or BadMessage if the call fails.
         """

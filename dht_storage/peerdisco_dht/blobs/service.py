@@ -120,7 +120,10 @@ class BlobService:
         return Sizes(tuple(_get_size(row) for row in rows))
 
     async def _hold(self, peer: NodeId, request: Holds) -> StoredItems:
-        """Merge pins into copies, all at once, so that the changed rows share one commit."""
+        """Keep local copies of blobs as replicas at a peer's request, and record who needs them.
+
+        The blobs are handled concurrently, so that one disk sync suffices.
+        """
         async with asyncio.TaskGroup() as group:
             holds = request.items[:BATCH_MAX]
             tasks = [group.create_task(self._hold_one(peer, item)) for item in holds]
@@ -156,7 +159,7 @@ class BlobService:
 
     @contextmanager
     def _mark_arriving(self, blob: str) -> Iterator[None]:
-        """Report the blob as arriving during the block, so that other nodes need not send it."""
+        """Tell other nodes, during a `with` block, that this node is already receiving the blob."""
         self._arriving[blob] += 1
         try:
             yield

@@ -81,10 +81,10 @@ class Verifier:
             return True
 
     async def may_count(self, blob: str, *, within_s: float = 0.0) -> bool:
-        """Return False if the local copy of a blob fails the check for becoming a replica.
+        """Return True if the local copy of a blob can be trusted to serve as a replica.
 
-        A cached or trashed copy is verified first. An existing replica is trusted, unless
-        `within_s` is given and it has not been verified within that many seconds.
+        A cached copy, or one that is marked for deletion, is verified first. An existing replica is
+        verified only if `within_s` is given and its last verification is older than that.
         """
         row = self._blob_store.row(blob)
         counts = row is None or (row.role is Role.REPLICA and row.trashed is None)

@@ -35,7 +35,8 @@ class NodeInventory(Message, frozen=True, array_like=True):
         trash: The copies that are marked for deletion. They are included in `replicas`.
         leaving: The replicas that must move to other nodes before this node may be removed.
         partitions: (partition, blobs, bytes) for each nonempty partition that the node replicates.
-        since: The first epoch of the placement used for the count, or None from an older release.
+        since: The version of the assignment of data to nodes that the count is based on. Older
+            releases send None.
     """
 
     replicas: tuple[int, int] = (0, 0)

@@ -205,7 +205,10 @@ class Evictor:
         return [blob for _, blob in sorted(caches)[:EVICTIONS_MAX]]
 
     async def _evict(self, caches: Sequence[str], *, until_ok: bool) -> None:
-        """Delete those of `caches` that a replica has. With `until_ok`, stop once space is OK."""
+        """Delete cached copies of blobs, but only if another node has a replica of the blob.
+
+        With `until_ok`, stop as soon as this node has enough free space.
+        """
         for start in range(0, len(caches), BATCH_MAX):
             batch = caches[start : start + BATCH_MAX]
             held = await self._replicated_elsewhere(batch)

@@ -226,7 +226,7 @@ class Collector:
         return abs(self._context.wall_time() - began) >= interval_s
 
     async def _claim_generation(self, *, dry_run: bool) -> int:
-        """Reserve a new generation number in the register, and return it."""
+        """Reserve the number of a new garbage collection run, which is unique in the cluster."""
         if self._running:
             raise Conflict("garbage collection is already running on this node")
         self._running = True
@@ -331,7 +331,10 @@ class Collector:
         *,
         dry_run: bool,
     ) -> None:
-        """Have the markers read every register, and report the referenced blobs to their nodes."""
+        """Run the mark phase, in which the nodes in `markers` read all tags and job records.
+
+        They report each blob that is in use to the nodes that store the blob.
+        """
         assignments = self._assign_partitions(participants, markers)
         first_size = PARTITIONS_AT_A_TIME
         if await self._has_few_registers():
@@ -374,7 +377,10 @@ class Collector:
     def _assign_partitions(
         self, participants: Sequence[NodeId], markers: Sequence[NodeId]
     ) -> dict[NodeId, list[int]]:
-        """Return the partitions that each marker should read, preferring those that it stores."""
+        """Divide the metadata's partitions among the nodes that run the mark phase.
+
+        A node preferably reads the partitions that it stores itself.
+        """
         partitions_by_set: dict[tuple[NodeId, ...], list[int]] = {}
         for partition in range(PARTITIONS):
             partitions_by_set.setdefault(self._context.layouts.register_set(partition), []).append(
@@ -392,7 +398,7 @@ class Collector:
         return assignments
 
     async def _has_few_registers(self) -> bool:
-        """Return True if one node can read all registers faster than several could share them."""
+        """Return True if there is so little metadata that one node should read all of it."""
         request = NamesRequest(prefix="", after="", limit=SINGLE_MARKER_REGISTERS_MAX)
         page = await list_names(
             self._context.epochs, self._context.layouts, self._context.config, request
@@ -434,7 +440,10 @@ class Collector:
             raise Aborted(reason)
 
     async def _find_reason_to_stop(self, generation: int) -> str:
-        """Return why this run must stop, such as a hold or a newer run, or "" if it may go on."""
+        """Return why this garbage collection must stop, or "" if it may go on.
+
+        An operator may have suspended collection, or a newer collection may have started.
+        """
         try:
             state = await self.state()
         except StorageError as error:

@@ -45,13 +45,13 @@ TRIES_MAX = 3
 
 @dataclass(frozen=True, slots=True)
 class References:
-    """The blobs and owners that one register protects from garbage collection.
+    """The blobs that one metadata record, such as a tag, protects from garbage collection.
 
     Attributes:
-        blobs: The IDs of the blobs that the register references.
-        owners: The owners, such as jobs, whose pinned blobs must be kept.
+        blobs: The IDs of the blobs that the record references.
+        owners: The names of owners, such as active jobs, whose blobs must all be kept.
         replicas: The number of copies requested for the blobs, or 0 for the cluster's default.
-        segments: The blobs that store parts of the register itself, such as a long tag's entries.
+        segments: The blobs that store parts of the record itself, such as a long tag's entries.
             They cannot be recreated, so they get at least the default number of copies.
     """
 
@@ -70,7 +70,7 @@ raises StorageError if the references cannot be determined.
 
 
 class Incomplete(Exception):
-    """A register could not be read or reported, so the mark phase must not count as complete."""
+    """The mark phase could not read or report some metadata, so no blob may be deleted."""
 
 
 @dataclass(slots=True)
@@ -88,7 +88,10 @@ class _Report:
 
 
 class Marker:
-    """Serves the mark phase: reads registers, and tells storage nodes which blobs to keep."""
+    """Runs the mark phase of garbage collection for a share of the cluster's metadata.
+
+    It reads tags and job records, and tells the storage nodes which blobs are in use.
+    """
 
     def __init__(self, context: StorageContext, router: Router, references: ReadReferences) -> None:
         self._context = context
@@ -130,7 +133,7 @@ class Marker:
         return Marked(registers=report.registers, references=report.references)
 
     async def _list_registers(self, partitions: Sequence[int]) -> list[tuple[str, QuorumSets]]:
-        """Return the name and the replica sets of every register in `partitions`."""
+        """Return the name of each metadata record in `partitions`, and the nodes storing it."""
         quorum_sets = {
             partition: self._context.layouts.quorum_sets(partition) for partition in partitions
         }
@@ -151,7 +154,10 @@ class Marker:
         return [(name, sets) for name, sets in found if sets is not None]
 
     async def _read_registers(self, quorum_sets: Mapping[str, QuorumSets], report: _Report) -> None:
-        """Read a batch of registers with one call to each node, and add their references."""
+        """Read a batch of metadata records, and add the blobs that they reference to `report`.
+
+        This takes one call to each node.
+        """
         names_by_node: dict[NodeId, list[str]] = {}
         for name, sets in quorum_sets.items():
             for node in quorum.list_acceptors(sets):

@@ -25,9 +25,10 @@ class Begin(Message, frozen=True, array_like=True):
 
 
 class MarkPartitions(Message, frozen=True, array_like=True):
-    """Asks a node to read all registers of `partitions`, and to report the blobs they reference.
+    """Asks a node to read the metadata in `partitions`, and to report the blobs that are in use.
 
-    The reports go to `participants`. In a dry run, the node does not change any register.
+    The reports go to the storage nodes in `participants`. In a dry run, the node changes no
+    metadata.
     """
 
     generation: int
@@ -37,12 +38,12 @@ class MarkPartitions(Message, frozen=True, array_like=True):
 
 
 class Marked(Message, frozen=True, array_like=True):
-    """A node's summary of its part of the mark phase, in response to MarkPartitions.
+    """A node's summary of its part of garbage collection's mark phase.
 
     Attributes:
-        registers: The number of registers that were read.
-        references: The number of blob references in those registers.
-        failed: An error message, or empty if every participant has received all its marks.
+        registers: The number of metadata records, such as tags, that were read.
+        references: The number of blob references in those records.
+        failed: An error message, or empty if every storage node was told which blobs to keep.
     """
 
     registers: int = 0
@@ -172,18 +173,21 @@ class CollectionProgress(Message, frozen=True, array_like=True):
 
 
 class Rows(Message, frozen=True, array_like=True):
-    """Asks a node to scan the next page of its registers for tombstones, after the key `after`."""
+    """Asks a node to scan one page of its metadata for tombstones (records of deletions).
+
+    The page starts after the storage key `after`.
+    """
 
     after: bytes = b""
 
 
 class RowsMarked(Message, frozen=True, array_like=True):
-    """A node's report on the tombstones that it has marked for removal in one page of registers.
+    """A node's report on the tombstones that it has marked for removal in one page of metadata.
 
     Attributes:
         after: The storage key after which the next page starts, or empty after the last page.
-        tombstones: The number of tombstones in the page.
-        version: The highest register version among those tombstones.
+        tombstones: The number of tombstones (records of deletions) in the page.
+        version: The highest version number among those tombstones.
     """
 
     after: bytes
@@ -202,11 +206,13 @@ class RowsDue(Message, frozen=True, array_like=True):
 
 
 class Erase(Message, frozen=True, array_like=True):
-    """Asks a node to erase the tombstones of deleted registers.
+    """Asks a node to erase the tombstones of deleted metadata records.
 
     Attributes:
-        ballots: The ballot that each register must have accepted. Other rows are left alone.
-        removes: True to delete the whole row. False to clear the value and keep the promise.
+        ballots: For each record, the Paxos ballot at which the tombstone was written. A record with
+            another ballot is left alone.
+        removes: True to delete the whole record. False to clear its value but keep its Paxos
+            promise.
     """
 
     ballots: dict[str, Ballot]
@@ -214,6 +220,6 @@ class Erase(Message, frozen=True, array_like=True):
 
 
 class Erased(Message, frozen=True, array_like=True):
-    """The names of the registers whose tombstones a node has durably erased on request."""
+    """The names of the deleted metadata records whose tombstones a node has durably erased."""
 
     names: tuple[str, ...]

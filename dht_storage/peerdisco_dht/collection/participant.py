@@ -50,14 +50,14 @@ SAMPLE_MAX = 100
 
 @dataclass(slots=True)
 class _OpenGeneration:
-    """The marks that this node has received in the current garbage collection run.
+    """What this node has learned in the current garbage collection about the blobs to keep.
 
     Attributes:
-        since: The epoch of the placement under which the run began.
+        since: The version of the assignment of data to nodes when the collection began.
         marks: The referenced blobs that need the default number of copies.
-        owners: The live owners, each with the last run before it existed, if that is known.
+        owners: The active jobs. Each maps to the last collection before the job existed, if known.
         requested: The blobs whose tags set their own number of copies, with that number.
-        reported: The partitions whose references have all arrived.
+        reported: The partitions of the metadata whose references have all arrived.
     """
 
     generation: Generation
@@ -73,11 +73,11 @@ class _OpenGeneration:
 
 
 class Participant:
-    """Receives the marks of a garbage collection run, and deletes this node's unused blobs.
+    """Takes part in garbage collection: learns which local blobs are in use, and deletes the rest.
 
     Args:
-        objection: Returns the reason to refuse a run that a release before 0.6.0 coordinates, or an
-            empty string to allow it.
+        objection: Returns the reason to refuse a collection that a release before 0.6.0
+            coordinates, or an empty string to allow it.
     """
 
     def __init__(
@@ -195,7 +195,7 @@ class Participant:
         return Swept(counts=counts, after=after, sample=tuple(sample[:SAMPLE_MAX]))
 
     def _record_new_owners(self, current: _OpenGeneration) -> None:
-        """Record which live owners did not exist yet in the previous garbage collection run."""
+        """Record which of the active jobs did not exist yet in the previous garbage collection."""
         if self._last_complete is not None and self._last_complete[0] is not current.generation:
             previous, owners = self._last_complete
             current.owners = {owner: owners.get(owner, previous) for owner in current.owners}
@@ -280,7 +280,7 @@ class Participant:
         )
 
     def _get_open_generation(self, generation: int) -> _OpenGeneration | None:
-        """Return the marks of run number `generation`, or None if that run is not valid here."""
+        """Return the state of garbage collection number `generation`, or None if it is outdated."""
         layout = self._context.layouts.layout
         # Marks were sent to the replica sets of the old placement. This node has none for the blobs
         # that have been assigned to it since, and would take them for garbage.

@@ -151,11 +151,11 @@ def _decide_unused_copy(trashed: Trashed | None, generation: Generation) -> Deci
 
 
 def may_be_pinned(row: BlobRow, last_absences: Iterable[Generation | None]) -> bool:
-    """Return True if a live owner may have pinned a blob that has too many owners to list.
+    """Return True if an active job may need a blob whose owners are too many to be listed.
 
-    For each live owner, `last_absences` contains a garbage collection run in which that owner did
-    not exist yet, or None if no such run is known. An owner cannot have stored a copy that has been
-    neither leased nor touched since that run.
+    `last_absences` has one item per active job: a garbage collection at which the job did not exist
+    yet, or None if that is unknown. A job cannot have stored a copy that has been unused since that
+    collection.
     """
     return any(
         absence is None or row.touched >= absence.number or row.lease >= absence.began

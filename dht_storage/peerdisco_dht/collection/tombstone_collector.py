@@ -69,7 +69,7 @@ FAILURES = (OSError, StaleEpoch, BadMessage, StorageError)
 
 
 class TombstoneCollector:
-    """Periodically removes the tombstones of deleted registers from all storage nodes."""
+    """Periodically removes old tombstones (records of deleted tags and jobs) from all nodes."""
 
     def __init__(self, context: StorageContext, router: Router, collector: Collector) -> None:
         self._context = context
@@ -137,9 +137,9 @@ class TombstoneCollector:
         return forgotten
 
     async def _mark(self, layout: Layout, nodes: Sequence[NodeId]) -> Forgetting | None:
-        """Have all nodes mark their tombstones, and return the record to store in the layout.
+        """Have all nodes mark their current tombstones for a later removal.
 
-        Returns None if no node has any tombstones.
+        Returns a summary for the cluster to store, or None if no node has any tombstones.
         """
         tombstones = 0
         highest_version = layout.forgetting.version
@@ -206,7 +206,10 @@ class TombstoneCollector:
         return [name for name, confirmations in done.items() if all(confirmations)]
 
     async def _synchronize(self, name: str) -> None:
-        """Write a register's newest value to all replicas, so that a later round can remove it."""
+        """Write a metadata record's newest value to all of its replicas.
+
+        A tombstone can be removed only when its replicas agree.
+        """
         await self._router.submit(name, Operation(READ))
 
     async def _ask_replicas(

@@ -56,9 +56,10 @@ class Tombstones:
         context.epochs.serve(ERASE, self._erase)
 
     async def run(self) -> None:
-        """Wipe this node's registers whenever it has missed a removal of tombstones.
+        """Discard this node's metadata if the cluster has removed tombstones while it was away.
 
-        This checks after every layout change, and runs until cancelled.
+        The node might otherwise bring deleted values back. This checks after every change to the
+        list of storage nodes, and runs until cancelled.
         """
         while True:
             self._layout_changed.clear()
@@ -71,7 +72,7 @@ class Tombstones:
                 await self._layout_changed.wait()
 
     async def _mark(self, _peer: NodeId, request: Rows) -> RowsMarked:
-        """Mark one page of tombstones, and delete rows that this node no longer replicates."""
+        """Mark one page of tombstones for removal, and delete records that belong elsewhere."""
         layouts = self._context.layouts
         epoch = layouts.epoch
         after = request.after

@@ -35,9 +35,10 @@ SETS_MAX = 8192
 
 @functools.lru_cache(SETS_MAX)
 def distinct(replica_sets: QuorumSets, lost: tuple[NodeId, ...] = ()) -> QuorumSets:
-    """Return the replica sets in which a register operation needs majorities, without duplicates.
+    """Return the groups of nodes in each of which a metadata operation needs a majority.
 
-    `replica_sets` lists the current set first. The older sets are adjusted for the `lost` nodes.
+    There are several groups while metadata moves to new nodes. `replica_sets` lists the current
+    group first. The older groups are adjusted for the `lost` nodes, and duplicates are removed.
     """
     needed = (
         replica_sets[0],
@@ -50,10 +51,10 @@ def distinct(replica_sets: QuorumSets, lost: tuple[NodeId, ...] = ()) -> QuorumS
 
 
 def remaining_of(replica_set: tuple[NodeId, ...], lost: tuple[NodeId, ...]) -> QuorumSets:
-    """Return the sets that replace an old replica set after the `lost` nodes were given up.
+    """Return the groups of nodes that replace an old replica set after some of its nodes are lost.
 
     If a majority remains, the result is the same set with ABSENT in place of each lost node.
-    Otherwise each remaining node becomes a set of its own, so that all of them must respond.
+    Otherwise each remaining node becomes a group of its own, so that all of them must respond.
     """
     left = [node for node in replica_set if node not in lost]
     if len(left) <= len(replica_set) // 2:
@@ -62,7 +63,7 @@ def remaining_of(replica_set: tuple[NodeId, ...], lost: tuple[NodeId, ...]) -> Q
 
 
 class LayoutCache:
-    """Holds the newest storage layout that this node knows, and looks up replica sets in it.
+    """Holds this node's newest copy of the layout, which says which nodes store which data.
 
     The layout is saved in `store`, and loaded from there after a restart.
     """
@@ -116,16 +117,16 @@ class LayoutCache:
         return self._current[partition]
 
     def register_set(self, partition: int) -> tuple[NodeId, ...]:
-        """Return the nodes that store a partition's registers, in order of preference."""
+        """Return the nodes that store a partition's metadata, in order of preference."""
         return self._joint_register_tables[0][partition]
 
     def replica_set_of_key(self, key: bytes) -> tuple[NodeId, ...]:
         return self.replica_set(partition_of_key(key))
 
     def quorum_sets(self, partition: int) -> QuorumSets:
-        """Return the replica sets in which a partition's registers currently need majorities.
+        """Return the groups of nodes of which a partition's metadata needs a majority each.
 
-        The current set comes first. There are others only while the partition is being moved.
+        The current group comes first. There are others only while the partition moves to new nodes.
         """
         replica_sets = tuple([table[partition] for table in self._joint_register_tables])
         return distinct(replica_sets, self.layout.lost)
@@ -140,7 +141,7 @@ class LayoutCache:
         return tuple(node for node in nodes if node not in self.replica_set(partition))
 
     def moving_partitions(self) -> Sequence[int]:
-        """Return the partitions whose registers must move to new replicas after a layout change."""
+        """Return the partitions whose metadata must move because the storage nodes have changed."""
         if self._moving is None:
             replica_sets = (
                 zip(*self._joint_register_tables, strict=True) if self.layout.previous else ()
@@ -162,7 +163,7 @@ class LayoutCache:
         return [node.id for node in self.layout.placement.candidates() if node.id not in living]
 
     def list_unsaved_writes(self) -> list[Write]:
-        """Return the writes that save the current layout, which are none if it is saved."""
+        """Return the disk writes that would save the current layout, if it is not saved yet."""
         if self._saved_epoch >= self.layout.epoch:
             return []
         return [(LAYOUT_ROW, encode_layout(self.layout))]

@@ -72,13 +72,14 @@ class StorageNode(Message, frozen=True, array_like=True):
 
 
 class Placement(Message, frozen=True, array_like=True):
-    """The nodes and replication factors from which the replica sets of all data are computed.
+    """The nodes and replication factors that determine which nodes store which data.
 
     Attributes:
-        since: The layout epoch in which this placement took effect.
+        since: The version (epoch) of the storage layout in which these values took effect.
         nodes: The storage nodes, sorted by ID.
         replicas: The number of copies of each blob, if there are enough nodes.
-        register_replicas: The number of copies of each register, unless `replicas` is larger.
+        register_replicas: The number of copies of each metadata record, such as a tag. If
+            `replicas` is larger, that number applies.
     """
 
     since: int
@@ -108,7 +109,7 @@ class Placement(Message, frozen=True, array_like=True):
 
     @property
     def failures_tolerated(self) -> int:
-        """The number of simultaneous node failures that every register survives."""
+        """The number of nodes that can fail at once without making any metadata unavailable."""
         return (self.register_set_size - 1) // 2
 
     def zone_sizes(self) -> Counter[str]:
@@ -117,17 +118,17 @@ class Placement(Message, frozen=True, array_like=True):
 
     @property
     def survives_zone(self) -> bool:
-        """True if every register keeps a majority of its replicas when any one zone fails."""
+        """True if all metadata keeps a majority of its replicas when any one zone fails."""
         largest = max(self.zone_sizes().values(), default=0)
         return largest <= self.failures_tolerated or bool(self._zone_max())
 
     def survives(self, nodes: Collection[str]) -> bool:
-        """Return True if every register is sure to keep a majority when all of `nodes` fail."""
+        """Return True if all metadata keeps a majority of its replicas when `nodes` fail."""
         zones = [node.zone or node.id for node in self.candidates() if node.id in nodes]
         return len(zones) <= self.failures_tolerated or (len({*zones}) == 1 and self.survives_zone)
 
     def _zone_max(self) -> int:
-        """Return the most replicas of a register that one zone may hold, or 0 for no limit.
+        """Return the most replicas of a metadata record that one zone may hold, or 0 for no limit.
 
         There is no limit if none is needed, or if there are too few zones to meet it.
         """
@@ -139,13 +140,16 @@ class Placement(Message, frozen=True, array_like=True):
 
 
 class Forgetting(Message, frozen=True, array_like=True):
-    """Records in the layout how far the tombstones of deleted registers have been removed.
+    """Records how far the cluster has got in removing tombstones (records of deleted metadata).
 
     Attributes:
-        epoch: The latest epoch in which all storage nodes marked their tombstones, or 0.
-        before: The previous such epoch. Tombstones that were marked by then may have been removed.
-        version: An upper bound on the versions of all removed tombstones.
-        nodes: The nodes that took part in `epoch`. Any other node may still have deleted values.
+        epoch: The latest version of the storage layout in which all nodes marked their tombstones
+            for removal, or 0.
+        before: The previous such version. Tombstones that were marked by then may have been
+            removed.
+        version: An upper bound on the version numbers of all removed tombstones.
+        nodes: The nodes that took part in the latest marking. Any other node may still have deleted
+            values.
     """
 
     epoch: int = 0
@@ -162,11 +166,12 @@ class Layout(Message, frozen=True, array_like=True):
         nodes: The storage nodes, sorted by ID.
         voters: The members of the Raft group that replicates the layout.
         replicas: The number of copies of each blob, if there are enough nodes.
-        since: The epoch in which the current placement of data took effect.
-        previous: The older placements whose registers are still being moved, oldest first.
-        lost: The nodes that an operator has given up. They may never store data again, because the
-            others have continued without them, and their stale values could have higher ballots.
-        register_replicas: The number of copies of each register, unless `replicas` is larger.
+        since: The epoch in which the current assignment of data to nodes took effect.
+        previous: The older assignments from which metadata is still being moved, oldest first.
+        lost: The nodes that an operator has declared lost. They may never store data again, because
+            their stale values could override newer ones.
+        register_replicas: The number of copies of each metadata record, such as a tag. If
+            `replicas` is larger, that number applies.
         requested: The value of `register_replicas` that an operator has asked for. It is applied
             while there are enough nodes, and all of them support it.
     """
@@ -189,7 +194,7 @@ class Layout(Message, frozen=True, array_like=True):
 
     @property
     def failures_tolerated(self) -> int:
-        """The number of simultaneous node failures that every register survives."""
+        """The number of nodes that can fail at once without making any metadata unavailable."""
         return self.placement.failures_tolerated
 
     @property
@@ -199,7 +204,7 @@ class Layout(Message, frozen=True, array_like=True):
 
     @property
     def has_register_sets(self) -> bool:
-        """True if registers have different replica sets from blobs, now or in a pending move."""
+        """True if metadata is replicated on more nodes than blobs, now or before a pending move."""
         return any(placement.register_replicas for placement in (self.placement, *self.previous))
 
     def node(self, node: str) -> StorageNode | None:
@@ -207,10 +212,10 @@ class Layout(Message, frozen=True, array_like=True):
 
 
 def encode_layout(layout: Layout) -> bytes:
-    """Encode a layout to send it to another node, or to store it.
+    """Encode the list of storage nodes and replication settings, to send it or to store it.
 
-    A layout with separate replica sets for registers is deliberately unreadable for older releases.
-    They would ignore those sets, and could mistake a minority for a quorum.
+    If metadata has more copies than blobs, the encoding is deliberately unreadable for older
+    releases. They would ignore the extra copies, and could mistake a minority for a quorum.
     """
     return encode(_Wrapped(layout) if layout.has_register_sets else layout)
 
@@ -240,8 +245,8 @@ class RemoveNodes(Message, frozen=True, array_like=True, tag="remove"):
 class GiveUp(Message, frozen=True, array_like=True, tag="give-up"):
     """A command that removes permanently lost nodes, and accepts losing data that only they had.
 
-    Registers that had their majority on these nodes continue from the remaining replicas. Such a
-    machine can return only as a new node, with an empty disk.
+    Metadata that had most of its replicas on these nodes continues from the remaining replicas.
+    Such a machine can return only as a new node, with an empty disk.
     """
 
     ids: tuple[str, ...]
@@ -267,25 +272,28 @@ class SetReplicas(Message, frozen=True, array_like=True, tag="replicas"):
 
 
 class SetRegisterReplicas(Message, frozen=True, array_like=True, tag="register-replicas"):
-    """A command that changes the number of copies of each register.
+    """A command that changes the number of copies of each metadata record, such as a tag.
 
-    Only the planner should issue it, because the change is safe only while all nodes are up.
+    The change is safe only while all nodes are up, so operators use `RequestRegisterReplicas`.
     """
 
     replicas: int
 
 
 class RequestRegisterReplicas(Message, frozen=True, array_like=True, tag="request"):
-    """A command that records how many copies of each register an operator wants.
+    """A command that records how many copies of each metadata record an operator wants.
 
-    The planner makes the actual change as soon as that is safe.
+    The cluster makes the actual change as soon as that is safe.
     """
 
     replicas: int
 
 
 class FinishHandover(Message, frozen=True, array_like=True, tag="finish"):
-    """A command that declares all registers moved to the placement that began in epoch `since`."""
+    """A command that records that all metadata has moved to its new nodes.
+
+    `since` is the version of the storage layout that began the move.
+    """
 
     since: int
 
@@ -406,7 +414,10 @@ def _change_placement(
     previous_max: int = PREVIOUS_MAX,
     **sizes: int,
 ) -> LayoutChange:
-    """Return a layout with new nodes or replica counts, which remembers the old placement."""
+    """Return a storage layout with new nodes or replica counts.
+
+    The result also lists the old assignment of data to nodes, from which metadata must be moved.
+    """
     nodes = tuple(sorted(nodes, key=lambda node: node.id))
     resized = msgspec.structs.replace(layout, **sizes)
     if nodes == layout.nodes and resized == layout:
@@ -429,7 +440,7 @@ def _change_placement(
 
 
 def _give_up(layout: Layout, ids: tuple[str, ...]) -> LayoutChange:
-    """Remove permanently lost nodes from a layout, so that no handover waits for them."""
+    """Remove permanently lost nodes from a storage layout, so that no data move waits for them."""
     kept = tuple(node for node in layout.nodes if node.id not in ids)
     # No limit on pending handovers: most likely they are waiting for these very nodes.
     result = _change_placement(layout, kept, previous_max=sys.maxsize)

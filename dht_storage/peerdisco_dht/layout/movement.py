@@ -40,16 +40,16 @@ class Share:
 
 @dataclass(frozen=True, slots=True)
 class Movement:
-    """An estimate of the data that a change to the storage layout would move.
+    """An estimate of the data that a change to the storage nodes would move.
 
     Attributes:
         refused: The reason why the change is not allowed, or empty if it is.
-        shares: The effect on each node of the old or new layout, ordered by node ID.
+        shares: The effect on each old or new storage node, ordered by node ID.
         partitions: The number of partition replicas that move to another node.
         replicas: The total number of partition replicas after the change.
-        stale: The number of partitions whose registers may lose their latest changes, because most
-            of their replicas are given up.
-        lost: The number of partitions whose registers are lost, because all replicas are given up.
+        stale: The number of partitions whose metadata may lose its latest changes, because most of
+            their nodes are declared lost.
+        lost: The number of partitions whose metadata is lost, because all of their nodes are.
     """
 
     refused: str = ""

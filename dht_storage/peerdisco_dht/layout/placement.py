@@ -122,7 +122,11 @@ class _TableBuilder:
         return tuple([replica_sets[turn] for turn in _TURNS])
 
     def _choose_next(self, limits: Mapping[int, int]) -> None:
-        """Add one replica to every partition: the nearest node with room, in an unused zone."""
+        """Add one more replica to every partition.
+
+        Each partition takes its nearest node that has room and is in a zone that it does not use
+        yet.
+        """
         in_unused_zones = self._in_unused_zones
         in_other_zones = self._in_other_zones
         load = self._load

@@ -60,7 +60,7 @@ class MemberView:
 
 @dataclass(frozen=True, slots=True)
 class PlannerConfig:
-    """Timeouts of the planner, in seconds.
+    """The settings that decide when nodes are added to the storage or removed from it.
 
     Attributes:
         join_after_s: How long a node must be alive before it stores data.
@@ -114,16 +114,17 @@ def plan(
     handed_over: bool = False,
     is_mixed: bool = False,
 ) -> Command | None:
-    """Return the next change that the storage layout needs, or None if it is up to date.
+    """Return the next change to the list of storage nodes or their settings, or None.
 
     Args:
-        layout: The current layout.
+        layout: The current storage nodes and replication settings.
         members: The state of each member of the cluster.
         now: The current time, on the same clock as the members' `since`.
         config: The delays before nodes are added and removed.
-        lost: The recently removed nodes, from `LostNodes.recent`.
-        handed_over: True if all registers have moved to their new replicas.
-        is_mixed: True if some live node runs a release without separate register replica sets.
+        lost: The nodes that were recently removed because they were dead.
+        handed_over: True if all metadata has moved to the nodes that should now store it.
+        is_mixed: True if some live node runs an old release, which cannot keep more copies of
+            metadata than of blobs.
     """
     if layout.previous and handed_over:
         return FinishHandover(layout.since)
@@ -142,7 +143,7 @@ def plan(
 def _plan_resize(
     layout: Layout, members: Sequence[MemberView], *, is_mixed: bool
 ) -> Command | None:
-    """Return a command that changes the number of register replicas, if that is due and safe."""
+    """Return a command that changes the number of copies of metadata, if that is due and safe."""
     wanted = WITH_BLOBS if is_mixed else register_replicas_wanted(layout)
     if wanted == layout.register_replicas or layout.previous:
         return None
@@ -155,7 +156,7 @@ def _plan_resize(
 
 
 def register_replicas_wanted(layout: Layout) -> int:
-    """Return how many replicas registers should have, or WITH_BLOBS to store them like blobs.
+    """Return how many copies metadata should have, or WITH_BLOBS for as many as blobs have.
 
     The result depends on the number of storage nodes, their zones, and any operator's request.
     """

@@ -60,17 +60,18 @@ def accept(row: AcceptorRow, request: Accept) -> tuple[AcceptorRow, AcceptorResp
 
 
 def peek(row: AcceptorRow) -> AcceptorResponse:
-    """Return a response that reports the row's ballots and value, without making a promise."""
+    """Return a response that reports an acceptor's ballots and value, without making a promise."""
     return AcceptorResponse(
         granted=True, promised=row.promised, accepted=row.accepted, value=row.value
     )
 
 
 def mark(row: AcceptorRow, epoch: int) -> AcceptorRow:
-    """Return the row marked for removal in layout `epoch`. An existing mark is kept.
+    """Return an acceptor's state with a mark that allows its removal later.
 
-    The mark is a promise for a ballot that nobody proposes. Any later round replaces that promise,
-    so a row that still has its mark has not been written since.
+    The mark records `epoch`, the current version of the storage layout. An existing mark is kept. A
+    mark is stored as a promise for a ballot that nobody proposes. Any later Paxos round replaces
+    that promise, so a state that still has its mark has not been written since.
     """
     if get_mark_epoch(row.promised):
         return row
@@ -79,10 +80,17 @@ def mark(row: AcceptorRow, epoch: int) -> AcceptorRow:
 
 
 def get_mark_epoch(promised: Ballot) -> int:
-    """Return the epoch in which a row was marked for removal, or 0 if `promised` is not a mark."""
+    """Return the storage layout's version at the time when a record was marked for removal.
+
+    Such a mark is stored as a special ballot. The result is 0 if `promised` is an ordinary ballot.
+    """
     return int(promised.node.removeprefix(MARK)) if promised.node.startswith(MARK) else 0
 
 
 def is_due(promised: Ballot, before: int) -> bool:
-    """Return True if a row was marked for removal in epoch `before` or earlier, or is blank."""
+    """Return True if a record may be removed, given the ballot that its acceptor has promised.
+
+    That is the case if the record is blank, or was marked for removal while the storage layout had
+    the version `before` or an earlier one.
+    """
     return promised == ZERO or 0 < get_mark_epoch(promised) <= before

@@ -52,10 +52,10 @@ _Collect = Callable[[NodeId, AcceptorResponse | None], bool]
 
 
 class Acceptors:
-    """Sends Paxos requests to the acceptors of any register, and collects their responses.
+    """Sends Paxos requests to the nodes that store a replicated key, and collects the responses.
 
-    Requests for this node go directly to `rows`. Every method raises StaleEpoch if the storage
-    layout changes before the result is decided.
+    Requests for this node go directly to `rows`. Every method raises StaleEpoch if the set of
+    storage nodes changes before the result is decided.
     """
 
     def __init__(self, context: StorageContext, rows: AcceptorRows) -> None:
@@ -123,7 +123,7 @@ class Acceptors:
     async def peek(
         self, sets: QuorumSets, request: AcceptorRequest, *, hurry: bool = False
     ) -> dict[NodeId, AcceptorResponse]:
-        """Read a register from its acceptors, and return the successful responses by node.
+        """Read a replicated key from its acceptors, and return the successful responses by node.
 
         This returns when a quorum agrees on a value, or when every acceptor has responded or
         failed. With `hurry`, it also returns once a quorum has responded and only dead nodes are

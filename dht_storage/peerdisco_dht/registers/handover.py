@@ -44,10 +44,10 @@ PARTITIONS_AT_A_TIME = 1024
 
 
 class HandedOver(Message, frozen=True, array_like=True):
-    """A node's report of the partitions that it has moved to their new replica sets.
+    """A node's report of the metadata partitions that it has moved to their new nodes.
 
     Attributes:
-        since: The epoch in which the new replica sets took effect.
+        since: The version of the storage layout that assigned the new nodes.
         bits: A bitmap with one bit for each partition.
     """
 
@@ -59,7 +59,7 @@ DONE = Method("dht/handover/done", Nothing, HandedOver)
 
 
 class Handover:
-    """Copies registers to their new replicas when storage nodes are added or removed.
+    """Copies metadata, such as tags, to its new nodes when storage nodes are added or removed.
 
     Every node runs one instance, which moves the partitions that this node is responsible for.
     """
@@ -117,9 +117,9 @@ class Handover:
         return elapsed_s * self._partitions_left / len(self._done)
 
     def find_blocking_nodes(self) -> tuple[NodeId, ...]:
-        """Return the dead nodes that leave a moving partition without a majority.
+        """Return the dead nodes that leave a moving partition without a majority of its replicas.
 
-        The registers of such a partition can be neither used nor moved.
+        The metadata in such a partition can be neither used nor moved.
         """
         layouts = self._context.layouts
         alive = self._context.members.alive()
@@ -174,7 +174,7 @@ class Handover:
         return self._context.me == next((node for node in replica_set if node in alive), None)
 
     async def _move_partitions(self, partitions: Sequence[int]) -> list[int]:
-        """Move all registers of `partitions`, and return the partitions that were completed."""
+        """Move all keys of `partitions` to their new nodes, and return the completed partitions."""
         layouts = self._context.layouts
         since = layouts.layout.since
         old_sets = {partition: layouts.quorum_sets(partition)[1:] for partition in partitions}
@@ -216,7 +216,7 @@ class Handover:
         return live_acceptors if quorum.is_reached(live_acceptors, old_sets) else acceptors
 
     async def _move_registers(self, names: Sequence[str]) -> bool:
-        """Move the named registers, a few at a time. Return False as soon as one fails."""
+        """Move the named keys to their new nodes. Return False as soon as one move fails."""
         for start in range(0, len(names), ROUNDS_AT_A_TIME):
             outcomes = await ask_all(names[start : start + ROUNDS_AT_A_TIME], self._move_register)
             if not all(outcome is True for outcome in outcomes.values()):
@@ -226,7 +226,7 @@ class Handover:
         return True
 
     async def _move_register(self, name: str) -> bool:
-        """Copy a register to its new replicas, and return True on success."""
+        """Copy a replicated key to the nodes that should now store it. Return True on success."""
         try:
             # A read through the proposer writes the value back to the old and new replica sets.
             await self._proposer.submit(name, [Operation(READ)])
@@ -239,7 +239,7 @@ class Handover:
 async def fetch_register_names(
     epochs: EpochRpc, replica_sets: Mapping[int, Sequence[NodeId]], timeout_s: float
 ) -> dict[NodeId, list[str] | Exception]:
-    """Ask nodes which registers they store, and return each node's list of names or its error.
+    """Ask nodes which replicated keys they store. Return each node's list of names, or its error.
 
     `replica_sets` maps each partition to the nodes to ask. A node is asked about all of its
     partitions together.

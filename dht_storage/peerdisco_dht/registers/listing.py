@@ -39,7 +39,7 @@ SHARE_SLACK = 2
 
 @dataclass(frozen=True, slots=True)
 class Page:
-    """One page of a listing of register names.
+    """One page of a listing of the names of replicated keys, such as tags.
 
     Attributes:
         names: The names, in ascending order.
@@ -60,9 +60,9 @@ async def list_names(
     *,
     hidden: bool = False,
 ) -> Page:
-    """Return one page of the names of the cluster's registers that match `request`.
+    """Return one page of the names of the cluster's replicated keys that match `request`.
 
-    With `hidden`, list the soft-deleted registers instead, such as tags that can still be restored.
+    With `hidden`, list the soft-deleted keys instead, such as tags that can still be restored.
     Raises Unavailable if no node responds.
     """
     nodes = dict.fromkeys(
@@ -98,7 +98,11 @@ async def list_names(
 
 
 def _find_truncated(pages: Mapping[NodeId, NamesPage], limit: int) -> list[NodeId]:
-    """Return the nodes whose pages may end before the last of the first `limit` merged names."""
+    """Return the nodes whose page of names may be too short to contribute to the merged page.
+
+    The merged page has the first `limit` names. A node whose page ends before the last of these may
+    have further names that belong on it.
+    """
     ends = {node: page.names[-1] for node, page in pages.items() if page.more and page.names}
     if not ends:
         return []
@@ -109,7 +113,7 @@ def _find_truncated(pages: Mapping[NodeId, NamesPage], limit: int) -> list[NodeI
 def merge(
     pages: Mapping[NodeId, NamesPage], limit: int, *, hidden: bool = False
 ) -> tuple[tuple[str, ...], str | None]:
-    """Merge the nodes' pages into one sorted page of at most `limit` register names.
+    """Merge the pages of names from several nodes into one sorted page of at most `limit` names.
 
     Returns the names, and the name after which the next page begins, or None at the end.
     """

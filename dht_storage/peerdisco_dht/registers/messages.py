@@ -16,7 +16,8 @@ NAME_BYTES_MAX = 1024
 class Ballot(Message, frozen=True, array_like=True, order=True):
     """A Paxos proposal number. Ballots are ordered by round, and then by the proposer's node ID.
 
-    In round 0, `node` is instead a unique name for the proposal, which begins with the epoch.
+    Round 0 is a shortcut for creating a key. In that round, `node` is a unique name for the
+    proposal, which begins with the version of the storage layout.
     """
 
     round: int = 0
@@ -29,7 +30,7 @@ CORRUPT = b"\xff"
 
 
 class AcceptorRow(Message, frozen=True, array_like=True):
-    """The durable state of a Paxos acceptor for one register.
+    """The durable state of a Paxos acceptor for one replicated key.
 
     Attributes:
         promised: The acceptor refuses proposals below this ballot.
@@ -50,14 +51,14 @@ class Prepare(Message, frozen=True, array_like=True, tag="prepare"):
 
 
 class Accept(Message, frozen=True, array_like=True, tag="accept"):
-    """Paxos phase two: asks an acceptor to store a new value for a register.
+    """Paxos phase two: asks an acceptor to store a new value for a replicated key.
 
     Attributes:
         value: An encoded RegisterValue.
         upcoming: The proposer's next ballot. The acceptor promises it right away, so that the next
             proposal can skip phase one.
-        listed: True if the register should appear in listings.
-        hidden: True if the register is soft-deleted, so that it appears only in listings of those.
+        listed: True if the key should appear in listings.
+        hidden: True if the key is soft-deleted. It then appears only in listings of deleted keys.
     """
 
     name: str
@@ -69,7 +70,7 @@ class Accept(Message, frozen=True, array_like=True, tag="accept"):
 
 
 class Peek(Message, frozen=True, array_like=True, tag="peek"):
-    """Asks an acceptor for a register's ballots and value, without changing its state."""
+    """Asks a Paxos acceptor for a key's ballots and value, without changing its state."""
 
     name: str
 
@@ -78,7 +79,7 @@ AcceptorRequest = Prepare | Accept | Peek
 
 
 class AcceptorRequests(Message, frozen=True, array_like=True):
-    """A batch of Paxos requests for one acceptor, possibly about different registers."""
+    """A batch of Paxos requests for one acceptor, possibly about different keys."""
 
     items: tuple[AcceptorRequest, ...]
 
@@ -114,12 +115,12 @@ class Refusal(Message, frozen=True, array_like=True):
 
 
 class Session(Message, frozen=True, array_like=True):
-    """A register's record of one client's recent operations, which is used to detect retries.
+    """The record of one client's recent operations on a key, which is used to detect retries.
 
     Attributes:
         floor: Operations up to this sequence number may have been dropped from the record.
         sequences: The sequence numbers of the recent successful operations, in ascending order.
-        versions: The register's version after each of those operations.
+        versions: The key's version after each of those operations.
         refusals: The refused operations, oldest first. Older releases ignore this field.
         used: The wall time, in seconds, at which the client sent its last operation.
     """
@@ -133,14 +134,14 @@ class Session(Message, frozen=True, array_like=True):
 
 
 class RegisterValue(Message, frozen=True, array_like=True):
-    """The complete replicated state of a register.
+    """The complete state of a register, which is one key of the replicated key-value store.
 
     Attributes:
-        version: Increases with every change that users can see.
-        data: The content, or None if the register was deleted or never created.
+        version: A number that increases with every change that users can see.
+        data: The content, or None if the key was deleted or never created.
         sessions: The recent operations of each client, with the least recently used session first.
-        hidden: The content of a soft-deleted register, which users no longer see. Older releases
-            drop this field with their next change.
+        hidden: The content of a soft-deleted key, which users no longer see. Older releases drop
+            this field with their next change.
     """
 
     version: int = 0
@@ -150,15 +151,16 @@ class RegisterValue(Message, frozen=True, array_like=True):
 
 
 class Operation(Message, frozen=True, array_like=True):
-    """A request to read or change one register.
+    """A request to read or change one key of the replicated key-value store.
 
     Attributes:
-        action: The encoded action. The available actions depend on the kind of register.
+        action: The encoded action, such as a compare-and-set or an append to a tag.
         session: The name of the client's session, which is used to detect retries. It is empty for
             an idempotent action. Only such actions may return an output.
         sequence: The operation's number within the session.
         at: The sender's wall time in seconds, which keeps the session from expiring, or 0.
-        epoch: The sender's layout epoch at the first attempt. Older releases send 0.
+        epoch: The version of the sender's storage layout at the first attempt. Older releases send
+            0.
     """
 
     action: bytes
@@ -169,14 +171,14 @@ class Operation(Message, frozen=True, array_like=True):
 
 
 class Submit(Message, frozen=True, array_like=True):
-    """Asks a node to commit these operations on the register `name`, in order."""
+    """Asks a node to commit these operations on the replicated key `name`, in order."""
 
     name: str
     operations: tuple[Operation, ...]
 
 
 class Result(enum.StrEnum):
-    """Whether an operation on a register was applied, changed nothing, or was rejected."""
+    """Whether an operation on a replicated key was applied, changed nothing, or was rejected."""
 
     APPLIED = "applied"
     KEPT = "kept"
@@ -188,10 +190,10 @@ class Result(enum.StrEnum):
 
 
 class OperationResponse(Message, frozen=True, array_like=True):
-    """The result of one operation on a register.
+    """The result of one operation on a replicated key.
 
     Attributes:
-        version: The register's version after the operation. A retry reports the original version.
+        version: The key's version after the operation. A retry reports the original version.
         output: The data that the action returned, or the reason for a refusal.
     """
 
@@ -208,7 +210,7 @@ class SubmitResponse(Message, frozen=True, array_like=True):
 
 
 class Submits(Message, frozen=True, array_like=True):
-    """A batch of operations on different registers, sent to one proposer in a single call."""
+    """A batch of operations on different keys, sent to one Paxos proposer in a single call."""
 
     items: tuple[Submit, ...]
 
@@ -220,7 +222,7 @@ class SubmitResponses(Message, frozen=True, array_like=True):
 
 
 class NamesRequest(Message, frozen=True, array_like=True):
-    """Asks a node for up to `limit` register names that begin with `prefix` and follow `after`."""
+    """Asks a node for up to `limit` key names that begin with `prefix` and sort after `after`."""
 
     prefix: str
     after: str
@@ -228,12 +230,12 @@ class NamesRequest(Message, frozen=True, array_like=True):
 
 
 class NameEntry(Message, frozen=True, array_like=True):
-    """An entry in a node's index of register names, which listings read instead of the values.
+    """An entry in a node's index of key names, which listings read instead of the values.
 
     Attributes:
-        ballot: The ballot of the value that the entry describes.
-        listed: True if the register exists.
-        hidden: True if the register is soft-deleted.
+        ballot: The Paxos ballot of the value that the entry describes.
+        listed: True if the key exists.
+        hidden: True if the key is soft-deleted.
     """
 
     ballot: Ballot
@@ -242,7 +244,7 @@ class NameEntry(Message, frozen=True, array_like=True):
 
 
 class NamesPage(Message, frozen=True, array_like=True):
-    """One node's page of register names, in ascending order.
+    """One node's page of the names of replicated keys, in ascending order.
 
     Attributes:
         entries: An encoded NameEntry for each name. Replicas mostly send equal entries, so the
@@ -256,11 +258,11 @@ class NamesPage(Message, frozen=True, array_like=True):
 
 
 class PartitionsRequest(Message, frozen=True, array_like=True):
-    """Asks a node for the names of all registers that it stores in the given partitions.
+    """Asks a node for the names of all replicated keys that it stores in the given partitions.
 
     Attributes:
         partitions: The partition numbers, in ascending order.
-        after: The storage key at which the previous page ended, or empty for the first page.
+        after: The position at which the previous page ended, or empty for the first page.
     """
 
     partitions: tuple[int, ...]
@@ -268,7 +270,7 @@ class PartitionsRequest(Message, frozen=True, array_like=True):
 
 
 class PartitionsPage(Message, frozen=True, array_like=True):
-    """A page of register names, and the key to continue after, which is empty at the end."""
+    """A page of key names, and the position to continue after, which is empty at the end."""
 
     names: tuple[str, ...]
     after: bytes = b""

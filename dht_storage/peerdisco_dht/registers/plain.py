@@ -9,15 +9,15 @@ VALUE_BYTES_MAX = 1 << 20
 
 
 class Create(Message, frozen=True, array_like=True, tag="create"):
-    """An action that writes `value` unless the register exists, and returns the resulting value."""
+    """An action that writes `value` unless the key exists, and returns the resulting value."""
 
     value: bytes
 
 
 class CompareAndSet(Message, frozen=True, array_like=True, tag="set"):
-    """An action that writes `value` only if the register has the expected version.
+    """An action that writes `value` only if the key has the expected version.
 
-    An expected version of 0 means that the register must not exist.
+    An expected version of 0 means that the key must not exist.
     """
 
     expected_version: int
@@ -25,14 +25,14 @@ class CompareAndSet(Message, frozen=True, array_like=True, tag="set"):
 
 
 class Delete(Message, frozen=True, array_like=True, tag="delete"):
-    """An action that deletes the register."""
+    """An action that deletes a key of the replicated key-value store."""
 
 
 Action = Create | CompareAndSet | Delete
 
 
 class PlainKind:
-    """Applies create, compare-and-set and delete actions to a register that holds opaque bytes."""
+    """Applies create, compare-and-set and delete actions to a key whose value is opaque bytes."""
 
     def load(self, data: bytes) -> object:
         return data

@@ -116,12 +116,12 @@ class _Queue:
 
 
 class Proposer:
-    """Commits the register operations that are submitted to this node, in batches.
+    """Commits operations on replicated keys with Paxos. Operations on one key are batched.
 
     Args:
-        rows: This node's acceptor state, which is used to guess whether a register is new.
-        kind_of: Returns the rules that apply to the register with a given name.
-        observe: Called with a register's name and content after each commit.
+        rows: This node's acceptor state, which is used to guess whether a key is new.
+        kind_of: Returns the rules that apply to the key with a given name.
+        observe: Called with a key's name and content after each commit.
     """
 
     def __init__(
@@ -146,11 +146,11 @@ class Proposer:
     async def submit(
         self, name: str, operations: Sequence[Operation]
     ) -> tuple[OperationResponse, ...]:
-        """Apply `operations` to a register in order and in one round, and return their results.
+        """Apply `operations` to a key, in order and in one Paxos round, and return their results.
 
         Raises:
             Unavailable: No quorum was reached. The operations may still have taken effect.
-            BadMessage: `name` is not a valid register name.
+            BadMessage: `name` is not a valid name for a key.
         """
         return await self._enqueue(name, operations)
 
@@ -160,7 +160,7 @@ class Proposer:
         """Commit a peer's requests concurrently, and return a result or an error for each.
 
         A request that is still pending after `timeout_s` seconds is reported as timed out, so that
-        one slow register does not hold up the other responses.
+        one slow key does not hold up the other responses.
         """
         outcomes: list[_Outcome | SubmitResponse] = []
         for request in requests:
@@ -178,11 +178,11 @@ class Proposer:
                 outcome.cancel()
 
     def drop_promises(self) -> None:
-        """Empty the cache of promises, which become invalid when tombstones are removed."""
+        """Forget the cached Paxos promises, because acceptors are about to erase deleted keys."""
         self._promises = PromiseCache()
 
     def _enqueue(self, name: str, operations: Sequence[Operation]) -> _Outcome:
-        """Queue operations for a register's next round, and return a future of their results."""
+        """Queue operations for a key's next Paxos round, and return a future of their results."""
         # Both calls raise BadMessage for an invalid name, which must not reach the background task.
         self._kind_of(name)
         row_key(name)
@@ -201,7 +201,7 @@ class Proposer:
         return outcome
 
     async def _drain(self, name: str, queue: _Queue) -> None:
-        """Commit one batch after another until the register's queue is empty."""
+        """Commit one batch of operations after another, until the key's queue is empty."""
         batch: list[_Submission] = []
         try:
             while queue.waiting:
@@ -221,7 +221,7 @@ class Proposer:
             self._close_queue(name, queue, batch)
 
     def _close_queue(self, name: str, queue: _Queue, batch: Sequence[_Submission]) -> None:
-        """Remove a register's queue, and fail any operations that have no result yet."""
+        """Remove a key's queue of operations, and fail any operations that have no result yet."""
         if self._queues.get(name) is not queue:
             return
         del self._queues[name]
@@ -277,7 +277,7 @@ class Proposer:
         return is_recent and promise.sets == layouts.quorum_sets(partition)
 
     def _seems_new(self, name: str, sets: QuorumSets) -> bool:
-        """Guess whether a register is new, so that it can be created without phase one.
+        """Guess whether a key is new, so that it can be created without phase one of Paxos.
 
         A wrong guess is safe, and costs one round trip.
         """
@@ -289,7 +289,10 @@ class Proposer:
         )
 
     def _make_round_0_promise(self, sets: QuorumSets) -> Promise:
-        """Return a promise for creating a register in round 0, without asking any acceptor."""
+        """Return a Paxos promise for creating a new key, without asking any acceptor.
+
+        The promise is for round 0, which is reserved for creations that skip phase one.
+        """
         epoch = self._context.layouts.epoch
         # Equal ballots must mean equal values, so every proposal gets a unique name.
         self._round_0_count += 1
@@ -409,8 +412,8 @@ def _perform_all(
 def is_late(operation: Operation, forgetting: Forgetting) -> bool:
     """Return True if an operation is too old to be applied safely.
 
-    An earlier attempt may have been applied to a register that has since been deleted and erased.
-    No record of that attempt would remain, so the operation could take effect twice.
+    An earlier attempt may have been applied to a key that has since been deleted and erased. No
+    record of that attempt would remain, so the operation could take effect twice.
     """
     return 0 < operation.epoch <= forgetting.before
 
@@ -434,14 +437,15 @@ def _to_response(outcome: _Outcome | SubmitResponse) -> SubmitResponse:
 
 @dataclass(frozen=True, slots=True)
 class Promise:
-    """The result of Paxos phase one, which entitles this node to propose one value.
+    """The result of Paxos phase one, which entitles this node to propose one value for a key.
 
     Attributes:
-        sets: The replica sets whose majorities have made the promise.
+        sets: The groups of acceptors whose majorities have made the promise.
         ballot: The ballot to use for the proposal.
-        value: The register's newest value, which the proposal must build on.
+        value: The key's newest value, which the proposal must build on.
         size: The size of the encoded value in bytes.
-        epoch: The layout epoch in which this proposer first obtained a promise for the register.
+        epoch: The version of the storage layout when this node first obtained a promise for the
+            key.
     """
 
     sets: QuorumSets
@@ -452,7 +456,7 @@ class Promise:
 
 
 class PromiseCache:
-    """A least-recently-used cache of Paxos promises, by register name.
+    """A least-recently-used cache of Paxos promises, by the name of their key.
 
     A cached promise lets the next round skip phase one and the decoding of the value. The cache is
     limited by size as well as by count, because the value of a long tag takes megabytes.
@@ -473,7 +477,7 @@ class PromiseCache:
             self.take(next(iter(self._promises)))
 
     def take(self, name: str) -> Promise | None:
-        """Remove and return a register's promise, or return None if none is cached.
+        """Remove and return the Paxos promise for a key, or return None if none is cached.
 
         The promise is removed because a ballot must never be used for two different values.
         """

@@ -72,7 +72,7 @@ def _is_readable(response: AcceptorResponse) -> bool:
 def find_chosen(
     responses: Mapping[str, AcceptorResponse], sets: QuorumSets
 ) -> AcceptorResponse | None:
-    """Return a response with the register's committed value, or None if no quorum agrees on one.
+    """Return a response with a key's committed value, or None if no quorum agrees on a value.
 
     If a quorum reports the same ballot and value, that value is committed. It is also current: a
     later value that was committed before the read began would be on one of these acceptors.

@@ -26,7 +26,7 @@ PREFIX = "r/"
 
 @dataclass(frozen=True, slots=True)
 class Versioned:
-    """A register's value, and a version number that increases with every change."""
+    """The value of a replicated key, and a version number that increases with every change."""
 
     version: int
     value: bytes
@@ -45,9 +45,9 @@ class Registers:
         self._rows = rows
 
     def watch(self, prefix: str, select: Callable[[bytes], T | None]) -> Watch[T]:
-        """Return an in-memory view of this node's registers whose keys begin with `prefix`.
+        """Return an in-memory view of the keys on this node that begin with `prefix`.
 
-        `select` converts a register's value to what the view keeps, or returns None to omit it.
+        `select` converts a key's value to what the view keeps, or returns None to omit the key.
         """
         return Watch(self._rows, self._router, PREFIX + prefix, select)
 

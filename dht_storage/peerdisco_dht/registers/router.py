@@ -48,7 +48,7 @@ AWAY = "this node was away for long, and a change through it may be outdated; re
 
 
 class Router:
-    """Reads and writes any register, by contacting the nodes that store it."""
+    """Reads and writes any key of the replicated store, by contacting the nodes that hold it."""
 
     def __init__(self, context: StorageContext, proposer: Proposer, acceptors: Acceptors) -> None:
         self._context = context
@@ -75,8 +75,8 @@ class Router:
     def make_operation(self, action: bytes, at: int = 0) -> Operation:
         """Wrap `action` in an operation with a unique ID, so that it is applied at most once.
 
-        `at` is the current wall time in seconds. It keeps the register from discarding this node's
-        IDs as idle.
+        `at` is the current wall time in seconds. It tells the replicas that this node is still
+        active, so that they keep its recent IDs.
         """
         self._sequence += 1
         return Operation(action=action, session=self._session, sequence=self._sequence, at=at)
@@ -89,10 +89,10 @@ class Router:
         *,
         is_sole: bool = False,
     ) -> OperationResponse:
-        """Commit an operation on a register, and return its result.
+        """Commit an operation on a replicated key, and return its result.
 
-        Set `is_sole` if other nodes rarely write the register at the same time. There is nothing to
-        batch then, so a node that stores the register saves a call by proposing the write itself.
+        Set `is_sole` if other nodes rarely write the key at the same time. There is nothing to
+        batch then, so a node that stores the key saves a call by proposing the write itself.
 
         Raises Unavailable if no replica could commit the operation in time.
         """
@@ -110,7 +110,7 @@ class Router:
     async def _submit(
         self, name: str, operation: Operation, timeout_s: float | None, *, is_sole: bool = False
     ) -> OperationResponse:
-        """Try the register's replicas in turn, until one commits the operation or time runs out."""
+        """Try a key's replicas in turn, until one commits the operation or time runs out."""
         request = Submit(name, (operation,))
         last_failure = "no response in time"
         try:
@@ -156,7 +156,7 @@ class Router:
         return responses.items
 
     def _list_proposers(self, name: str) -> list[NodeId]:
-        """Return the register's live replicas, or all of its replicas if none seems alive."""
+        """Return the live replicas of a key, or all of its replicas if none seems alive."""
         replica_set = self._context.layouts.register_set(partition_of_name(name))
         if not replica_set:
             raise Unavailable("this node has not received the storage layout yet")
@@ -164,9 +164,9 @@ class Router:
         return [node for node in replica_set if node in alive] or list(replica_set)
 
     async def read(self, name: str) -> RegisterValue:
-        """Return a register's current value, with a linearizable read.
+        """Return the current value of a replicated key, with a linearizable read.
 
-        The version is 0 if the register was never written. Raises Unavailable without a quorum.
+        The version is 0 if the key was never written. Raises Unavailable without a quorum.
         """
         sets = self._get_quorum_sets(name)
         timeout_s = None

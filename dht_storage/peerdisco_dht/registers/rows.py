@@ -68,11 +68,11 @@ KEYS_CACHED_MAX = 4096
 
 
 class AcceptorRows:
-    """Stores the Paxos promises and values of all registers that this node replicates.
+    """Stores the Paxos promises and values of all keys that this node replicates.
 
     Args:
-        store: The node's log store, which syncs every commit.
-        layouts: The node's storage layout, which is saved along with the promises made under it.
+        store: The node's database, which syncs every commit.
+        layouts: The node's view of the storage nodes, which is saved along with the promises.
         me: The node's ID.
     """
 
@@ -114,11 +114,11 @@ class AcceptorRows:
             raise ConnectionError("this node is deleting the registers that it had before it left")
 
     def subscribe(self, listener: Callable[[str], None]) -> None:
-        """Call the listener with the name of each register whose value is being changed."""
+        """Call the listener with the name of each key whose value is being changed."""
         self._listeners.append(listener)
 
     def is_blank(self, name: str) -> bool:
-        """Return True if this node has neither a promise nor a value for the register `name`."""
+        """Return True if this node has neither a Paxos promise nor a value for the key `name`."""
         key = row_key(name)
         try:
             return self._get_row(key) is acceptor.BLANK
@@ -174,9 +174,9 @@ class AcceptorRows:
             listener(name)
 
     def get(self, name: str) -> AcceptorRow:
-        """Return a register's row, including changes that are not yet on disk.
+        """Return the Paxos state of a key, including changes that are not yet on disk.
 
-        Raises BadMessage if the row is corrupt.
+        Raises BadMessage if the stored state is corrupt.
         """
         return self._get_row(row_key(name))
 
@@ -194,7 +194,7 @@ class AcceptorRows:
         return rows, found[-1][0] if len(found) == SCAN_ROWS else b""
 
     async def rewrite(self, rows: Mapping[str, AcceptorRow]) -> None:
-        """Durably replace the rows of the named registers. A row given as BLANK is deleted."""
+        """Durably replace the Paxos state of the named keys. A state given as BLANK is deleted."""
         self.check_current()
         writes: list[Write] = []
         for name, row in rows.items():
@@ -207,9 +207,10 @@ class AcceptorRows:
         await self._commit_with_epoch(writes)
 
     async def wipe_if_outdated(self) -> None:
-        """Delete all of this node's register rows if it has missed a removal of tombstones.
+        """Delete all of this node's Paxos state if the cluster erased deleted keys without it.
 
-        Otherwise, record on disk that the rows are current, so that a restart keeps them.
+        The node might otherwise bring deleted values back. If it has missed nothing, this records
+        that on disk, so that a restart keeps the state.
         """
         if not self.is_outdated:
             written_epoch = self._written_epoch
@@ -241,9 +242,9 @@ class AcceptorRows:
         self._written_epoch = max(self._written_epoch, epoch)
 
     async def _commit(self, writes: list[Write]) -> None:
-        """Commit `writes` to disk, together with the current layout if that is not saved yet.
+        """Commit `writes` to disk, together with the storage layout if that is not saved yet.
 
-        Without the layout, a restarted node could accept requests from an epoch that it had left.
+        A restarted node could otherwise fall back to an older layout, and accept outdated requests.
         """
         epoch = self._layouts.epoch
         batch = [*self._layouts.list_unsaved_writes(), *writes]
@@ -252,9 +253,9 @@ class AcceptorRows:
             self._layouts.note_saved(epoch)
 
     async def list_partitions(self, request: PartitionsRequest) -> PartitionsPage:
-        """Return one page of the names of this node's registers in the requested partitions.
+        """Return one page of the names of this node's keys in the requested partitions.
 
-        The listing includes every register that was written in an earlier layout epoch.
+        The listing includes every key that was written before the storage nodes last changed.
         """
         self.check_current()
         # Saving the layout is a barrier. Writes of older epochs were submitted to the store before
@@ -275,7 +276,7 @@ class AcceptorRows:
         return PartitionsPage(tuple(names), after)
 
     def list_names(self, request: NamesRequest) -> NamesPage:
-        """List one page of register names from the committed rows."""
+        """List one page of the names of the keys that this node has stored durably."""
         start = NAMES + max(request.prefix, request.after + "\0" if request.after else "").encode()
         end = NAMES + request.prefix.encode() + b"\xff"
         limit = max(1, min(request.limit, NAMES_PAGE_MAX))
@@ -341,9 +342,9 @@ def _encode_entry(entry: NameEntry) -> bytes:
 
 
 def encode_row(key: bytes, row: AcceptorRow) -> bytes:
-    """Serialize an acceptor's row, with separate CRC-32 checksums for its ballots and its value.
+    """Serialize an acceptor's state, with separate CRC-32 checksums for its ballots and value.
 
-    The first checksum also covers `key`, so that a row is never mistaken for another register's.
+    The first checksum also covers `key`, so that the state is never mistaken for another key's.
     """
     ballots = encode((row.promised, row.accepted))
     header = _HEADER.pack(crc32(ballots, crc32(key)), crc32(row.value), len(ballots))
@@ -392,7 +393,7 @@ def _parse_partition(key: bytes) -> int:
 
 
 def _parse_name(key: bytes) -> str:
-    """Return the register name in a row's storage key, or an empty string if the key is corrupt."""
+    """Return the name that is part of a storage key, or an empty string if the key is corrupt."""
     name = _decode_name(key[len(_partition_prefix(0)) :])
     return name if partition_of_name(name) == _parse_partition(key) else ""
 
@@ -417,7 +418,7 @@ def _find_next_start(partitions: Sequence[int], after: bytes) -> bytes:
 
 @lru_cache(KEYS_CACHED_MAX)
 def row_key(name: str) -> bytes:
-    """Return the key under which a register is stored. Raises BadMessage for an invalid name."""
+    """Return the database key for the Paxos state of `name`. Raises BadMessage if it is invalid."""
     encoded = name.encode()
     if not 0 < len(encoded) <= NAME_BYTES_MAX:
         raise BadMessage(f"invalid register name: expected 1 to {NAME_BYTES_MAX} bytes")

@@ -27,11 +27,11 @@ BYTES_MAX = 32 << 20
 
 
 async def read_unconfirmed(context: StorageContext, names: Sequence[str]) -> dict[str, bytes]:
-    """Read many registers cheaply, and return their encoded values by name.
+    """Read many replicated keys cheaply, and return their encoded values by name.
 
-    The values may include uncommitted writes. A register is omitted if its replicas disagree, do
-    not respond or are being moved, or if the result grows too large. The caller must read such
-    registers individually.
+    The values may include uncommitted writes. A key is omitted if its replicas disagree, do not
+    respond or are being moved, or if the result grows too large. The caller must read such keys
+    individually.
     """
     alive = dict.fromkeys(context.members.alive())
     epoch = context.epochs.epoch

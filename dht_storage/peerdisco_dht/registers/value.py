@@ -46,10 +46,10 @@ REFUSALS_MAX = 32
 
 @dataclass(frozen=True, slots=True)
 class Change:
-    """The decision that an action replaces the register's content.
+    """The decision that an action replaces the content of a replicated key.
 
     Attributes:
-        content: The new content, or None to delete the register.
+        content: The new content, or None to delete the key.
         output: The data to return to the caller.
         quiet: True if users cannot see the change, in which case the version is not incremented.
     """
@@ -61,7 +61,7 @@ class Change:
 
 @dataclass(frozen=True, slots=True)
 class NoChange:
-    """The decision that an action succeeds and returns `output`, without changing the register."""
+    """The decision that an action succeeds and returns `output`, without changing its key."""
 
     output: bytes = b""
 
@@ -82,30 +82,34 @@ Decision = Change | NoChange | Refuse
 
 
 def is_past(expected: int, version: int) -> bool:
-    """Return True if a write that expects version `expected`, and has failed, can never succeed.
+    """Return True if a conditional write that has failed can never succeed on a retry.
 
-    `version` is the register's current version, which only grows. An expected version of 0 means
-    "does not exist", which can become true again after a deletion.
+    The write expects the version `expected`, and `version` is the current version, which only
+    grows. An expected version of 0 means "does not exist", which can become true again after a
+    deletion.
     """
     return 0 < expected <= version
 
 
 class Kind(Protocol):
-    """The content format and the actions of one kind of register. All methods must be pure."""
+    """The content format and the actions of one kind of replicated value, such as a tag.
+
+    All methods must be pure.
+    """
 
     def load(self, data: bytes) -> object:
-        """Decode a register's content from bytes."""
+        """Decode a value's content from bytes."""
 
     def dump(self, content: object) -> bytes:
-        """Encode a register's content as bytes."""
+        """Encode a value's content as bytes."""
 
     def is_hidden(self, content: object) -> bool:
-        """Return True if users should see a register with this content as deleted."""
+        """Return True if users should see a key with this content as deleted."""
 
     def first_version(self, forgotten: int) -> int:
-        """Return the version from which a newly created register starts counting.
+        """Return the version from which a newly created key starts counting.
 
-        `forgotten` is the highest version of any deleted register whose tombstone was removed.
+        `forgotten` is the highest version of any deleted key that was erased without a trace.
         """
 
     def apply(self, content: object | None, version: int, action: bytes) -> Decision:
@@ -117,7 +121,7 @@ class Kind(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class DecodedValue:
-    """A register's version, decoded content and record of recent operations."""
+    """A replicated key's version, decoded content and record of recent operations."""
 
     version: int
     content: object | None
@@ -133,7 +137,7 @@ def decode_value(data: bytes, kind: Kind) -> DecodedValue:
 
 
 def encode_value(value: DecodedValue, kind: Kind) -> bytes:
-    """Encode a register's value in the form that acceptors store."""
+    """Encode the value of a replicated key in the form that Paxos acceptors store."""
     if value.content is None:
         return encode(RegisterValue(version=value.version, sessions=value.sessions))
     content = kind.dump(value.content)
@@ -145,7 +149,7 @@ def encode_value(value: DecodedValue, kind: Kind) -> bytes:
 def perform(
     value: DecodedValue, operation: Operation, kind: Kind
 ) -> tuple[DecodedValue, OperationResponse]:
-    """Apply one operation to a register's value, and return the new value and the response.
+    """Apply one operation to a key's value, and return the new value and the response.
 
     A retry of an earlier operation changes nothing, and receives the recorded result.
     """

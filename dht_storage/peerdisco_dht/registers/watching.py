@@ -25,15 +25,15 @@ T = TypeVar("T")
 
 
 class Watch(Generic[T]):
-    """A local, possibly outdated view of the registers whose names begin with a prefix.
+    """A local, possibly outdated view of the replicated keys whose names begin with a prefix.
 
-    The view contains only registers of which this node is a replica.
+    The view contains only the keys that this node stores.
 
     Args:
-        select: Converts a register's content to what the view keeps, or returns None to omit it.
+        select: Converts a key's content to what the view keeps, or returns None to omit the key.
 
     Attributes:
-        is_complete: True once `load` has read the registers that were already on disk.
+        is_complete: True once `load` has read the keys that were already on disk.
     """
 
     def __init__(
@@ -59,7 +59,7 @@ class Watch(Generic[T]):
         return self._found
 
     async def load(self) -> None:
-        """Add the registers that are already on disk to the view, one page at a time."""
+        """Add the keys that are already on disk to the view, one page at a time."""
         after = ""
         while not self.is_complete:
             page = self._rows.list_names(NamesRequest(self._prefix, after, SCAN_ROWS))

@@ -24,8 +24,8 @@ NAMED_MAX = 3
 class ScarceBlobs:
     """Tracks the blobs that are dangerously under-replicated.
 
-    A blob is scarce if it lacks copies, and has at most half of them, or so few that the number of
-    node failures that the cluster should tolerate could destroy them all.
+    A blob counts if it has at most half of its copies. It also counts if it lacks copies, and could
+    be lost to as few node failures as the cluster is meant to survive.
     """
 
     def __init__(self) -> None:
@@ -95,7 +95,7 @@ class Coverage:
         self._in_one_zone = ScarceBlobs()
 
     def begin_scan(self, now: float, since: int) -> None:
-        """Record that a scan of all blobs begins, under the placement of the epoch `since`."""
+        """Record that a scan of all blobs begins. `since` identifies the current storage layout."""
         self._scanning = True
         self._checked = 0
         self._began = now
@@ -150,10 +150,11 @@ class Coverage:
     def complete(
         self, progress: RepairProgress, now: float, matters: Callable[[str], bool], lost: int = 0
     ) -> RepairProgress:
-        """Return `progress` with the state of the scan and the most endangered blobs filled in.
+        """Return a repair's `progress`, extended by the state of the scan and the blobs at risk.
 
-        `lost` is the lowest number of remaining copies among the blobs that this node has lost, or
-        0. Blobs for which `matters` returns False are no longer tracked.
+        `lost` concerns the blobs whose copy on this node was lost. It is the lowest number of
+        copies that any of them has left, or 0. Blobs for which `matters` returns False are no
+        longer tracked.
         """
         left_s = 0.0
         if self._scanning:

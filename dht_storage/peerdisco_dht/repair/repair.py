@@ -162,7 +162,10 @@ class Repair:
             self._new.append(blob)
 
     async def _serve_check(self, _peer: NodeId, request: CheckRequest) -> Held:
-        """Tell a peer which of some blobs are here, and check them unless `report_only` is set."""
+        """Tell a peer which of some blobs are on this node, and schedule their repair.
+
+        No repair is scheduled if the request sets `report_only`.
+        """
         blobs = request.ids[:BATCH_MAX]
         if request.report_only:
             return Held(tuple(self._blob_store.has_healthy_replica(blob) for blob in blobs))
@@ -239,7 +242,10 @@ class Repair:
                         self.check_soon(blob)
 
     async def _follow_members(self) -> None:
-        """Recheck endangered blobs when a node dies or returns, and all if several are down."""
+        """Recheck the blobs at risk whenever a node dies or returns.
+
+        If several nodes are down, all blobs are checked.
+        """
         before: list[NodeId] = []
         while await self._survives_several.wait():
             await asyncio.sleep(self._context.config.retry_s)
@@ -420,9 +426,10 @@ class Repair:
         )
 
     async def _adopt_replica_count(self, blob: str, state: Mapping[NodeId, Stored | None]) -> bool:
-        """Take a blob's requested number of copies from its replicas. Return True if it changed.
+        """Copy a blob's requested number of copies from other nodes. Return True if it changed.
 
-        This applies only outside the replica set, where garbage collection does not report it.
+        Only a node that is not one of the blob's replicas does this, because garbage collection
+        tells the number to the replicas alone.
         """
         replica_set = self._context.layouts.replica_set(partition_of_blob(blob))
         if self._context.me in replica_set:
@@ -455,7 +462,10 @@ class Repair:
     def _queue_for_stand_ins(
         self, blob: str, row: BlobRow, holding: Sequence[NodeId], full: int, asked: float
     ) -> None:
-        """Queue transfers to substitute nodes, until `full` unusable replicas each have one."""
+        """Queue copies of a blob for substitute nodes, because some replicas are full or dead.
+
+        `full` is the number of substitutes that should have a copy in the end.
+        """
         having = (self._context.me, *holding)
         stand_ins = self._list_stand_ins(blob, row)
         free = [node for node in stand_ins if node not in having]
@@ -517,7 +527,10 @@ class Repair:
         return min(senders, key=lambda replica: rank(blob, replica), default=self._context.me)
 
     async def _ask_replicas(self, rows: dict[str, BlobRow]) -> dict[NodeId, dict[str, Stored]]:
-        """Send each blob's pins to its live replicas, and return the results by node and blob."""
+        """Ask the live replicas of some blobs whether they have them, and tell them the owners.
+
+        Returns the responses by node and blob.
+        """
         holds_by_node: dict[NodeId, list[Hold]] = {}
         for blob, row in rows.items():
             hold = Hold(blob, row.pins, row.lease, row.replicas)

@@ -73,7 +73,7 @@ class Compactor:
         self._busy[register] = None
 
     async def _replace(self, register: str, behind: int, run: Sequence[Item]) -> None:
-        """Store a run of a tag's items in one blob, and replace the run with a reference to it."""
+        """Store consecutive entries of a tag in one blob, and replace them with a reference."""
         try:
             segments = [item for item in run if isinstance(item, Segment)]
             if segments:
@@ -127,7 +127,7 @@ class Compactor:
 def find_entries_to_compact(head: TagHead) -> Run | None:
     """Return the oldest consecutive entries of a tag that should move into a blob, or None.
 
-    Entries move when the tag's register holds more than TAIL_MAX of them, or their URLs are long.
+    Entries move when the tag's own record holds more than TAIL_MAX of them, or their URLs are long.
     The result is the number of older items, and the entries.
     """
     tail = [item.urls for item in head.items if isinstance(item, Entry)]
@@ -149,7 +149,7 @@ def find_entries_to_compact(head: TagHead) -> Run | None:
 
 
 def find_segments_to_merge(head: TagHead, unreadable: Container[str] = ()) -> Run | None:
-    """Return the oldest adjacent segments of a tag that should be merged into one, or None.
+    """Return the oldest adjacent segments (blobs of a long tag's entries) to merge, or None.
 
     Segments are merged only once the next segment would no longer fit, so that no entry is merged
     twice. Full and `unreadable` segments are skipped. The result is the number of older items, and

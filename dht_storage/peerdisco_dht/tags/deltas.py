@@ -14,8 +14,8 @@ RANGES_MAX = 8192
 async def subtract(old: Sequence[Urls], new: Sequence[Urls]) -> tuple[list[Urls], list[Range]]:
     """Describe the list of entries `old` as a difference from the list `new`.
 
-    Returns the entries that only `old` has, and the slices of `[*those entries, *new]` that
-    reproduce `old` when they are concatenated.
+    Returns two values. The first is the list `removed` of the entries that only `old` has. The
+    second lists the slices of `removed + new` that reproduce `old` when they are concatenated.
     """
     unmatched: dict[Urls, list[int]] = {}
     async for position in in_steps(reversed(range(len(new)))):

@@ -130,7 +130,7 @@ class Delta(Message, frozen=True, array_like=True):
 
 
 class DeletedTag(Message, frozen=True, array_like=True):
-    """The owner, attributes and tokens of a deleted tag whose name a new tag has taken."""
+    """The owner, attributes and tokens of a deleted tag, kept after its name has been reused."""
 
     owner: str
     attributes: dict[str, str]
@@ -145,9 +145,9 @@ class KeptVersion(Message, frozen=True, array_like=True):
         event: The change that created this version.
         until: The wall time at which this version was superseded.
         delta: How its entries differ from the next version's, or None if they are the same.
-        deleted: The properties of the deleted tag that this version belonged to, if a new tag has
-            taken the name. It is set on the deletion and the version before it, and its tokens
-            also protect all older versions.
+        deleted: Set if this version belongs to a deleted tag whose name was reused. It holds that
+            tag's owner and tokens, which protect this version and all older ones. Only the deletion
+            and the version before it have this field set.
     """
 
     event: Event
@@ -331,7 +331,7 @@ class SetToken(Message, frozen=True, array_like=True, tag="token"):
 
 
 class Compact(Message, frozen=True, array_like=True, tag="seal"):
-    """An action that shrinks a tag's register by moving consecutive entries into a blob.
+    """An action that shrinks a tag's record by moving consecutive entries into a blob.
 
     It is refused unless the tag still has exactly these items at this position.
 
@@ -339,7 +339,8 @@ class Compact(Message, frozen=True, array_like=True, tag="seal"):
         behind: The number of older items that follow the replaced ones. Appends do not change it.
         run: The entries to replace.
         segment: The reference to the blob that now contains the entries.
-        merged: Small segments to replace instead of `run`. Older releases refuse such a request.
+        merged: References to small blobs to replace instead of `run`. Older releases refuse such a
+            request.
     """
 
     behind: int
@@ -399,7 +400,7 @@ def check_attribute(name: str, value: str) -> None:
 
 
 def open_content(register: str, value: RegisterValue) -> TagHead | None:
-    """Decode the tag in a register's value, including a deleted tag that can still be restored.
+    """Decode a tag from its stored value, including a deleted tag that can still be restored.
 
     Returns None if there is no tag. Raises Unavailable if the value cannot be decoded.
     """
@@ -413,7 +414,7 @@ def open_content(register: str, value: RegisterValue) -> TagHead | None:
 
 
 class TagKind:
-    """Applies actions such as append, replace and delete to a register that stores a tag."""
+    """Applies actions such as append, replace and delete to the stored state of a tag."""
 
     def load(self, data: bytes) -> object:
         return decode(data, TagHead)
@@ -565,7 +566,7 @@ def is_over(head: TagHead, generation: int) -> bool:
 
 
 def _make_head(claim: Claim) -> TagHead:
-    """Make the head of a new tag, with its creator's token as both read and write token."""
+    """Make the initial state of a new tag. Its creator's token protects both reads and writes."""
     return TagHead(owner=claim.name, read_token=claim.secret, write_token=claim.secret)
 
 
@@ -590,7 +591,7 @@ def _make_event(
 
 
 def _make_change(head: TagHead, event: Event, **fields: object) -> Change:
-    """Return a Change that replaces fields of the head and adds the event to its history."""
+    """Return a Change that updates fields of a tag, and adds the event to the tag's history."""
     history = (event, *head.history[: HISTORY_MAX - 1])
     fields |= {"modified": event.at, "history": history}
     return Change(msgspec.structs.replace(head, **fields))
@@ -645,7 +646,7 @@ def _compact(head: TagHead | None, request: Compact) -> Decision:
 
 
 def count(items: Sequence[Item]) -> int:
-    """Return the number of entries in `items`, including those that are stored in segments."""
+    """Return the number of a tag's entries in `items`, including those stored in separate blobs."""
     return sum(item.count if isinstance(item, Segment) else 1 for item in items)
 
 
@@ -671,7 +672,7 @@ def entry_name(entry: Urls) -> object:
 
 
 def pack(urls: Sequence[Urls]) -> list[tuple[Urls, ...]]:
-    """Split a list of entries into consecutive runs that each fit into one segment blob."""
+    """Split a list of a tag's entries into consecutive groups that each fit into one blob."""
     segments: list[tuple[Urls, ...]] = []
     run: list[Urls] = []
     characters = 0

@@ -314,10 +314,10 @@ class Tags:
     async def rewrite(
         self, name: str, urls: Sequence[Urls], version: int, *, caller: Caller = ANONYMOUS
     ) -> TagInfo:
-        """Replace the entries of a system tag, without pinning blobs or keeping earlier versions.
+        """Replace the entries of a system tag, without keeping an earlier version.
 
-        `urls` may refer only to blobs that the tag already references at `version`, which is why
-        they need no pins. Raises Conflict if the tag no longer has that version.
+        `urls` may refer only to blobs that the tag already references at `version`, so the blobs
+        need no new protection. Raises Conflict if the tag no longer has that version.
         """
         items = await self._store_items(urls)
         claim = self._make_claim(caller)
@@ -616,7 +616,7 @@ class Tags:
         return value.version, _check_readable(name, head, caller)
 
     async def _head(self, name: str, *, stale_ok: bool) -> tuple[int, TagHead | None]:
-        """Read a tag's version and head; the head is None if the tag is missing or deleted."""
+        """Read a tag's version and stored state. The state is None for a missing or deleted tag."""
         read = self._router.read_stale if stale_ok else self._router.read
         value = await read(PREFIX + name)
         head = open_content(name, value)

@@ -47,7 +47,7 @@ class Pages:
         self._busy: dict[str, None] = {}
 
     async def read(self, log: VersionLog, page: LogPage) -> list[KeptVersion]:
-        """Read one page of a tag's earlier versions, and return those kept, newest first."""
+        """Read a blob of a tag's earlier versions. Return those still retained, newest first."""
         try:
             data = await self._store.read(page.blob, limit_bytes=SEGMENT_BYTES_MAX)
             content = decode(data, PageContent)
@@ -67,7 +67,7 @@ class Pages:
         return [kept for kept in versions if kept.event.version >= since]
 
     def observe(self, register: str, head: TagHead) -> None:
-        """Start moving a tag's recent versions into a blob if they take up too much of its head."""
+        """Start moving a tag's recent versions into a blob if they make its record too large."""
         if head.log is None or head.log.recent_bytes <= RECENT_BYTES or register in self._busy:
             return
         with suppress(Unavailable):

@@ -206,5 +206,5 @@ class Retention:
 
 
 def _make_removed_head(kept: KeptVersion) -> TagHead:
-    """Return a temporary tag with the entries of version `kept` that the next version lacks."""
+    """Return a temporary tag that lists the entries that were removed after the version `kept`."""
     return TagHead(kept.delta.items if kept.delta is not None else ())

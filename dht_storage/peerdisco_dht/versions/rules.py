@@ -75,12 +75,12 @@ class DropVersions(Message, frozen=True, array_like=True, tag="drop-versions"):
 
 
 class AddPage(Message, frozen=True, array_like=True, tag="page"):
-    """An action that replaces earlier versions in a tag's register with a blob that holds them.
+    """An action that moves earlier versions out of a tag's record into a blob, called a page.
 
     Attributes:
         page: The reference to the new blob.
         pages: The tag's existing pages. The action has no effect if they have changed.
-        merged: How many of the newest existing pages the new page also contains and replaces.
+        merged: The number of the newest existing pages that the new page includes and replaces.
     """
 
     page: LogPage
@@ -111,11 +111,11 @@ class _Request(Message, frozen=True, array_like=True):
 
 
 class VersionedKind(TagKind):
-    """Applies actions to a tag's register, and records the versions that they supersede.
+    """Applies actions to a tag, and keeps the tag's earlier versions.
 
     Args:
-        starts_logs: Returns True if a tag that has no earlier versions should begin keeping them.
-            A tag that has some always continues, because each is stored relative to the next.
+        starts_logs: Returns True if a tag that has no earlier versions should begin keeping them. A
+            tag that has some always continues, because each is stored relative to the next.
     """
 
     def __init__(self, starts_logs: Callable[[], bool]) -> None:
