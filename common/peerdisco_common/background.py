@@ -97,7 +97,10 @@ async def _together(works: Sequence[Work[object]]) -> list[object]:
 
 
 async def outliving(spawn: Spawn, work: Work[A]) -> A:
-    """Run a function to its end even if the caller is cancelled, and return its result."""
+    """Run an async function in a task started with `spawn`, and return its result.
+
+    The function runs to its end even if the caller is cancelled.
+    """
     result: asyncio.Future[A] = asyncio.get_running_loop().create_future()
 
     async def settle() -> None:

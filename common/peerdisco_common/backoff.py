@@ -12,10 +12,10 @@ class Backoff:
         self.pause_s = first_s
 
     def next(self) -> float:
-        """Return the seconds to wait now, and double the following pause up to the maximum."""
+        """Return the seconds to wait now, and double the next delay, up to the maximum."""
         pause_s, self.pause_s = self.pause_s, min(2 * self.pause_s, self._maximum_s)
         return pause_s
 
     def reset(self) -> None:
-        """Begin with the first pause again, after a success."""
+        """Go back to the first, shortest delay. Call this after a success."""
         self.pause_s = self._first_s

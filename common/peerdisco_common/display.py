@@ -14,7 +14,7 @@ SKEWED_SHOWN_MAX = 5
 
 
 def few(names: Sequence[str]) -> str:
-    """List the first three names, and say how many more there are."""
+    """Format the first three names, followed by the number of remaining names."""
     more = f" and {len(names) - 3} more" if len(names) > 3 else ""
     return ", ".join(names[:3]) + more
 
@@ -65,7 +65,10 @@ def resume_hint(job: JobView, now: float, *, in_shell: bool = False) -> str:
 
 
 def standing_out(stages: Iterable[tuple[int, StageTimes]]) -> list[tuple[int, SlowTaskView]]:
-    """Return the worst stragglers as (stage number, task): running ones first, then longest."""
+    """Return the worst straggler tasks as (stage number, task) pairs.
+
+    Running tasks come first. Within each group, the longest task comes first.
+    """
     found = {
         (number, task.task): task
         for number, stage in stages
@@ -87,7 +90,10 @@ def skew(task: SlowTaskView) -> str:
 
 
 def listed_name(job: JobSummary) -> str:
-    """Return a job's name, followed by a map's function or a query's target or sources."""
+    """Return a job's name for a job listing, followed by a hint about what the job does.
+
+    For a map, the hint is the function's name. For a query, it is the target or the sources.
+    """
     about = job.function or job.subject
     return f"{job.name} ({about})" if about else job.name
 
@@ -105,9 +111,9 @@ def outcome(job: JobSummary) -> str:
 
 
 def job_state(job: JobSummary, *, is_terminal: bool = True) -> str:
-    """Return a job's state in the web UI's words, or the raw state for a pipe.
+    """Return a job's state for display, in the web UI's words if `is_terminal` is true.
 
-    Scripts parse the raw state, so it is used when `is_terminal` is false.
+    Otherwise, return the raw state from the API, which scripts parse.
     """
     if not is_terminal:
         return job.state.value
@@ -130,7 +136,7 @@ def bad_record_tally(job: JobSummary) -> str:
 
 
 def item_tally(job: JobSummary) -> str:
-    """Format the progress of a job over items: `1,200 of 2,000 items done, 3 of them failed`."""
+    """Format a map job's progress: `1,200 of 2,000 items done, 3 of them failed`."""
     words = f"{many(job.items_done)} of {many(job.items)} item{'s' * (job.items != 1)} done"
     failed = failed_items(job)
     return f"{words}, {many(failed)} of them failed" if failed else words
@@ -145,7 +151,7 @@ def rate(per_s: float) -> str:
 
 
 def call_facts(calls: CallsView, job: JobSummary) -> dict[str, str]:
-    """Return the statistics of a function's limited calls, as a map from label to value."""
+    """Return the call statistics of a function with call limits, as a label-to-value map."""
     facts = {"made": many(calls.made), "remembered": many(calls.remembered - calls.equal)}
     if calls.equal:
         facts["equal to another item"] = many(calls.equal)

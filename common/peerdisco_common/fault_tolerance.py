@@ -36,7 +36,7 @@ READ_ONLY = "read-only"
 
 
 def judge(facts: ClusterFacts, members: Sequence[MemberView]) -> Verdict:
-    """Return the cluster's fault tolerance, as seen by the node that supplied the facts."""
+    """Assess which failures the cluster can survive, according to one node's `facts`."""
     permanent = [member for member in members if not member.ephemeral]
     verdict = replace(_of_permanent(facts, permanent), caution=_caution(facts.name, permanent))
     if count := sum(member.ephemeral and member.state is MemberState.ALIVE for member in members):
@@ -48,8 +48,8 @@ def judge(facts: ClusterFacts, members: Sequence[MemberView]) -> Verdict:
 def _caution(name: str, members: Sequence[MemberView]) -> str:
     """Return a warning if this node cannot see a majority of the nodes, or else "".
 
-    From the minority side, a network partition looks the same as dead nodes. An operator who
-    believed that could remove nodes that are still running.
+    From the minority side, a network partition looks the same as dead nodes. Without the warning,
+    an operator might remove nodes that are still running.
     """
     states = [member.state for member in members if member.state is not MemberState.LEFT]
     alive = states.count(MemberState.ALIVE)
@@ -63,7 +63,7 @@ def _caution(name: str, members: Sequence[MemberView]) -> str:
 
 
 def _of_permanent(facts: ClusterFacts, members: Sequence[MemberView]) -> Verdict:
-    """Return the verdict for the members that are not ephemeral."""
+    """Assess the cluster's fault tolerance, counting only the nodes that are not ephemeral."""
     alive = [member for member in members if member.state is MemberState.ALIVE]
     stores = [member for member in members if member.storage] or alive
     silent = [
@@ -132,9 +132,9 @@ def _base_verdict(
 
 
 def _with_single_copies(verdict: Verdict, tags: Sequence[str]) -> Verdict:
-    """Name the tags that have only one copy as exceptions to the guarantee.
+    """Add a note to a fault tolerance verdict that it does not cover tags with only one copy.
 
-    Their owners chose that, so the verdict's level does not change.
+    The owners of these tags asked for one copy, so the verdict's severity does not change.
     """
     names = _tag_names(tags)
     if verdict.can_lose:
@@ -159,7 +159,7 @@ def _tag_names(tags: Sequence[str]) -> str:
 
 
 def _with_zones(verdict: Verdict, zones: ZoneFacts, silent: Sequence[MemberView]) -> Verdict:
-    """Add to the verdict whether the cluster can survive the loss of a whole zone."""
+    """Add to a fault tolerance verdict whether the cluster can survive losing a whole zone."""
     if silent or not verdict.can_lose:
         return _adding(verdict, "For now it cannot lose a whole zone.")
     if zones.obstacle:
@@ -169,7 +169,10 @@ def _with_zones(verdict: Verdict, zones: ZoneFacts, silent: Sequence[MemberView]
 
 
 def _with_lost_zones(verdict: Verdict, zones: Mapping[str, Sequence[str]]) -> Verdict:
-    """Name the zones that are down, even after the other zones have taken over their data."""
+    """Add the names of the zones that are down to a fault tolerance verdict.
+
+    A zone is named even after the other zones have taken over its data.
+    """
     named = few([f"{zone} ({few(nodes)})" for zone, nodes in zones.items()])
     lost = f"zone {named} is down" if len(zones) == 1 else f"zones {named} are down"
     return replace(
@@ -180,7 +183,7 @@ def _with_lost_zones(verdict: Verdict, zones: Mapping[str, Sequence[str]]) -> Ve
 
 
 def _with_blobs(verdict: Verdict, facts: ClusterFacts, silent: Sequence[MemberView]) -> Verdict:
-    """Name blobs that have too few copies, and those that have none."""
+    """Add the blobs that have too few copies, or no copy, to a fault tolerance verdict."""
     if facts.scarce_blobs and not silent:  # else all blobs of the silent nodes lack a copy
         verdict = _adding(verdict, f"Among the files that lack copies: {few(facts.scarce_blobs)}.")
     if not facts.lost_blobs:
@@ -228,7 +231,7 @@ def _stuck(count: str, groups: Sequence[str]) -> Verdict:
 
 
 def _incomplete(count: str, awaited: Sequence[str]) -> Verdict:
-    """Return the verdict for when only missing nodes hold the latest state of some tags."""
+    """Return the fault tolerance verdict when some tags' latest state is only on missing nodes."""
     return Verdict(
         level=Level.DANGER,
         headline=f"{count}; some tags are unavailable without {few(awaited)}",
@@ -239,7 +242,7 @@ def _incomplete(count: str, awaited: Sequence[str]) -> Verdict:
 
 
 def _report_pending_copies(count: str, lacks: Sequence[Lack]) -> Verdict:
-    """Return the verdict for when there are enough nodes, but data still has to be copied."""
+    """Return the fault tolerance verdict when nodes suffice, but data still has to be copied."""
     return Verdict(
         level=Level.WARNING,
         headline=f"{count}; cannot lose a node yet: {_describe(lacks[:1])}",
@@ -256,7 +259,10 @@ def _describe(lacks: Sequence[Lack]) -> str:
 
 
 def _in_doubt(count: str, silent: Sequence[MemberView], suspects: Sequence[MemberView]) -> Verdict:
-    """Return the verdict for when availability depends on nodes that may only be slow."""
+    """Return the fault tolerance verdict when availability depends on suspect nodes.
+
+    A suspect node does not respond, but may only be slow.
+    """
     names = few([member.name or member.id[:8] for member in silent])
     slow = few([member.name or member.id[:8] for member in suspects])
     return Verdict(
@@ -269,7 +275,10 @@ def _in_doubt(count: str, silent: Sequence[MemberView], suspects: Sequence[Membe
 def _report_silent_nodes(
     count: str, silent: Sequence[MemberView], margin: int, lacks: Sequence[Lack]
 ) -> Verdict:
-    """Return the verdict for when nodes do not respond, and `margin` more may be lost."""
+    """Return the fault tolerance verdict when some nodes do not respond.
+
+    `margin` is the number of further nodes that the cluster can afford to lose.
+    """
     names = few([member.name or member.id[:8] for member in silent])
     headline = f"{count}, {len(silent)} not responding ({names})"
     if margin > 0:
@@ -316,7 +325,7 @@ def _small(count: str, stores: Sequence[MemberView], facts: ClusterFacts) -> Ver
 
 
 def summarize(facts: ClusterFacts, members: Sequence[MemberView]) -> ClusterView:
-    """Return the cluster's verdict, together with its counts of nodes and slots."""
+    """Return the cluster's fault tolerance, together with its counts of nodes and task slots."""
     states = [
         member.state
         for member in members

@@ -9,7 +9,10 @@ from contextlib import contextmanager
 
 @contextmanager
 def paused_collection() -> Iterator[None]:
-    """Pause the collector during large imports, which create many objects but little garbage."""
+    """Pause Python's garbage collector for the duration of the block.
+
+    This speeds up large imports, which create many objects but little garbage.
+    """
     was_enabled = gc.isenabled()
     gc.disable()
     try:

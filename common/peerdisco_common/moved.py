@@ -15,13 +15,19 @@ from typing import Any
 
 
 def keep_importable(package: str, moved: Mapping[str, str]) -> None:
-    """Install an import hook; `moved` maps a package's old module names to their new ones."""
+    """Install an import hook that keeps renamed modules importable under their old names.
+
+    `moved` maps the old module names in `package` to the new names.
+    """
     finder: Any = _Finder(package, moved)  # the base classes in `importlib.abc` import slowly
     sys.meta_path.append(finder)  # appended last, so that it is asked only for missing modules
 
 
 class _Finder:
-    """An import finder that serves old module names with the public names of the moved modules."""
+    """An import finder that makes renamed modules importable under their old names.
+
+    The module with the old name contains the public names of the renamed module.
+    """
 
     def __init__(self, package: str, moved: Mapping[str, str]) -> None:
         self._package = package

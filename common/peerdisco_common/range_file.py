@@ -58,7 +58,7 @@ class RangeFile(io.RawIOBase):
 
 
 def reading_at(file: IO[bytes]) -> ReadAt:
-    """Return a `ReadAt` function for a seekable file."""
+    """Return a function that reads a given number of bytes at an offset of a seekable file."""
 
     def read_at(offset: int, size: int) -> bytes:
         file.seek(offset)

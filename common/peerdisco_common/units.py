@@ -52,7 +52,7 @@ def parse_duration(text: str) -> float | None:
 
 
 def duration(text: str | float) -> float:
-    """Parse a command's option into seconds. click shows this function's name in help."""
+    """Parse a command-line duration into seconds. click shows this function's name in its help."""
     seconds = parse_duration(text) if isinstance(text, str) else text
     if seconds is None:
         raise ValueError(f"{text!r} is not a duration: use a unit, as in 30s, 90m, 12h or 7d")

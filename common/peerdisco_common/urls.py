@@ -66,13 +66,13 @@ _URL = re.compile(r"[a-z][a-z0-9+.\-]*:.")
 
 
 def is_internal_tag(tag: str) -> bool:
-    """Return True if peerdisco itself manages the tag for jobs, runs or schedules."""
+    """Return True if the tag is one that peerdisco itself manages, such as a job's archive."""
     prefixes = (JOB_TAG, RESULTS_TAG, INPUT_TAG, PINNED_INPUTS_TAG, CLEANED_TAG, REUSE_TAG, RUN_TAG)
     return tag.startswith((*prefixes, SCHEDULE_TAG))
 
 
 def lists_code(tag: str) -> bool:
-    """Return True if the tag may refer to a job's pack, items or wheels."""
+    """Return True if the tag may list code: a serialized job, its pickled items or its wheels."""
     is_beside = tag.startswith((OOB_TAG, DISCO_RESULTS_TAG))
     prefixes = (JOB_TAG, INPUT_TAG, PINNED_INPUTS_TAG, RUN_TAG, SCHEDULE_TAG)
     return tag.startswith(prefixes) and not is_beside
@@ -84,12 +84,17 @@ def has_scheme(text: str) -> bool:
 
 
 def is_foreign(text: str) -> bool:
-    """Return True for a URL that nodes cannot read, so a library or the job must open it."""
+    """Return True for a URL that nodes cannot read themselves.
+
+    A library or the job's own code must open such a URL.
+    """
     return _SCHEME.match(text) is not None and not text.startswith(READ_BY_NODES)
 
 
 def split_chain(url: str) -> tuple[str, str, str]:
-    """Split `URL::ARCHIVE` like `str.partition`. Without an archive, the last two are empty.
+    """Split `URL::ARCHIVE` into (URL, separator, archive), like `str.partition`.
+
+    If there is no archive, the separator and the archive are empty.
 
     URLs of object stores and local files are never split, because their names may contain `::`.
     """
@@ -133,10 +138,10 @@ def file_path(url: str) -> str:
 
 
 def split_token(url: str) -> tuple[str, str | None]:
-    """Return a tag's URL without its token, and the token, which is None if there is none.
+    """Split a tag URL into the URL without its access token, and the token or None.
 
     Every user of a cluster can read every job, so tokens must not be stored in jobs. The code that
-    builds a job's pack uses the token to read the tag instead.
+    serializes a job uses the token to read the tag instead.
     """
     if not url.startswith(TAG):
         return url, None
@@ -154,5 +159,5 @@ def wrap_text(text: str) -> str:
 
 
 def unwrap_text(url: str) -> str:
-    """The inverse of `wrap_text`."""
+    """Return the original string from a URL that `wrap_text` has returned."""
     return url.removeprefix(TEXT)

@@ -46,10 +46,11 @@ class NodeActivity(View, frozen=True, kw_only=True):
         cpus_used: Cores that the daemon and its tasks have used over the last seconds.
         cpus: The machine's cores. `memory_bytes` and `memory_available_bytes` are machine-wide too.
         memory_used_bytes: The resident memory of the daemon and its tasks.
-        tasks_done: Attempts that succeeded since the node's start; `tasks_failed` counts the
-            others.
-        tasks: The oldest of the running attempts; `tasks_running` counts all.
-        jobs: Some of the unfinished jobs that the node coordinates; `jobs_active` counts all.
+        tasks_done: How many attempts have succeeded since the node started. `tasks_failed` counts
+            the unsuccessful attempts.
+        tasks: The oldest running attempts. `tasks_running` is the total number.
+        jobs: Some of the unfinished jobs that the node coordinates. `jobs_active` is the total
+            number.
     """
 
     started_at: float = 0.0
@@ -71,7 +72,7 @@ class NodeView(View, frozen=True, kw_only=True):
     """The response to `GET /api/v1/nodes/{name}`.
 
     Attributes:
-        missing: Why there is no `activity`.
+        missing: The reason why the node's `activity` report is not available.
     """
 
     member: MemberView
@@ -101,8 +102,10 @@ class Point(View, frozen=True, kw_only=True):
     Attributes:
         nodes: How many nodes have a sample of this step.
         slots_busy: The mean number of busy slots during the step; `cpus_used` is a mean too.
-        tasks_done: Attempts that succeeded per second; `tasks_failed` counts the others.
-        read_bytes: Input per second of the attempts that ended; `written_bytes` is their output.
+        tasks_done: The successful attempts per second. `tasks_failed` is the rate of unsuccessful
+            attempts.
+        read_bytes: The bytes per second that were read by attempts that ended in this step.
+            `written_bytes` is the same measure for their output.
         memory_bytes: Resident memory of daemons and tasks.
     """
 
@@ -119,11 +122,12 @@ class Point(View, frozen=True, kw_only=True):
 
 
 class History(View, frozen=True, kw_only=True):
-    """The last hour of a node or of the cluster.
+    """The measurements of a node or of the cluster over the last hour, for charts.
 
     Attributes:
-        until: The end of the last step that was asked for; 0 while the nodes are being asked.
-        points: Oldest first. A step of which no node has a sample has no point.
+        until: The end of the last requested time step. It is 0 while samples are still being
+            fetched from the nodes.
+        points: One point per time step, oldest first. Steps without any sample are omitted.
         missing: The names of the nodes whose latest samples are missing.
     """
 
@@ -137,9 +141,10 @@ class ClusterEvent(View, frozen=True, kw_only=True):
     """Something that has happened to the cluster.
 
     Attributes:
-        number: Grows with each event of the responding node.
+        number: A sequence number that increases with each event on the responding node.
         kind: The event's type, for programs; `peerdisco/node/api/README.md` lists the types.
-        text: The words to display after the name of the node, if there is one.
+        text: The event's description. If the event is about a node, display it after the node's
+            name.
         node: The node's id; this and `name` are empty if the event is not about one node.
         level: The severity; None for a neutral event.
     """
@@ -160,12 +165,13 @@ class ClusterEvents(View, frozen=True, kw_only=True):
 
 
 class Disagreement(View, frozen=True, kw_only=True):
-    """A lasting difference between another node's view of the cluster and ours.
+    """A lasting difference between how another node and the responding node see the cluster.
 
     Attributes:
         lacks: Names of living nodes that the other node considers dead, or does not know.
         adds: Names of nodes that only the other node considers alive.
-        epoch: The epoch of the other node's layout, if it differs from ours.
+        epoch: The version number of the other node's layout (list of storage nodes), if it differs
+            from the responding node's version.
     """
 
     name: str
@@ -175,10 +181,12 @@ class Disagreement(View, frozen=True, kw_only=True):
 
 
 class Agreement(View, frozen=True, kw_only=True):
-    """The response to `GET /api/v1/cluster/agreement`: the views of a few other nodes.
+    """The response to `GET /api/v1/cluster/agreement`.
+
+    It compares the responding node's view of the cluster with the views of a few other nodes.
 
     Attributes:
-        agree: The nodes that see the same living nodes and the same layout.
+        agree: The nodes that see the same living nodes and the same layout (list of storage nodes).
         undecided: The nodes that have only just begun to differ, or have not responded.
     """
 

@@ -10,11 +10,13 @@ class BadRecordView(View, frozen=True, kw_only=True):
     """A record that a job with `max_bad_records` has skipped.
 
     Attributes:
-        file: The name of its input; empty if it came from an earlier stage.
-        line: Its line in the file, from 1; 0 if unknown.
-        row: Its row or entry number in the input, from 1, if it has no line; 0 if unknown.
-        count: The number of rows, if a function has raised for a whole batch.
-        text: The beginning of its line, or of the `repr` of the function's input.
+        file: The name of the input that contains the record. It is empty if the record came from an
+            earlier stage.
+        line: The record's line number in the file, starting at 1, or 0 if unknown.
+        row: The record's row or entry number, starting at 1, for inputs without lines. It is 0 if
+            unknown.
+        count: The number of skipped rows, if a function raised an exception for a whole batch.
+        text: The beginning of the record's line, or of the `repr` of the function's input.
         error: The error message, as one line.
     """
 

@@ -18,9 +18,10 @@ class CachedStage(View, frozen=True, kw_only=True):
     """The stored outputs of one stage, with one entry for each task.
 
     Attributes:
-        jobs: The plain name of the jobs that share a cache, or the full name of a failed job.
+        jobs: For a cache, the name that its jobs share, without a timestamp. For outputs that are
+            kept for resuming, the full name of the failed job.
         bytes: The size of the outputs, without replicas.
-        used_at: The last use of any entry.
+        used_at: When any of the entries was last used.
         expires_at: When the last entry expires, unless it is used again.
         error: Why the entries cannot be read, in which case all figures are 0.
     """
@@ -38,7 +39,7 @@ class CachedStage(View, frozen=True, kw_only=True):
 
 
 class CacheList(View, frozen=True, kw_only=True):
-    """The response to `GET /api/v1/cache`; `incomplete` if some nodes did not respond."""
+    """The response to `GET /api/v1/cache`. `incomplete` is true if some nodes did not respond."""
 
     stages: tuple[CachedStage, ...]
     incomplete: bool = False

@@ -18,12 +18,14 @@ class DeployState(enum.StrEnum):
 
 
 class DeployStep(View, frozen=True, kw_only=True):
-    """The progress of one step on one host.
+    """The progress of one step of installing or removing a node on a host.
 
     Attributes:
-        step: `connect`, `install`, `start` or `join`; when removing `connect`, `drain` or `remove`.
+        step: `connect`, `install`, `start` or `join` for an installation. `connect`, `drain` or
+            `remove` for a removal.
         detail: What is happening, or what has failed and what to do; may have several lines.
-        fingerprint: With `unknown-key`, the host key's fingerprint, as `ssh-keygen -l` prints it.
+        fingerprint: In the state `unknown-key`, the fingerprint of the SSH host key, as `ssh-keygen
+            -l` prints it.
         node: The id of the host's node, once it is known.
     """
 
@@ -36,12 +38,13 @@ class DeployStep(View, frozen=True, kw_only=True):
 
 
 class Deployment(View, frozen=True, kw_only=True):
-    """The installation of a node on one host, by the responding node.
+    """The installation of a new node on one host, which the responding node performs over SSH.
 
     Attributes:
         steps: The latest state of each step that has begun, in order.
         error: Why the deployment failed, if it did.
-        fingerprint: With `unknown-key`, the fingerprint to confirm.
+        fingerprint: In the state `unknown-key`, the SSH host key fingerprint that the user must
+            confirm.
         node: The id of the new member, once it runs.
     """
 
@@ -82,7 +85,7 @@ class NewDeployment(View, frozen=True, kw_only=True):
 
 
 class HostKeyConfirmation(View, frozen=True, kw_only=True):
-    """Body of `POST /api/v1/deployments/{id}/confirm`: the fingerprint that was shown."""
+    """Body of `POST /api/v1/deployments/{id}/confirm`: the SSH host key fingerprint to trust."""
 
     fingerprint: str
 
@@ -91,8 +94,10 @@ class JoinLines(View, frozen=True, kw_only=True):
     """The response to `POST /api/v1/join-lines`: how to add a machine by hand.
 
     Attributes:
-        lines: Shell commands that install the responding node's build on a machine, and join it.
-        fetches: Whether the commands download the installer; else it must be copied there first.
+        lines: Shell commands that install the responding node's build on a machine, and add that
+            machine to the cluster.
+        fetches: Whether the commands download the installer. If not, copy the installer to the
+            machine first.
         token: The new join token in the commands; it also authorizes `GET /api/v1/installer`.
         id: The id of the join token.
     """

@@ -26,7 +26,10 @@ ALIAS = re.compile(
 
 
 def stored_entry(entry: Sequence[str]) -> tuple[str, ...]:
-    """Convert a tag's entry to its stored form, with the `blob:` URL before a Disco URL."""
+    """Convert a tag entry (the URLs of one blob) to the form in which it is stored.
+
+    In that form, the `blob:` URL precedes a Disco-style URL of the blob.
+    """
     urls: dict[str, None] = {}
     named = False
     for url in entry:
@@ -59,23 +62,23 @@ def disco_entry(host: str, entry: Sequence[str]) -> list[str]:
 
 
 def disco_blob_url(host: str, blob: str, name: str, volume: str = VOLUME) -> str:
-    """Disco's URL of a blob with this name."""
+    """Return the Disco-style URL of a blob, with `name` as its file name."""
     return f"{DISCO}{host}/ddfs/{volume}/blob/{blob}/{name}"
 
 
 def disco_tag_url(host: str, tag: TagView) -> str:
-    """Disco's URL of this version of a tag."""
+    """Return the Disco-style URL of this version of a tag."""
     return f"{DISCO}{host}/ddfs/vol0/tag/00/{tag_id(tag)}"
 
 
 def blob_of(url: str) -> str | None:
-    """The `blob:` URL for one of Disco's URLs of a blob; None for any other URL."""
+    """Convert a Disco-style blob URL to a `blob:` URL. Return None for any other URL."""
     alias = ALIAS.fullmatch(url)
     return blob_url(alias["blob"]) if alias is not None else None
 
 
 def as_disco(tag: TagView) -> dict[str, object]:
-    """A tag in Disco's JSON format, with its URLs as they are stored."""
+    """Convert a tag to Disco's JSON format, leaving its URLs as they are stored."""
     return {
         "version": 1,
         "id": tag_id(tag),
@@ -99,10 +102,10 @@ def stamp(now: float) -> str:
 
 
 def calendar(at: float) -> str:
-    """A time in the format of Disco's tags."""
+    """Format a timestamp in the date format that Disco uses in tags."""
     return datetime.fromtimestamp(at, UTC).strftime("%Y/%m/%d %H:%M:%S")
 
 
 def without_port(host: str) -> str:
-    """A host without its port, as in Disco's URLs; its clients add the port themselves."""
+    """Return a host without its port, for Disco-style URLs. Disco's clients add the port."""
     return re.sub(r":\d+$", "", host)

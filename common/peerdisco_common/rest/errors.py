@@ -62,7 +62,7 @@ class NotFound(ApiError):
 
 
 class TooSlow(ApiError):
-    """The request body stalled; nothing of it was kept."""
+    """The request body stopped arriving. The part that was received has been discarded."""
 
     status = 408
     title = "Request timeout"
@@ -90,7 +90,7 @@ class TooLarge(ApiError):
 
 
 class WrongMediaType(ApiError):
-    """The write lacks a JSON content type, so a foreign web page could have forged it."""
+    """A write request lacks a JSON content type, so another website could have forged it."""
 
     status = 415
     title = "Unsupported media type"
@@ -122,14 +122,14 @@ class NotConvertible(ApiError):
 
 
 class Unavailable(ApiError):
-    """Too few nodes respond at the moment; whether the change happened is unknown."""
+    """Too few nodes are responding. A requested change may or may not have taken effect."""
 
     status = 503
     title = "Unavailable"
 
 
 class OverQuota(ApiError):
-    """The quota of an owner or of a prefix would be exceeded; nothing was stored."""
+    """The request would exceed the quota of an owner or a tag name prefix. Nothing was stored."""
 
     status = 403
     title = "Over quota"

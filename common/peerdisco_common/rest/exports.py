@@ -23,7 +23,7 @@ class PreviewKind(enum.StrEnum):
 
 
 class PartitionView(View, frozen=True, kw_only=True):
-    """One partition of a table. Its `values` are shown like the cells of a preview."""
+    """One partition of a table. Its `values` are formatted like the cells of a `Preview`."""
 
     values: tuple[str | None, ...]
     rows: int
@@ -31,7 +31,7 @@ class PartitionView(View, frozen=True, kw_only=True):
 
 
 class TableView(View, frozen=True, kw_only=True):
-    """The table that the Parquet parts of a tag make up.
+    """The schema and partitions of a table that is stored as Parquet files in a tag.
 
     Attributes:
         schema: The name and the Arrow type of each column, up to 1,000.
@@ -52,18 +52,19 @@ class Preview(View, frozen=True, kw_only=True):
         columns: The names of a table's columns.
         rows: The table's rows. Each cell is null or text, which ends with `…` if it was cut.
         numeric: For each column, whether it contains only numbers.
-        text: The first lines of a text.
+        text: The first lines, if the content is text.
         has_more: Whether further rows or lines follow.
         more_columns: How many columns are left out.
-        formats: The formats in which it can be downloaded; empty for a file that is only served as
-            stored.
-        output: The tag or folder that a job has written; `rows` then lists the parts in it.
+        formats: The formats in which the content can be downloaded. It is empty if the file can
+            only be downloaded as it is stored.
+        output: The tag or folder that the job has written, if any. `rows` then lists the files in
+            that tag or folder.
         message: Why there is no preview.
         types: The Arrow type of each column; empty unless the data has typed columns.
         row_count: How many rows the whole table has; -1 if that is unknown.
-        is_count_partial: Whether `row_count` leaves out files, since there are too many.
-            The partitions of `table` then leave them out too.
-        table: The schema and the partitions, for a whole tag of Parquet parts.
+        is_count_partial: Whether there were too many files to count them all. Both `row_count` and
+            the partitions in `table` then cover only some of the files.
+        table: The schema and the partitions, if the preview covers a whole tag of Parquet files.
     """
 
     kind: PreviewKind
@@ -99,7 +100,7 @@ class FileView(View, frozen=True, kw_only=True):
     """A file of a tag.
 
     Attributes:
-        id: Names the file in routes. It stays the same while the tag has the file.
+        id: The file's identifier in API paths. It does not change while the file is in the tag.
         name: The file's name for display, or its URL if it has no name.
         url: The URL of the file's first entry, without credentials.
         entries: How many entries of the tag make up the file.
@@ -119,8 +120,8 @@ class FilePage(View, frozen=True, kw_only=True):
 
     Attributes:
         next: Pass as `first` for the next page; 0 at the end.
-        is_whole: Whether the files form one text or table, served by `.../download` and
-            `.../preview`.
+        is_whole: Whether all files together form one text or table, which `.../download` and
+            `.../preview` serve.
         is_table: Whether the files are the Parquet parts of one table.
     """
 
@@ -132,13 +133,16 @@ class FilePage(View, frozen=True, kw_only=True):
 
 
 class TagCopies(View, frozen=True, kw_only=True):
-    """The response to `GET /api/v1/tags/{name}/copies`, counted now. Links are not followed.
+    """The response to `GET /api/v1/tags/{name}/copies`: how well a tag's blobs are replicated.
+
+    The copies are counted for each request. Links to other tags are not followed.
 
     Attributes:
         wanted: The number of copies that each blob should have.
         blobs: How many blobs were examined, starting with the newest.
         has_more: Whether the tag has more blobs than were counted.
-        fewest: The lowest number of copies of any blob, on responding nodes and without caches.
+        fewest: The lowest number of copies of any blob. Cached copies and copies on unresponsive
+            nodes are not counted.
         lacking: How many blobs have fewer copies than `wanted`.
         silent: How many living nodes did not respond; they may hold further copies.
     """

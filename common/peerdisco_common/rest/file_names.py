@@ -53,7 +53,7 @@ class Part:
     last: int = 0
 
     def __str__(self) -> str:
-        """The words before the file's name in a display, such as `lines 501 to 900 of `."""
+        """Return the text to display before the file's name, such as `lines 501 to 900 of `."""
         return f"{self.unit} {self.first} to {self.last} of " if self.first else ""
 
 
@@ -62,9 +62,12 @@ class FileName:
     """The name of the file that a blob came from.
 
     Attributes:
-        name: Without directories. Bytes that are not UTF-8 are surrogate escapes.
-        part: The part that the blob holds; None for the unmodified file.
-        is_exact: Whether this is the exact name; otherwise an underscore may stand for anything.
+        name: The file's name, without directories. Bytes that are not valid UTF-8 appear as
+            surrogate escapes.
+        part: The part of the file that the blob contains, or None if the blob is the unmodified
+            file.
+        is_exact: Whether `name` is the exact original name. If not, an underscore may have replaced
+            another character.
     """
 
     name: str
@@ -140,7 +143,7 @@ def _stored_file(name: FileName | None, entries: Sequence[Sequence[str]]) -> Sto
 
 
 def file_name(entry: Sequence[str]) -> FileName | None:
-    """The name of the file that an entry of a tag holds; None if the entry has no name."""
+    """Return the name of the file that a tag entry contains, or None if the entry has no name."""
     alias = next(filter(None, map(ALIAS.fullmatch, entry)), None)
     if alias is None:
         return None
@@ -156,16 +159,17 @@ def file_name(entry: Sequence[str]) -> FileName | None:
 
 
 def is_file(entry: Sequence[str]) -> bool:
-    """Whether a blob is an unmodified pushed file, whatever its content looks like.
+    """Return True if a tag entry is a file that was uploaded unmodified, and not a chunk.
 
-    Disco's clients name their chunks like files, but with the host that received them.
+    The content is not examined. Disco's clients name their chunks like files, but their URLs
+    contain the host that received the chunk.
     """
     alias = next(filter(None, map(ALIAS.fullmatch, entry)), None)
     return alias is not None and alias["host"] == HOST and "$" in alias["name"]
 
 
 def readable(entry: Sequence[str]) -> tuple[str, ...]:
-    """Return the URLs at which an entry can be read, with Disco's replaced by `blob:` URLs."""
+    """Return the URLs from which a tag entry can be read. Disco-style URLs become `blob:` URLs."""
     return tuple(dict.fromkeys(blob_of(url) or url for url in entry))
 
 
@@ -177,7 +181,7 @@ def file_url(blob: str, name: str, now: float) -> str:
 
 
 def chunk_url(blob: str, name: str, part: Part) -> str:
-    """A URL that contains the file name of a chunk, and its position in the file."""
+    """Build a URL that records which file a chunk came from, and the chunk's position in it."""
     end = f"{part.unit}-{part.first}-{part.last}" if part.first else part.unit
     return disco_blob_url(HOST, blob, f"{disco_name(name)}:{end}", _volume(name))
 
@@ -188,7 +192,7 @@ def safe_name(name: str) -> str:
 
 
 def disco_name(name: str) -> str:
-    """Return a name as Disco's clients see it: with safe characters, and cut to their limit."""
+    """Return a name for Disco's clients, with unsafe characters replaced and its length limited."""
     return safe_name(name)[:DISCO_NAME_MAX]
 
 

@@ -8,7 +8,7 @@ from peerdisco_common.rest.messages import View
 
 
 class Failing(enum.StrEnum):
-    """The kind of failure: a failed attempt, a lost attempt, or an item without a value."""
+    """The kind of failure: a failed attempt, a lost attempt, or a failed call (item) of a map."""
 
     ATTEMPT = "attempt"
     LOST = "lost"
@@ -16,7 +16,7 @@ class Failing(enum.StrEnum):
 
 
 class ErrorExample(View, frozen=True, kw_only=True):
-    """One error of a group.
+    """One example from a group of similar errors.
 
     Attributes:
         number: The number of the task or the item.
@@ -56,10 +56,13 @@ class ErrorGroupView(View, frozen=True, kw_only=True):
 
 
 class ErrorGroups(View, frozen=True, kw_only=True):
-    """The response to `GET /api/v1/jobs/{name}/errors`: the most frequent first, losses last.
+    """The response to `GET /api/v1/jobs/{name}/errors`: a job's errors, grouped by similarity.
+
+    The largest groups come first. Groups of lost attempts come last.
 
     Attributes:
-        is_recorded: False for a job of an earlier release, whose errors are only among its events.
+        is_recorded: False if the job ran on an earlier release that did not group errors. The
+            errors then appear only in the job's events.
     """
 
     groups: tuple[ErrorGroupView, ...] = ()
@@ -67,11 +70,11 @@ class ErrorGroups(View, frozen=True, kw_only=True):
 
 
 class InputView(View, frozen=True, kw_only=True):
-    """An input as it was submitted: a tag counts as one.
+    """One input of a job, as it was submitted. A tag counts as a single input.
 
     Attributes:
-        url: The URL of its first replica, without login and query, and cut if it is long. Empty for
-            a blob of a job that reads protected tags.
+        url: The URL of the input's first replica, without credentials or query string. A long URL
+            is truncated. It is empty for a blob if the job reads protected tags.
         origin: The client's name for the input, such as the file that it has uploaded.
         name: The key of the input in `Job.run(inputs=...)`.
     """
@@ -83,7 +86,7 @@ class InputView(View, frozen=True, kw_only=True):
 
 
 class OptionView(View, frozen=True, kw_only=True):
-    """An option of a job, mostly by its name in `Job.run`, with its value as display text."""
+    """An option of a job, with its value as display text. Most names are those of `Job.run`."""
 
     name: str
     value: str
@@ -105,15 +108,19 @@ class PlanStepView(View, frozen=True, kw_only=True):
 
 
 class JobDescription(View, frozen=True, kw_only=True):
-    """The response to `GET /api/v1/jobs/{name}/description`; never functions or parameters.
+    """The response to `GET /api/v1/jobs/{name}/description`: a job's inputs and options.
+
+    It never contains the job's functions or parameters.
 
     Attributes:
         total: How many inputs the job has.
         next: Pass as `first` for the next page of inputs; -1 at the end.
-        options: The options that the cluster knows; none if it never got the whole job.
+        options: The job's options that are visible to the cluster. It is empty if the submission
+            never completed.
         output: The tag or the folder that the job writes.
         plan: The steps of a query. The last step produces the result.
-        placeholders: How many inputs of a query are left out, because they only start a task.
+        placeholders: How many of a query's inputs are not listed, because they contain no data and
+            only serve to start a task.
     """
 
     inputs: tuple[InputView, ...] = ()

@@ -40,7 +40,10 @@ STATE_FILTERS = {
 
 
 def is_owner(wanted: str, owner: str) -> bool:
-    """Return True if the filter `wanted` is empty, or equals the owner's user or `user@host`."""
+    """Return True if a job's `owner` matches the filter `wanted`.
+
+    The filter matches if it is empty, or equals the owner's user name or whole `user@host`.
+    """
     return wanted in ("", owner, owner.partition("@")[0])
 
 
@@ -51,18 +54,21 @@ class StageView(View, frozen=True, kw_only=True):
         grouping: How the stage's inputs were grouped into tasks.
         waiting: Tasks that wait for a free slot.
         pending: Tasks whose inputs are not there yet.
-        failed: Attempts of this stage that failed; not a number of tasks.
+        failed: The number of failed attempts in this stage. One task may fail several times.
         reused: How many of the done tasks were reused from a resumed job or the cache.
-        failed_tasks: How many of the pending tasks of an ended job have failed.
-        skipped: How many of the done tasks have failed, as `max_failed_inputs` allows.
+        failed_tasks: In an ended job, how many of the tasks counted in `pending` have failed.
+        skipped: How many of the tasks counted as done actually failed, and were skipped because of
+            `max_failed_inputs`.
         records_in: Records that the done tasks have read. Records and bytes are 0 if unknown.
         ends_at: When the stage should be done at its pace so far; 0 without an estimate.
-        estimate_expires_at: When `ends_at` becomes void unless another task has ended.
-        counters: The sums of the stage's counters. Like `description`, empty in lists of jobs.
-        timing: The sum of the done tasks that were not reused; null if there are none.
+        estimate_expires_at: When the estimate `ends_at` expires, unless another task ends first.
+        counters: The totals of the stage's counters. Job listings leave this and `description`
+            empty.
+        timing: The total timing of the finished tasks, excluding reused tasks. It is null if there
+            are no such tasks.
         decided: The planning decisions made from the completed stage's output sizes.
-        repeated: Whether the stage ran a second time, using what its tasks had discovered.
-        step_counts: For a query, the raw figures behind the `plan` of the job's description.
+        repeated: Whether the stage ran a second time, because its tasks reported schema updates.
+        step_counts: For a query, the raw counts from which `JobDescription.plan` is computed.
     """
 
     name: str
@@ -154,15 +160,19 @@ class JobSummary(View, frozen=True, kw_only=True):
         coordinator: The name of the job's coordinator; empty if there is none at the moment.
         tasks: The number of tasks in the stages that have begun.
         stages: The stages in order; lists of jobs include them only with `stages=1`.
-        items: The number of items in a job over items; 0 for other jobs.
+        items: For a map or an Executor, the number of items (function calls). It is 0 for other
+            jobs.
         items_done: How many items have a result, errors included.
         items_failed: How many items have an error as their result.
-        outcome: Null from nodes of earlier releases.
+        outcome: The job's state, distinguishing failed from killed. Nodes of earlier releases send
+            null.
         reason: The beginning of the error of a job that has failed.
-        bytes: In lists, what an ended job holds in DDFS, without copies: results, uploaded inputs,
-            functions and its record. -1 if that is unknown, or not counted yet.
+        bytes: In job listings, the storage that an ended job uses, not counting replicas. This
+            covers its results, uploaded inputs, functions and archived status. It is -1 if unknown
+            or not counted yet.
         function: The name of a map's function, or of the function of an Executor's first call.
-        subject: For the query of a dataset, its target, or else its sources.
+        subject: For a dataset query, the target that it writes. Without a target, the sources that
+            it reads.
         commands_failed: Items of `peerdisco map` that have exited with a code other than 0. They
             have a result, and so are not among `items_failed`.
         bad_records: How many records the job has skipped, as `max_bad_records` allows.
@@ -190,20 +200,22 @@ class JobSummary(View, frozen=True, kw_only=True):
 
 
 class CallsView(View, frozen=True, kw_only=True):
-    """Statistics and limits of a function's limited calls. A limit of 0 means unlimited.
+    """The call statistics of a function that has call limits. A limit of 0 means unlimited.
 
     Attributes:
-        step: Distinguishes the functions of one job.
-        made: Calls that have begun, retries included. A lost node's last ones may be missing.
-        remembered: Items that got their value without a call of their own.
+        step: An identifier that distinguishes this function from the job's other functions.
+        made: How many calls have started, including retries. The last calls on a lost node may be
+            missing.
+        remembered: How many items reused a memoized result instead of calling the function.
         failed: Items that have ended with an exception.
         refused: Items for which a server has responded with 429 or 503 at least once.
         rate: Calls per second, over the last ten seconds.
         slowed_to: The job's reduced call rate after the server throttled it; otherwise 0.
-        left_s: The time that the calls still need; null while that is unknown.
-        spent: How much of `max_calls` is used or reserved, also by jobs that this one resumes.
+        left_s: The estimated seconds until all calls are done, or null if unknown.
+        spent: How much of the `max_calls` budget is used or reserved. This includes the calls of
+            jobs that this job resumes.
         server_message: The status and message of a recent throttled response.
-        paused_s: How much longer a server has paused all calls.
+        paused_s: The seconds that remain of a pause that the server has requested.
         answered: Items whose call has returned a value.
         equal: How many `remembered` items are known to duplicate another item of this job.
     """
@@ -237,30 +249,33 @@ class JobView(JobSummary, frozen=True, kw_only=True):
         voters: Names of the nodes in the job's Raft group.
         term: The Raft term, which grows with each election of a coordinator.
         attempts: The attempts that are running.
-        results: Replica lists of the result URLs, once the job is ready.
-        side_results: Pairs of a key that a task stored and its blob's URL; the last of equal keys
-            wins.
-        forecasts: The events that warn of the job's size.
-        warnings: The events that warn that its results may be wrong or lost, that it may wait long,
-            or that outputs are not cached or not reused.
+        results: For each result, the URLs of its replicas. It is set once the job is ready.
+        side_results: The values that tasks stored with `put`, as pairs of a key and a blob URL. If
+            a key occurs several times, the last pair counts.
+        forecasts: The warnings that the job is likely to be too large.
+        warnings: The warnings about possibly wrong or lost results, long waits, and outputs that
+            are not cached or not reused.
         sampling: The stages that sample keys for `sort="total"`; empty once the ranges are found.
         ranges: The URL of the key ranges for `sort="total"`, once they are found.
-        wire: The wire version of the nodes that run the job; 0 if it is below 3 and unknown.
-        resumable_until: When the finished tasks of a job that failed or was killed expire; 0 if it
-            has left none.
-        resume_obstacle: Why those tasks can no longer be reused, for example after an upgrade.
+        wire: The protocol version between the nodes that run the job. Versions below 3 may be
+            reported as 0.
+        resumable_until: Until when another job can reuse the finished tasks of this failed or
+            killed job. It is 0 if no tasks were kept.
+        resume_obstacle: Why the job's finished tasks can no longer be reused, for example after an
+            upgrade.
         resumes: The earlier job whose finished tasks this job reuses.
-        cache_changes: Sentences on what has changed in its cache keys since the last job of its
-            name; null without a cache.
+        cache_changes: Sentences that describe how the job's cache keys differ from those of the
+            last job with the same name. It is null if the job uses no cache.
         preparing: While no task runs, the latest progress line of a node that builds the job's
             environment.
         counters: The sums of the counters of all stages; running tasks count too.
-        findings: Pairs of a key and data, for which a stage ran twice; null from nodes before
-            0.5.0.
-        contributions: Once the job has ended, the stage, name, size and URL of what each task has
-            passed on to later stages.
-        calls: One for each function whose calls have limits.
-        program: The command line of a run. It is empty for any other job.
+        findings: The schema updates that made a stage run twice, as pairs of a key and data. Nodes
+            before 0.5.0 send null.
+        contributions: The named values that tasks have passed to later stages, each as stage, name,
+            size and URL. It is set once the job has ended.
+        calls: The call statistics of each function that has call limits.
+        program: The command line, if the job is a run (a job that executes a whole program).
+            Otherwise it is empty.
         schedule: The schedule that has started this run, if any.
         parent_run: The run whose program has submitted this job, if any.
         appends: Whether the job appends rows to a table, so that a rerun would add them again.
@@ -301,7 +316,10 @@ class ResumableStages(View, frozen=True, kw_only=True):
 
 
 class NewBlock(View, frozen=True, kw_only=True):
-    """A block of pickled items, at `url` or inline as `data`; `values` are blobs that it needs."""
+    """A block of pickled items (arguments of calls), stored at `url` or included as `data`.
+
+    `values` lists further blobs that the items need.
+    """
 
     count: int
     url: str = ""
@@ -310,7 +328,7 @@ class NewBlock(View, frozen=True, kw_only=True):
 
 
 class NewItems(View, frozen=True, kw_only=True):
-    """The request of `POST /api/v1/jobs/{name}/items`.
+    """The body of `POST /api/v1/jobs/{name}/items`, which adds items (calls) to a running job.
 
     Attributes:
         first: The number of the first item, which lets the job detect a repeated request.
@@ -323,12 +341,15 @@ class NewItems(View, frozen=True, kw_only=True):
 
 
 class DoneBatch(View, frozen=True, kw_only=True):
-    """A batch of finished items with the `url` of their results, or an item that was lost.
+    """A batch of finished items (calls of a map) with the `url` of their results.
+
+    It may instead describe a single item that was lost.
 
     Attributes:
         work_s: How long the items took to run, without loading.
         size: The size of the blob with the results.
-        failed: A byte for each item, 1 if it has failed, compressed by zlib; empty if none has.
+        failed: One byte per item, compressed with zlib. The byte is 1 if the item failed. The field
+            is empty if no item failed.
     """
 
     first: int
@@ -356,8 +377,8 @@ class DoneBatches(View, frozen=True, kw_only=True):
         error: Why the job failed, if it has.
         is_last: Whether the job has ended, and no more batches follow.
         warnings: The job's events that clients always show.
-        said: The calls' warnings after the event number `said_after`; with `lines=1` also their
-            printed lines.
+        said: The warnings from the job's calls whose event number is greater than `said_after`.
+            With `lines=1`, the calls' printed lines are included.
         lacks_lines: Whether printed lines before those in `said` may have been dropped.
     """
 
@@ -378,10 +399,12 @@ class JobPage(View, frozen=True, kw_only=True):
     Attributes:
         next: Pass as `after` for the next page; empty at the end.
         incomplete: Jobs may be missing, because not all nodes responded.
-        lacks_only_details: The page is `incomplete`, but no job is missing. Some job is shown as
-            active without its details, for example because it is still being submitted.
-        unsearched: With `state` or `owner`: the page ended early, perhaps empty, and the node has
-            yet to read this number of jobs. Follow `next`, or ask again in a moment.
+        lacks_only_details: Whether the page lists every job although it is `incomplete`. Some job
+            is then shown as active without details, for example because it is still being
+            submitted.
+        unsearched: How many jobs the node has not yet checked against the `state` or `owner`
+            filter. If this is not 0, the page ended early and may be empty. Follow `next`, or ask
+            again in a moment.
     """
 
     jobs: tuple[JobSummary, ...]
@@ -404,7 +427,7 @@ class OutputList(View, frozen=True, kw_only=True):
 
 
 class OutputView(View, frozen=True, kw_only=True):
-    """The response to `GET /api/v1/outputs`: the path of the output's bytes in this API.
+    """The response to `GET /api/v1/outputs`: the API path from which to download a task's output.
 
     With `pending=1` the path is empty while the output is being recomputed.
     """

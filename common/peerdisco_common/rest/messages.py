@@ -29,11 +29,11 @@ RELAY_PATH = "/api/v1/relay"
 
 
 class View(msgspec.Struct, frozen=True, kw_only=True):
-    """The base class of all messages."""
+    """The base class of the REST API's request and response bodies."""
 
 
 class MemberState(enum.StrEnum):
-    """A member as the membership list sees it."""
+    """The state of a node in the cluster's membership list."""
 
     ALIVE = "alive"
     SUSPECT = "suspect"
@@ -51,22 +51,28 @@ class MemberView(View, frozen=True, kw_only=True):
         slots: How many tasks it may run at once; a task with `cpus` takes one slot for each.
         free_bytes: Free space under its data directory.
         total_bytes: The size of the file system with the data directory.
-        storage: Whether the layout assigns data to it.
+        storage: Whether the node is assigned data to store.
         me: Whether it is the responding node.
         space: `ok`, `low` (takes no new replicas) or `read-only` (refuses clients' puts too).
-        rebuild_bytes: Bytes that the node still has to send until all blobs have their copies.
+        rebuild_bytes: How many bytes the node must still send to other nodes to restore missing
+            copies of blobs.
         rebuild_s: Seconds to send `rebuild_bytes` at the present speed; -1 while unknown.
         paused: Why the node gets no new tasks; empty if it is not paused.
-        ended: How many attempts have succeeded, failed transiently and failed permanently there
-            since its start.
+        ended: Three counts of attempts since the node started: succeeded, failed transiently, and
+            failed permanently.
         memory_bytes: The memory that tasks may reserve on the node; 0 if it is unknown.
-        gpus_taken: The share of each device that tasks have, from 0 to 1; empty if unknown.
+        gpus_taken: The fraction of each GPU that tasks have reserved, from 0 to 1. It is empty if
+            unknown.
         python: The `major.minor` of its Python; this and `platform` are empty when unknown.
         platform: The platform that wheels must match, such as `linux x86_64 glibc 2.36`.
-        ephemeral: Whether the node only runs tasks and may vanish; it is unlisted once it is gone.
-        drain: `draining`, or `drained` when it holds nothing and can be stopped; else empty.
-        removed: Whether it was removed from the layout, and still runs.
-        since: When the responding node learned of `state`; 0 if that was before it joined.
+        ephemeral: Whether the node only runs tasks and may disappear at any time. Such a node is no
+            longer listed once it is gone.
+        drain: `draining` while the node is being emptied, and `drained` once it can be stopped.
+            Otherwise it is empty.
+        removed: Whether the node is still running after it was removed from the list of storage
+            nodes.
+        since: When the responding node learned of this node's current `state`. It is 0 if the state
+            began before the responding node joined.
         url: The URL of its web UI, without a path; empty when unknown.
         zone: The failure domain of the node; empty if it has none.
         build: A hash of its code, as `peerdisco version` prints it; empty before 0.4.0.
@@ -141,10 +147,12 @@ class ZoneFacts(View, frozen=True, kw_only=True):
     """How the cluster's data is spread over its zones.
 
     Attributes:
-        obstacle: Why the loss of some zone would make something unavailable; empty if nothing but
-            other pending work and absent nodes stand in the way.
-        survives_outage: Whether all tags have a majority without the nodes that are down now.
-        survives_deaths: The same, if the nodes that are only suspect turn out to be alive.
+        obstacle: Why losing one of the zones would make some data unavailable. Pending work and
+            absent nodes are not reported here.
+        survives_outage: Whether every tag has a majority of its replicas without the nodes that are
+            down now.
+        survives_deaths: Like `survives_outage`, but assuming that the nodes which are only
+            suspected of being down are alive.
     """
 
     count: int
@@ -157,26 +165,31 @@ class ClusterFacts(View, frozen=True, kw_only=True):
     """What one node knows of itself and of the cluster.
 
     Attributes:
-        cluster: Identity of the cluster; clients use it to notice a foreign node.
+        cluster: The cluster's id. Clients use it to detect a node of a different cluster.
         node: Identity of the responding node.
-        replicas: The number of copies that the layout requires.
-        epoch: Number of the layout; 0 while there is none.
+        replicas: The number of copies that the cluster is configured to keep.
+        epoch: The version number of the layout (the list of storage nodes), or 0 while there is
+            none.
         ready: Whether the node has joined and has received the layout.
         reason: Why the node is not ready; empty if it is.
-        stuck: Groups that have lost their majority, as far as any living node reports.
+        stuck: The Raft groups that have lost their majority, according to any living node.
         awaited: Names of unresponsive nodes without which some tags are unavailable.
         python: The `major.minor` Python version of the jobs that the node takes; empty if unknown.
-        lacking: Pending work of the living nodes, the most urgent first.
-        copies: The fewest copies of any file that has too few; -1 if no file has.
+        lacking: The work that must finish before the cluster can safely lose a node, the most
+            urgent first.
+        copies: The lowest number of copies among the under-replicated files, or -1 if there are no
+            such files.
         notices: Messages for the operator.
         single_copies: The first few tags that asked for one copy, by `ddfs:replicas` or
             `ddfs:durability`; no guarantee covers their data.
         pythons: The different Python versions of the living nodes with slots.
         platforms: The different platforms of the living nodes with slots.
         joining: Names of the living nodes that will store data soon.
-        joining_s: The longest time until the `joining` nodes store data, if they can be reached.
+        joining_s: The maximum seconds until the `joining` nodes store data, provided that they are
+            reachable.
         build: The hash of the responding node's code, as `peerdisco version` prints it.
-        register_replicas: The replicas of each tag and job record; 0 from an earlier release.
+        register_replicas: The number of replicas of each tag and job record. Earlier releases send
+            0.
         double_copies: The first few tags that asked for two copies, which survive one loss only.
         scarce_blobs: A few of the blobs that have too few copies at the moment.
         lost_blobs: A few blobs that no responding node has, each as `BLOB in TAG`.
@@ -184,10 +197,12 @@ class ClusterFacts(View, frozen=True, kw_only=True):
         failed_schedules: The number of active schedules whose latest finished run has failed.
         overdue_schedules: The number of active schedules that are late or blocked.
         lost_zones: The zones in which all storage nodes are down, with the names of those nodes.
-        wire: The highest wire version that all living nodes support; 0 before release 0.6.0.
+        wire: The highest node-to-node protocol version that all living nodes support. Releases
+            before 0.6.0 send 0.
         max_failed_inputs: The responding node's default for the job option of that name.
         held_schedules: The number of schedules that wait for a person's decision.
-        undelivered_notifications: How many messages for the webhook have failed or were given up.
+        undelivered_notifications: How many webhook messages could not be delivered so far, or were
+            dropped.
     """
 
     cluster: str
@@ -225,7 +240,7 @@ class ClusterFacts(View, frozen=True, kw_only=True):
 
 
 class Level(enum.StrEnum):
-    """The severity of a verdict."""
+    """The severity of an assessment of the cluster's fault tolerance."""
 
     GOOD = "good"
     WARNING = "warning"
@@ -233,15 +248,16 @@ class Level(enum.StrEnum):
 
 
 class Verdict(View, frozen=True, kw_only=True):
-    """Which failures the cluster can survive.
+    """An assessment of which failures the cluster can survive.
 
     Attributes:
         detail: What to expect or to do; may be empty.
-        can_lose: How many more nodes may be lost without losing anything, except in the tags of
+        can_lose: How many more nodes can fail without any loss. This does not cover the tags in
             `ClusterFacts.single_copies` and `double_copies`.
         copies: The minimum number of copies of every file on responding nodes.
         caution: A warning that the network may be split; empty if this node sees a majority.
-        can_lose_zone: Whether all nodes of any one zone may be lost instead.
+        can_lose_zone: Whether the cluster can survive losing all nodes of any one zone, as an
+            alternative to `can_lose` nodes.
     """
 
     level: Level
@@ -280,9 +296,10 @@ class JoinCommand(View, frozen=True, kw_only=True):
 
 
 class ClientString(View, frozen=True, kw_only=True):
-    """The response to `POST /api/v1/tokens`: a value for PEERDISCO.
+    """The response to `POST /api/v1/tokens`: a connection string for the PEERDISCO variable.
 
-    `pdc1.<fingerprint>.<token>@host:port`, or without TLS, on loopback, `http://:<token>@host:port`.
+    The format is `pdc1.<fingerprint>.<token>@host:port`. On a loopback address without TLS, it is
+    `http://:<token>@host:port`.
 
     Attributes:
         id: The token's id; empty if there is no token, or from nodes of earlier releases.
@@ -330,16 +347,19 @@ class UploadView(View, frozen=True, kw_only=True):
 
 
 class TagView(View, frozen=True, kw_only=True):
-    """A tag.
+    """A tag (a named, versioned list of blobs and other tags) with its metadata.
 
     Attributes:
-        version: Grows with every change; the response to a change has the version that it made.
-        urls: Replica lists, newest first; empty in the response to a change of a long tag.
-        stale: Whether only a minority responded, so that newer changes may exist.
+        version: A number that grows with every change. The response to a change contains the
+            version that the change created.
+        urls: The tag's entries, newest first. Each entry lists the URLs of one blob's copies. The
+            response to a change omits the entries if the tag is long.
+        stale: Whether only a minority of the tag's replicas responded, so that newer changes may
+            exist.
         owner: The creator of the tag, as the client stated.
         read_protected: Whether reading the tag takes a token.
         write_protected: Whether changing the tag takes a token.
-        entries: How many replica lists the tag has.
+        entries: The number of entries in the tag.
     """
 
     name: str
@@ -361,9 +381,10 @@ class TagEvent(View, frozen=True, kw_only=True):
         version: The tag's version after the change.
         by: The author, as the client stated.
         what: `append`, `replace`, `revert`, `attribute`, `token`, `delete` or `undelete`.
-        entries: How many entries an append added, or the tag had after a replace or a revert.
-        detail: The attribute or token that was set; with a minus in front when it was removed.
-            For a revert, the restored version.
+        entries: For an append, the number of added entries. For a replace or a revert, the number
+            of entries afterwards.
+        detail: The name of the attribute or token that was set, or `-` and the name if it was
+            removed. For a revert, the restored version.
         job: The job whose output has changed the entries; empty for other changes.
         removed: How many entries a replace or a revert removed.
         readable: Whether this version can still be read and restored.
@@ -394,7 +415,10 @@ class TagHistory(View, frozen=True, kw_only=True):
 
 
 class Durability(enum.StrEnum):
-    """What is guaranteed when a put returns. The other copies always follow."""
+    """How safely a blob must be stored before its upload returns.
+
+    The remaining copies are always made afterwards.
+    """
 
     LOCAL = "local"
     """One node has the blob on disk: enough for what can be recreated."""
@@ -418,7 +442,7 @@ class TokenValue(View, frozen=True, kw_only=True):
 
 
 class TagToken(View, frozen=True, kw_only=True):
-    """The response to `GET /api/v1/tags/{name}/tokens/{kind}`; None for a token that is not set."""
+    """The response to `GET /api/v1/tags/{name}/tokens/{kind}`. An unset token is null."""
 
     token: str | None
 
@@ -429,7 +453,8 @@ class TagPage(View, frozen=True, kw_only=True):
     Attributes:
         names: Tag names, sorted.
         next: Pass as `after` for the next page; empty at the end.
-        missing: How many of the 4096 partitions did not respond, so that names may be missing.
+        missing: How many of the 4096 partitions of the tag name space could not be read. If this is
+            not 0, names may be missing.
         partitions: The numbers of the partitions that did not respond, ascending.
     """
 
@@ -440,18 +465,23 @@ class TagPage(View, frozen=True, kw_only=True):
 
 
 class Append(View, frozen=True, kw_only=True):
-    """Body of `POST /api/v1/tags/{name}`.
+    """Body of `POST /api/v1/tags/{name}`, which adds entries to a tag.
 
     Attributes:
-        urls: Replica lists to prepend.
-        unique: Leave out what the tag already has.
-        session: Names the client's run; with `sequence` it makes a retry idempotent.
+        urls: The entries to add at the front of the tag. Each entry lists the URLs of one blob's
+            copies.
+        unique: Whether to skip entries that the tag already contains.
+        session: An id that the client chooses for its session. Together with `sequence`, it makes
+            retries idempotent.
         sequence: The number of the operation within `session`.
-        owner: On whose behalf the tag holds the blobs; a job's blobs are deleted when it is purged.
-        brief: Respond with name and version only, without reading the tag.
-        delayed: Ignored: appends to one tag are always batched.
-        if_version: Refuse when the tag does not have this version (0: does not exist).
-        replicas: Minimum number of copies of all blobs of the tag, from now on.
+        owner: The owner to record for the added blobs. Blobs that a job owns are deleted when the
+            job is purged.
+        brief: Whether to respond with only the tag's name and version, which avoids reading the
+            tag.
+        delayed: Ignored, because appends to one tag are always batched.
+        if_version: If set, the request is refused unless the tag has this version. 0 requires that
+            the tag does not exist.
+        replicas: The minimum number of copies to keep of each of the tag's blobs from now on.
     """
 
     urls: tuple[tuple[str, ...], ...]
@@ -466,11 +496,13 @@ class Append(View, frozen=True, kw_only=True):
 
 
 class Replace(View, frozen=True, kw_only=True):
-    """Body of `PUT /api/v1/tags/{name}`; with `if_version` it fails if the tag has changed.
+    """Body of `PUT /api/v1/tags/{name}`, which replaces a tag's entries.
+
+    If `if_version` is set, the request fails unless the tag still has that version.
 
     Attributes:
-        as_append: Whether the history calls the change an append if it removes nothing. By default
-            it does if `if_version` names an existing version.
+        as_append: Whether the tag's history records the change as an append, provided that no entry
+            is removed. The default is true if `if_version` names an existing version.
     """
 
     urls: tuple[tuple[str, ...], ...]
@@ -482,8 +514,9 @@ class Revert(View, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """Body of `POST /api/v1/tags/{name}/revert`.
 
     Attributes:
-        version: The version to restore; by default the one before the last change of the entries.
-        if_version: Refuse unless this is the newest version in the tag's history.
+        version: The version to restore. The default undoes the last change to the tag's entries.
+        if_version: If set, the request is refused unless this is the newest version in the tag's
+            history.
     """
 
     version: int | None = None

@@ -22,7 +22,8 @@ class GroupView(View, frozen=True, kw_only=True):
     """A Raft group in a list.
 
     Attributes:
-        name: `layout`, or `job/` and the job's name.
+        name: `layout` for the group that maintains the list of storage nodes, or `job/` followed by
+            a job's name.
         detail: What is wrong and what to do about it; empty when nothing is.
         leader: Name of the leader's node; empty if none is known.
         voters: Names of the nodes that vote.
@@ -43,17 +44,17 @@ class GroupList(View, frozen=True, kw_only=True):
 
 
 class GroupMember(View, frozen=True, kw_only=True):
-    """One member of a Raft group; -1 means unknown.
+    """One member of a Raft group. A value of -1 means unknown.
 
     Attributes:
         node: The name of the member's node.
         part: `voter`, `leaving voter`, `learner` or `none`.
         role: The member's Raft role, or `silent` if it does not respond.
-        term: The latest term that it has seen.
-        last: Newest entry of its log.
-        commit: Newest entry that it knows to be committed.
-        applied: Newest entry that its state machine has seen.
-        snapshot: Last entry in its snapshot.
+        term: The latest Raft term that the member has seen.
+        last: The index of the newest entry in the member's log.
+        commit: The index of the newest entry that the member knows to be committed.
+        applied: The index of the newest entry that the member has applied to its state machine.
+        snapshot: The index of the last entry that the member's snapshot covers.
         match: The newest entry that the leader knows to be durable on this member.
     """
 
@@ -70,7 +71,7 @@ class GroupMember(View, frozen=True, kw_only=True):
 
 
 class ElectionView(View, frozen=True, kw_only=True):
-    """The latest known election.
+    """The latest known leader election of a Raft group.
 
     Attributes:
         node: The candidate.

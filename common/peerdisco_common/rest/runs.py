@@ -6,7 +6,7 @@ from peerdisco_common.rest.messages import View
 
 
 class PurgedJob(View, frozen=True, kw_only=True):
-    """What remains of a job that was purged while its run was active.
+    """The summary of a job that was deleted while the program that submitted it was running.
 
     Attributes:
         outcome: `done` or `failed`; empty if the job was stopped before it could end.
@@ -19,13 +19,13 @@ class PurgedJob(View, frozen=True, kw_only=True):
 
 
 class RunView(View, frozen=True, kw_only=True):
-    """The details that a run has in addition to its status as a job.
+    """The extra status fields of a run, which is a job that executes a whole program.
 
     Attributes:
         attempts: How many times the program has been started.
         exit_status: The program's exit status. It is null if the program is running or was killed.
         jobs: The names of the jobs that the program has submitted, oldest first.
-        purged_jobs: Those of the jobs that were deleted at the end of the run.
+        purged_jobs: Summaries of the submitted jobs that were deleted at the end of the run.
     """
 
     attempts: int = 0
@@ -47,7 +47,7 @@ class OutputChunkView(View, frozen=True, kw_only=True):
 
 
 class OutputPage(View, frozen=True, kw_only=True):
-    """A part of a run's output.
+    """One page of the output that a program has printed while running on the cluster.
 
     Attributes:
         next: The value of `after` with which to request the following part.

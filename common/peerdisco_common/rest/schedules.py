@@ -31,7 +31,10 @@ Time = Annotated[float, msgspec.Meta(ge=0, le=TIME_MAX)]
 
 
 class Cause(enum.StrEnum):
-    """Why a schedule has started a run. Clients of 0.6.0 could not decode any further value."""
+    """Why a schedule has started its program.
+
+    Clients of release 0.6.0 cannot decode any value other than these.
+    """
 
     CRON = "cron"
     TAG = "tag"
@@ -39,7 +42,10 @@ class Cause(enum.StrEnum):
 
 
 class RunState(enum.StrEnum):
-    """The state of a scheduled run. A run is `starting` until the cluster has accepted its job."""
+    """The state of one execution of a scheduled program.
+
+    The state is `starting` until the cluster has accepted the program's job.
+    """
 
     STARTING = "starting"
     RUNNING = "running"
@@ -49,7 +55,7 @@ class RunState(enum.StrEnum):
 
 
 class Decision(enum.StrEnum):
-    """What to do about the failed run that holds a schedule."""
+    """What to do about a failed run that blocks its schedule until a person decides."""
 
     UNDO = "undo"
     ACCEPT = "accept"
@@ -57,7 +63,10 @@ class Decision(enum.StrEnum):
 
 
 class HoldView(msgspec.Struct, frozen=True, kw_only=True):
-    """The failed run that holds a schedule, with the first few tables to which it has appended."""
+    """A failed run of a scheduled program that blocks the schedule until a person decides.
+
+    `tables` lists the first few tables to which the run has appended rows.
+    """
 
     name: str
     since: Time
@@ -74,8 +83,9 @@ class NewSchedule(
     Defaults are not sent, because nodes of 0.6.0 refuse the fields that they do not know.
 
     Attributes:
-        pack: The ID of a blob that contains the job pack of a run.
-        held_run: Set only to restore a schedule that was held when its backup was made.
+        pack: The ID of the blob that contains the serialized job, which executes the program.
+        held_run: The failed run that was blocking the schedule when a backup was made. Set this
+            only when restoring that backup.
     """
 
     pack: str
@@ -93,10 +103,10 @@ class NewSchedule(
 
 
 class Resolution(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """The body of a request that resolves a hold.
+    """The body of a request that decides what to do about a failed run that blocks a schedule.
 
     Attributes:
-        run: If given, the request is refused unless this run holds the schedule.
+        run: If given, the request is refused unless this is the run that blocks the schedule.
     """
 
     decision: Decision
@@ -104,7 +114,7 @@ class Resolution(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_field
 
 
 class Backfill(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """The body of a request for a backfill. See `Schedules.backfill` for the fields."""
+    """The body of a request to run a schedule for past intervals. See `Schedules.backfill`."""
 
     since: Time
     until: Time
@@ -112,11 +122,14 @@ class Backfill(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
 
 
 class ScheduledRunView(msgspec.Struct, frozen=True, kw_only=True):
-    """A run of a schedule, which covers the interval from `since` (0 for no start) to `time`.
+    """One run (execution) of a scheduled program.
+
+    It covers the time interval from `since` to `time`. If `since` is 0, the interval has no start.
 
     Attributes:
         error: Why the run has failed. Only the newest failed run keeps its error.
-        is_backfill: Whether the run covers a past interval without moving the schedule's position.
+        is_backfill: Whether the run covers a past interval. Such a run does not affect where the
+            next regular interval starts.
         is_accepted: Whether a person has accepted the failed run's interval as done.
         version: The version of the program, or 0 for a run that 0.6.0 has started.
         duration: The seconds from the run's submission to its end, or 0 if they are unknown.
@@ -143,24 +156,25 @@ class ScheduledRunView(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class ScheduleView(msgspec.Struct, frozen=True, kw_only=True):
-    """A schedule without its code.
+    """The settings and state of a schedule, without its program's code.
 
     Attributes:
-        state: The first that applies of `held`, `paused`, `overdue`, `running`, `failed` and
-            `waiting`.
+        state: One of `held`, `paused`, `overdue`, `running`, `failed` and `waiting`. If several
+            apply, the first in this list is used.
         paused: Who or what has paused the schedule. It is empty for an active schedule.
         error: Why the latest finished run has failed. It is empty after a success.
         problem: What currently prevents the schedule from starting a run.
         next_time: When the next run is due, or 0 if that is unknown. It may be in the past.
         since: The end of the interval of the latest successful run, or 0.
-        program_tag: The internal tag that lists the job pack, followed by its wheels.
+        program_tag: The internal tag that stores the serialized program, followed by its wheels.
         runs: The recent runs, newest first.
         held: Why the schedule waits for a person's decision, or "" if the schedule is not held.
-        held_run: The run that has caused the hold, if any.
-        version: The number of the program, which grows whenever the program is replaced.
+        held_run: The failed run that blocks the schedule until a person decides, if any.
+        version: The program's version number, which grows whenever the program is replaced.
         previous_version: The version to which a rollback returns, or 0 if there is none.
         hold, repeat_failed, repeat_delay, keep_runs: See `Schedules.add`.
-        may_append: Whether the recent runs have appended to a table, or that is unknown.
+        may_append: True if a recent run has appended rows to a table. It is also true if the node
+            does not know whether one has.
         options: The options of the program, for display. A list of schedules omits them.
     """
 

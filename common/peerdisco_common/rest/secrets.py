@@ -12,7 +12,10 @@ class NewSecret(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class SecretView(msgspec.Struct, frozen=True, kw_only=True):
-    """A secret without its value. It is not `readable` if the cluster secret was replaced since."""
+    """A stored secret, without its value.
+
+    `readable` is false if the cluster secret was replaced after this secret was stored.
+    """
 
     name: str
     changed_at: float

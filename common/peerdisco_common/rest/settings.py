@@ -6,7 +6,7 @@ from peerdisco_common.rest.messages import View
 
 
 class SettingView(View, frozen=True, kw_only=True):
-    """An option of a node, or one of its settings.
+    """One command-line option or `--set` setting of a node.
 
     Attributes:
         name: An option's name without dashes, or `set.` and the name of a `--set` setting.
@@ -23,7 +23,7 @@ class SettingView(View, frozen=True, kw_only=True):
 
 
 class SettingList(View, frozen=True, kw_only=True):
-    """The response to `GET /api/v1/settings`: the options of the node of that name come first."""
+    """The response to `GET /api/v1/settings`: a node's options, followed by its settings."""
 
     node: str
     settings: tuple[SettingView, ...]

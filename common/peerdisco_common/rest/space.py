@@ -8,7 +8,7 @@ from peerdisco_common.rest.messages import View
 
 
 class TreeOrder(enum.StrEnum):
-    """How a level of the tree is sorted: largest first, or by name."""
+    """How the rows in the tree of tag names are sorted: largest first, or by name."""
 
     SIZE = "size"
     NAME = "name"
@@ -18,7 +18,8 @@ class TreeRow(View, frozen=True, kw_only=True):
     """A row in the tree of tags: a tag, or a folder, which is a name prefix that ends with `:`.
 
     Attributes:
-        bytes: The size of its distinct blobs, without replicas. A shared blob counts in each row.
+        bytes: The total size of the row's distinct blobs, without replicas. A blob that several
+            rows share is counted in each of them.
     """
 
     name: str
@@ -28,7 +29,7 @@ class TreeRow(View, frozen=True, kw_only=True):
 
 
 class TagChange(View, frozen=True, kw_only=True):
-    """A tag that was changed `age_s` seconds ago, and whether it exists after that change."""
+    """A change to a tag, made `age_s` seconds ago. It also records whether the tag still exists."""
 
     name: str
     exists: bool
@@ -36,7 +37,9 @@ class TagChange(View, frozen=True, kw_only=True):
 
 
 class TreePage(View, frozen=True, kw_only=True):
-    """The response to `GET /api/v1/usage/tree`: what is directly below a prefix.
+    """The response to `GET /api/v1/usage/tree`: the tags and folders directly below a prefix.
+
+    The sizes come from a scan of the tags, which runs in the background.
 
     Attributes:
         total: The number of rows on all pages.
@@ -44,11 +47,13 @@ class TreePage(View, frozen=True, kw_only=True):
         tags: The number of tags that begin with the prefix.
         bytes: The size of the distinct blobs in the tags with the prefix.
         unknown: How many blobs have a size that no responding node knows.
-        age_s: Seconds since the count behind this page began; null until one has ended.
-        tags_read: How many tags a running count has read, or null. Ask again to keep it going.
-        problem: Why the latest count failed, so that this page is from an earlier one.
-        changed: The latest changes below the prefix, oldest first, that were made through this
-            node since the count began.
+        age_s: The seconds since the scan that produced this page began. It is null until a scan has
+            finished.
+        tags_read: How many tags the current scan has read, or null if no scan is running. Repeat
+            the request to keep the scan going.
+        problem: Why the latest scan failed. The page then comes from an earlier scan.
+        changed: The latest changes to tags with the prefix since the scan began, oldest first. Only
+            changes made through this node are listed.
     """
 
     prefix: str
@@ -77,7 +82,9 @@ class RetentionPolicy(View, frozen=True, kw_only=True, forbid_unknown_fields=Tru
 
 
 class RetentionView(View, frozen=True, kw_only=True):
-    """The response to `GET /api/v1/retention`: the policy, and what the latest sweep did.
+    """The response to `GET /api/v1/retention`.
+
+    It contains the retention policy and the outcome of the latest sweep (check for jobs to purge).
 
     Attributes:
         swept_at: When the latest sweep ran; 0 if there was none since the policy was set.
@@ -98,12 +105,12 @@ PURGES_MAX = 64
 
 
 class JobNames(View, frozen=True, kw_only=True):
-    """Jobs to purge: the request of `POST /api/v1/purges` and of `/api/v1/retention/needed`."""
+    """A list of jobs to purge: the body of `POST /api/v1/purges` and `/api/v1/retention/needed`."""
 
     jobs: tuple[str, ...]
 
 
 class NeededJobs(View, frozen=True, kw_only=True):
-    """The response to `POST /api/v1/retention/needed`: why each needed job is needed."""
+    """The response to `POST /api/v1/retention/needed`: the jobs still in use, with reasons."""
 
     reasons: dict[str, str]

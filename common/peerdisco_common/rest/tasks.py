@@ -34,7 +34,7 @@ class AttemptState(enum.StrEnum):
 
 
 class TimingView(View, frozen=True, kw_only=True):
-    """Where the time of an attempt went, or the sum of many; see `spec/timing.py` for the phases.
+    """The time that one or more attempts spent in each phase. `spec/timing.py` lists the phases.
 
     Attributes:
         peak_bytes: The most memory that one task's process has had.
@@ -83,13 +83,17 @@ class TaskView(View, frozen=True, kw_only=True):
         bytes_in: The size of its inputs, once it is done.
         node: The node on which the task runs, or ran successfully.
         started_at: When the running or successful attempt began; 0 if there is none.
-        finished_at: When the successful attempt ended; 0 until then.
+        finished_at: When the successful attempt ended, or 0 if no attempt has succeeded yet.
         history: The latest attempts.
         results: URLs of its results (the first ten).
-        outputs: Number of its outputs; those of all stages but the last stay on the node.
-        labels: The first and last label that it reads, in a job with automatic partitions.
-        scanned: The number of the job's input that it reads, if its stage is not the first.
-        share: For a split partition, the task's number among its readers, and their count.
+        outputs: The number of the task's outputs. Except in the last stage, outputs stay on the
+            node that produced them.
+        labels: The first and last partition number that the task reads, if the job partitions
+            automatically.
+        scanned: The number of the job input that the task reads directly, if the task is in a later
+            stage than the first.
+        share: If several tasks divide a large partition among them, this task's index and the
+            number of those tasks.
         made_by: For a reused task, the job that made its outputs.
     """
 
@@ -129,7 +133,7 @@ class TaskList(View, frozen=True, kw_only=True):
 
 
 class SlowTaskView(View, frozen=True, kw_only=True):
-    """A task that takes or took much longer, or read much more, than most of its stage.
+    """A task that is much slower, or has read much more, than most tasks of its stage.
 
     Attributes:
         median_s: The median duration of the stage's tasks.
@@ -171,13 +175,14 @@ class SpreadView(View, frozen=True, kw_only=True):
 
 
 class StageTimes(View, frozen=True, kw_only=True):
-    """A stage that has begun.
+    """The timing and input size statistics of a stage that has begun.
 
     Attributes:
         started_at: When its tasks became known.
         median_s: The median duration of its tasks; 0 before one is done.
         median_bytes: The median input size of the stage's tasks.
-        spread: Null before a task is done, and for jobs that ran on earlier releases.
+        spread: Quantiles over the finished tasks. It is null until a task is done, and for jobs
+            that ran on earlier releases.
         slow: The tasks that stand out most by their duration, at most five.
         large: The tasks that stand out most by the size of their input.
     """
@@ -250,7 +255,7 @@ class Cause(enum.StrEnum):
 
 
 class Diagnosis(View, frozen=True, kw_only=True):
-    """A job's bottleneck, with a sentence that describes it and suggests a remedy."""
+    """A job's bottleneck, with a sentence that describes the problem and suggests a remedy."""
 
     cause: Cause
     text: str
@@ -264,9 +269,9 @@ class JobTimeline(View, frozen=True, kw_only=True):
         spans: What each node ran.
         coordinators: Each coordinator, with the time at which it took over.
         slow: The tasks that stand out most, at most five.
-        diagnosis: Null unless the figures are clear.
-        waiting: A sentence if tasks mostly wait for something external. This is not a `Cause`,
-            because clients of 0.4.0 reject values of `Cause` that they do not know.
+        diagnosis: The job's bottleneck, or null if the measurements show no clear one.
+        waiting: An explanation, if the tasks mostly wait for something outside the cluster. This is
+            not a `Cause`, because clients of 0.4.0 reject unknown values of `Cause`.
     """
 
     at: float
@@ -291,6 +296,9 @@ class StackView(View, frozen=True, kw_only=True):
 
 
 class StackList(View, frozen=True, kw_only=True):
-    """The response to `GET .../stages/{stage}/tasks/{task}/stack`; empty unless the task runs."""
+    """The response to `GET .../stages/{stage}/tasks/{task}/stack`: a task's stack traces.
+
+    The list is empty unless the task is running.
+    """
 
     stacks: tuple[StackView, ...]

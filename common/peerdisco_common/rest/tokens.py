@@ -21,11 +21,12 @@ class TokenKind(enum.StrEnum):
 class NewToken(View, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """The optional body of `POST /api/v1/tokens`, `/join-command` and `/login-links`.
 
-    Setting any field makes the token strict (see `TokenView`). Unknown fields are refused, since
-    ignoring a typo would give full access.
+    Setting any field makes the token strict: a node refuses it while the node cannot check for
+    revocations. Unknown fields are refused, since ignoring a typo would give full access.
 
     Attributes:
-        ttl_s: The token's lifetime; by default 30 days, a day for a join, 12 hours for a session.
+        ttl_s: The token's lifetime in seconds. The default is 30 days, but one day for a join token
+            and 12 hours for a browser session.
     """
 
     name: str = ""
@@ -37,10 +38,12 @@ class TokenView(View, frozen=True, kw_only=True):
     """A token, without its secret.
 
     Attributes:
-        strict: Whether a node refuses the token while it cannot learn about revocations.
-        created_at: -1 for a token that was not listed before it was revoked.
+        strict: Whether a node refuses the token while that node cannot check for revocations.
+        created_at: When the token was created. It is -1 for a revoked token that was never in the
+            list of tokens.
         creator: The creator's name, as the client stated it.
-        parent: The id of the token with which it was created; empty for none.
+        parent: The id of the token that authorized this token's creation, or empty if there is
+            none.
     """
 
     id: str
@@ -71,7 +74,8 @@ class Revoked(View, frozen=True, kw_only=True):
     """The response to `POST /api/v1/tokens/revoke`.
 
     Attributes:
-        notices: What the revocation does not achieve.
+        notices: Messages for the operator, such as access that remains despite the revocation, or
+            schedules that it has paused.
     """
 
     token: TokenView

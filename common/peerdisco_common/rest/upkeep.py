@@ -28,7 +28,11 @@ class CollectionRequest(View, frozen=True, kw_only=True):
 
 
 class Tally(View, frozen=True, kw_only=True):
-    """Number and size of the copies with one verdict: keep, revive, condemn, remove or forget."""
+    """The number and size of the blob copies that garbage collection has treated in one way.
+
+    A copy is kept (`keep`), moved to the trash (`condemn`), restored from the trash (`revive`) or
+    deleted (`remove`). `forget` counts copies that were deleted long ago.
+    """
 
     verdict: str
     copies: int
@@ -36,7 +40,10 @@ class Tally(View, frozen=True, kw_only=True):
 
 
 class Doomed(View, frozen=True, kw_only=True):
-    """A copy that a real run would mark for deletion or delete, and why."""
+    """A blob copy that garbage collection would delete or mark for deletion, with the reason.
+
+    A dry run reports these.
+    """
 
     id: str
     bytes: int
@@ -51,14 +58,15 @@ class CollectionView(View, frozen=True, kw_only=True):
         generation: The number of the collection; 0 when there was none.
         held: Whether an operator has suspended garbage collection.
         phase: `begin`, `mark`, `sweep` or `done`.
-        partitions: Parts of the name space that were read, of `partitions_total`.
-        registers: How many tags and other registers were read.
+        partitions: How many partitions of the name space have been read, out of `partitions_total`.
+        registers: How many registers (tags and other replicated key-value entries) have been read.
         references: How many blobs the registers refer to.
         nodes: Nodes whose copies were examined.
-        tallies: What became of the copies so far.
+        tallies: How many blob copies have been kept, marked or deleted so far.
         failed: Why the collection was aborted; an abort never deletes anything by mistake.
-        sample: For a dry run, some of the copies that a real run would delete.
-        began_at: When the latest real run began; 0 if there was none.
+        sample: For a dry run, some of the blob copies that a real collection would delete.
+        began_at: When the latest collection began, not counting dry runs. It is 0 if there was
+            none.
     """
 
     generation: int
@@ -79,15 +87,15 @@ class CollectionView(View, frozen=True, kw_only=True):
 
 
 class LayoutNode(View, frozen=True, kw_only=True):
-    """A node as the layout sees it, with what it holds.
+    """A node in the cluster's layout (list of storage nodes), with the amount of data it stores.
 
     Attributes:
         zone: The failure domain of the node; empty if it is a zone of its own.
         capacity: The units of space that the node offers.
         state: `up`, `draining` or `gone`.
-        partitions: For how many partitions it is a replica.
-        blobs: Copies that the node holds as a replica; -1 if it did not respond, as are `bytes`,
-            `leaving_blobs` and `leaving_bytes`.
+        partitions: The number of partitions of which the node stores a replica.
+        blobs: The number of blob replicas on the node. If the node did not respond, this is -1, and
+            so are `bytes`, `leaving_blobs` and `leaving_bytes`.
         leaving_blobs: How many of the node's copies still have to move to other nodes.
         trash_bytes: Bytes marked for deletion.
         cache_bytes: Bytes of cached copies.
@@ -109,16 +117,18 @@ class LayoutNode(View, frozen=True, kw_only=True):
 
 
 class LayoutView(View, frozen=True, kw_only=True):
-    """The response to `GET /api/v1/layout`.
+    """The response to `GET /api/v1/layout`: the nodes that store data, and replication settings.
 
     Attributes:
         replicas: The number of copies of all data, when there are enough nodes.
-        moving: Whether registers are being moved to new replicas.
+        moving: Whether tags and other metadata are being moved to new replicas.
         awaited: Names of unresponsive nodes without which the move cannot finish.
-        given_up: Names of nodes that were given up, which never store data again.
+        given_up: The names of the nodes that were declared permanently lost. They never store data
+            again.
         voters: Names of the voters of the layout's Raft group.
-        register_replicas: The replicas that each tag and job record has now.
-        requested: The `register_replicas` that an operator has asked for; 0 if they are automatic.
+        register_replicas: The current number of replicas of each tag and job record.
+        requested: The value of `register_replicas` that an operator has asked for, or 0 if it is
+            chosen automatically.
     """
 
     epoch: int
@@ -133,7 +143,7 @@ class LayoutView(View, frozen=True, kw_only=True):
 
 
 class LayoutAction(enum.StrEnum):
-    """A change of the layout."""
+    """A kind of change to the cluster's storage nodes or to its number of replicas."""
 
     DRAIN = "drain"
     """Move all data off a node, and delete it there."""
@@ -152,10 +162,13 @@ class LayoutAction(enum.StrEnum):
 class LayoutRequest(View, frozen=True, kw_only=True):
     """Body of `POST /api/v1/layout` and `/api/v1/layout/plan`.
 
+    It describes a change to the cluster's storage nodes or to its number of replicas.
+
     Attributes:
-        node: The id or name of the node to change; unused by the actions on replicas.
+        node: The id or name of the node to change. Actions that set a number of replicas ignore it.
         replicas: The new number of copies, for the actions `replicas` and `register-replicas`.
-        force: Remove a node although it still has copies to move.
+        force: Whether to remove the node even if some of its copies have not moved to other nodes
+            yet.
     """
 
     action: LayoutAction
@@ -165,7 +178,7 @@ class LayoutRequest(View, frozen=True, kw_only=True):
 
 
 class PlannedNode(View, frozen=True, kw_only=True):
-    """One node before and after a change."""
+    """What one node stores before and after a planned change to the cluster's storage."""
 
     id: str
     name: str
@@ -176,16 +189,17 @@ class PlannedNode(View, frozen=True, kw_only=True):
 
 
 class LayoutPlan(View, frozen=True, kw_only=True):
-    """The response to `POST /api/v1/layout/plan`: what a change would move.
+    """The response to `POST /api/v1/layout/plan`: the data that a storage change would move.
 
     Attributes:
-        moved: How many assignments of a partition to a node change.
-        homes: How many assignments of a partition to a node there are in all.
-        blobs: Copies that have to be sent.
+        moved: How many partition replicas would move to a different node.
+        homes: The total number of partition replicas.
+        blobs: How many blob copies would have to be sent.
         unknown: Names of nodes that did not report what they store, so sizes may be higher.
         copies: The number of copies of all data after the change.
-        stale: Share of all tags that may miss their last changes if the node is given up.
-        lost: Share of all tags that are lost if the node is given up.
+        stale: The fraction of all tags that may lose their latest changes if the node is declared
+            permanently lost.
+        lost: The fraction of all tags that are lost if the node is declared permanently lost.
         needs_force: Why a removal is refused without `force`; empty if it is not.
     """
 
@@ -203,14 +217,14 @@ class LayoutPlan(View, frozen=True, kw_only=True):
 
 
 class Place(View, frozen=True, kw_only=True):
-    """A node in the response to a lookup."""
+    """A node in the result of a key lookup in the distributed hash table."""
 
     id: str
     name: str
 
 
 class FoundView(View, frozen=True, kw_only=True):
-    """The response to `GET /api/v1/dht`: where a key lives.
+    """The response to `GET /api/v1/dht`: the nodes that are responsible for a key.
 
     Attributes:
         key: The 160-bit key, in hex.
@@ -228,7 +242,7 @@ class FoundView(View, frozen=True, kw_only=True):
 
 
 class RepairView(View, frozen=True, kw_only=True):
-    """The progress of one node's repair: the copies that it has to send to others.
+    """One node's progress in sending blob copies to the other nodes that should have them.
 
     Attributes:
         walking: Whether the node is scanning its blobs now, and may find more to send.
@@ -250,14 +264,14 @@ class RepairView(View, frozen=True, kw_only=True):
 
 
 class NodeStorage(View, frozen=True, kw_only=True):
-    """What one node of the layout holds, and what it is busy with.
+    """What one storage node stores, and what it is busy with.
 
     Attributes:
         state: `up`, `draining` or `gone`.
         answers: Whether the node responded; if not, its figures are unknown.
         space: `ok`, `low` (takes no new replicas) or `read-only` (refuses clients' puts too).
         free_bytes: Free space of its file system.
-        blobs: Copies that it holds as a replica.
+        blobs: The number of blob replicas on the node.
         leaving_bytes: The size of the copies that still have to move to other nodes.
         cache_bytes: Bytes of cached copies.
         trash_bytes: Bytes marked for deletion.
@@ -295,7 +309,7 @@ class RepairStarted(View, frozen=True, kw_only=True):
 
 
 class PassView(View, frozen=True, kw_only=True):
-    """One pass of a scrub over all copies of a node.
+    """One pass of a scrub, which checks all blob copies on a node for corruption.
 
     Attributes:
         finished_at: When the pass ended; 0 while it is running.
@@ -313,7 +327,7 @@ class PassView(View, frozen=True, kw_only=True):
 
 
 class NodeScrub(View, frozen=True, kw_only=True):
-    """The progress of one node's scrub.
+    """The progress of one node's scrub, which checks its blob copies for corruption.
 
     Attributes:
         answers: Whether the node responded.
@@ -337,13 +351,13 @@ class ScrubView(View, frozen=True, kw_only=True):
 
 
 class UsageView(View, frozen=True, kw_only=True):
-    """The response to `GET /api/v1/usage`: what the tags of a prefix or an owner hold.
+    """The response to `GET /api/v1/usage`: the storage used by a prefix's or an owner's tags.
 
     Attributes:
         owner: The owner whose tags were counted; empty for all owners.
         blobs: The number of distinct blobs in the tags.
         bytes: The size of the distinct blobs, without replicas.
-        unknown: Blobs whose size no node that responded knows.
+        unknown: The number of blobs whose size is unknown to all responding nodes.
     """
 
     prefix: str
@@ -381,6 +395,6 @@ class QuotaView(View, frozen=True, kw_only=True):
 
 
 class QuotaList(View, frozen=True, kw_only=True):
-    """The response to `GET /api/v1/quotas`, counted now."""
+    """The response to `GET /api/v1/quotas`: all quotas, with freshly counted usage."""
 
     quotas: tuple[QuotaView, ...]

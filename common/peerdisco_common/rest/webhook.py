@@ -57,10 +57,10 @@ class WebhookView(msgspec.Struct, frozen=True, kw_only=True):
         secret: The name of the secret that contains the URL. It is empty if there is no webhook.
         successes: Whether successful runs are reported too.
         delivered_at: When the latest message was delivered, or 0.
-        error: Why the waiting messages have not been delivered, if that has been tried.
+        error: Why the last attempt to deliver the waiting messages failed, if there was one.
         waiting: The messages that remain to be delivered, oldest first.
-        dropped: How many messages were given up since the webhook was last set.
-        last_dropped: The latest few of those messages.
+        dropped: How many messages were dropped undelivered since the webhook was last set.
+        last_dropped: The last few dropped messages.
     """
 
     secret: str = ""

@@ -92,7 +92,10 @@ HEARTBEAT = Method("job/exchange", Heartbeat, HeartbeatResponse)
 
 
 def form_method(wire: int) -> Method[Form, Response]:
-    """Return the method that asks a node to join a group with this wire version."""
+    """Return the RPC method that asks a node to join a job's Raft group.
+
+    The method depends on `wire`, the job's protocol version.
+    """
     return JOIN if supports(wire, Feature.VERSIONED_GROUPS) else FORM
 
 

@@ -14,7 +14,7 @@ class NoSuchJob(PeerdiscoError):
 
 
 class JobRefused(PeerdiscoError):
-    """The job pack or the request cannot be accepted; nothing was changed."""
+    """The submitted job or the request cannot be accepted. Nothing was changed."""
 
 
 class NoNodeFits(JobRefused):

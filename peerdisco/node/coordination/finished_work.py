@@ -27,14 +27,20 @@ from peerdisco_dht.pacing import in_steps
 
 
 class FinishedWork:
-    """Saves, finds and deletes the resumable tasks of jobs. Methods raise storage errors."""
+    """Saves, finds and deletes the finished tasks that a resuming job can reuse.
+
+    Methods raise storage errors.
+    """
 
     def __init__(self, ports: Ports, job_records: JobRecords) -> None:
         self._ports = ports
         self._job_records = job_records
 
     async def keep(self, state: JobState) -> None:
-        """Save an ended job's finished tasks. Its results must already be blobs. Idempotent."""
+        """Save an ended job's finished tasks, so that another job can reuse them. Idempotent.
+
+        The job's results must already be stored as blobs.
+        """
         spec = state.spec
         finished = list_finished_tasks(state)
         assert spec is not None
@@ -57,9 +63,9 @@ class FinishedWork:
             await self._job_records.add_keepers(job, tuple(job_keepers))
 
     async def _read_inherited(self, spec: JobSpec, stage: int) -> dict[bytes, StoredTask]:
-        """Return the entries of the job that `spec` resumes.
+        """Return the saved tasks of the earlier job that the job `spec` resumes.
 
-        They are saved again with this job's own entries, so that a second failure loses no work.
+        They are saved again with this job's own tasks, so that a second failure loses no work.
         """
         if spec.reuse is None or not spec.reuse.resumes or stage >= spec.reuse.resumed_stages:
             return {}
@@ -67,7 +73,7 @@ class FinishedWork:
         return {key: _set_producer(task, spec.reuse.resumes) for key, task in found.items()}
 
     async def stages(self, job: JobStatus) -> list[str]:
-        """Return the names of the stages for which a job has saved tasks."""
+        """Return the names of the stages whose finished tasks a job has saved for resuming."""
         stages = enumerate(job.stages if job.resumable_until else ())
         exists = self._ports.tags.exists
         return [
@@ -75,12 +81,15 @@ class FinishedWork:
         ]
 
     async def drop(self, job: JobStatus) -> None:
-        """Delete a job's saved tasks. This is idempotent."""
+        """Delete the finished tasks that a job has saved for resuming. This is idempotent."""
         for stage in range(len(job.stages) if job.resumable_until else 0):
             await self._ports.entries.drop(resume_tag(job.name, stage))
 
     async def needed_until(self, record: JobRecord) -> float:
-        """Return the wall time until which saved tasks refer to a job's segments, or 0."""
+        """Return the wall time until which a job's intermediate outputs must be kept, or 0.
+
+        They are needed as long as tasks that were saved for resuming refer to them.
+        """
         for keeper in sorted(record.keepers, key=lambda keeper: -keeper.until):
             if keeper.until > self._ports.wall_time() and await self._ports.tags.exists(keeper.tag):
                 return keeper.until
@@ -93,7 +102,7 @@ def _set_producer(stored: StoredTask, job: str) -> StoredTask:
 
 
 def _find_segment_owner(stored: StoredTask) -> str:
-    """Return the job whose directory holds an entry's outputs, or "" if they are blobs."""
+    """Return the job whose directory contains a saved task's outputs, or "" if they are blobs."""
     url = next(
         (output.url for output in stored.outcome.outputs if output.url.startswith(SEGMENT)), ""
     )

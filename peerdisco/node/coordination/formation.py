@@ -76,11 +76,11 @@ class GroupFormer:
         return record
 
     async def _make_record(self, spec: JobSpec, digest: bytes) -> JobRecord:
-        """Choose a new job's voters and wire version, and return its record.
+        """Choose a new job's Raft voters and protocol version, and return its job record.
 
-        Above wire version 1, this waits until a majority of the voters have announced support for
-        the version. Otherwise the group might never form, because the first node to start after an
-        upgrade or a power cut does not yet know what the others support.
+        For a protocol version above 1, this waits until a majority of the voters have announced
+        support for the version. Otherwise the group might never form. After an upgrade or a power
+        cut, the first node to start does not yet know what the others support.
         """
         members = self._ports.members
         me = self._ports.me
@@ -117,9 +117,10 @@ class GroupFormer:
     async def invite_voters(self, name: str, voters: tuple[str, ...], wire: int) -> bool:
         """Ask the voters to form the group, and return True if a majority has joined.
 
-        The first voter starts an election immediately. If that is this node, all voters join in
-        parallel, and the others store their vote for it in the same disk sync. Otherwise, the first
-        voter joins last, so that the others exist when it asks for votes.
+        The first voter starts an election immediately. If this node is the first voter, all voters
+        join in parallel. The others then store their vote for this node in the same disk sync as
+        the new group. Otherwise, the first voter joins last, so that the others exist when it asks
+        for votes.
 
         If the first voter does not respond, the others must form a majority without it, and elect a
         leader a little later.

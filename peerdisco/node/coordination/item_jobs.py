@@ -15,9 +15,10 @@ from peerdisco.node.coordination.state.view import build_batch_page, build_empty
 
 
 class ItemJobs:
-    """Adds items to jobs and reads their results.
+    """Adds items (the arguments of single calls) to map jobs, and reads their results.
 
-    Methods raise the same errors as `Jobs`, and JobRefused if the job is not a job over items.
+    Methods raise the same errors as `Jobs`. They raise JobRefused for a job that does not process
+    items.
     """
 
     def __init__(self, ports: Ports, config: CoordinationConfig, jobs: Jobs) -> None:
@@ -26,7 +27,10 @@ class ItemJobs:
         self._leader_client = LeaderClient(ports, config)
 
     async def add(self, request: AddItems) -> bool:
-        """Append items to a job. Return True if it has them now, or False if it never will."""
+        """Append items (arguments of calls) to a job.
+
+        Returns True if the job now contains the items, or False if it will never accept them.
+        """
         try:
             route = self._jobs.route(request.job)
             found = await self._leader_client.call(calls.ADD_ITEMS, request, route)
@@ -41,7 +45,7 @@ class ItemJobs:
         return is_taken
 
     async def done(self, request: DoneRequest) -> DoneBatches:
-        """Return newly finished batches, waiting up to the request's timeout for one."""
+        """Return newly finished batches of items, waiting up to the request's timeout for one."""
         config = self._config
         try:
             found = await self._leader_client.call(

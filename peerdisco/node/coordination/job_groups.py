@@ -67,7 +67,7 @@ OVER_REMEMBERED_MAX = 4096
 
 
 class _Role(enum.Enum):
-    """What a job record says about this node: it is a voter, it is not, or the job is over."""
+    """This node's role according to a job's record: a voter, not a voter, or the job is over."""
 
     VOTER = enum.auto()
     NON_VOTER = enum.auto()
@@ -76,10 +76,10 @@ class _Role(enum.Enum):
 
 @dataclass(slots=True)
 class _HostedGroup(JobGroup):
-    """This node's copy of one job's group.
+    """This node's replica of one job's Raft group.
 
     Attributes:
-        leader_changed: Rings when the leader or the coordinator changes.
+        leader_changed: Wakes its waiters when the leader or the coordinator changes.
         faults: The number of times that the job's coordinator has crashed on this node.
     """
 
@@ -94,7 +94,7 @@ class _HostedGroup(JobGroup):
 
 
 class JobGroups:
-    """Manages all job groups on this node.
+    """Manages the Raft groups of all jobs for which this node is a voter.
 
     `on_over` is called on every node that learns that a job is over. `on_archived` is only called
     on the node whose coordinator archived the job.
@@ -126,7 +126,7 @@ class JobGroups:
         """The number of jobs that have ended while this node coordinated them, by phase."""
 
     async def run(self) -> None:
-        """Maintain the groups until cancelled."""
+        """Maintain the jobs' Raft groups on this node until cancelled."""
         async with background() as spawn:
             self._spawn = spawn
             self._serve_calls()
@@ -151,7 +151,7 @@ class JobGroups:
     # Joining and leaving groups.
 
     async def form(self, request: Form) -> Response:
-        """Join a job's group. This does nothing if the node has joined or the job is over."""
+        """Join a job's Raft group, unless this node has joined already or the job is over."""
         job = request.job
         if job in self._ended_jobs:
             return Response(ResponseCode.UNKNOWN)
@@ -210,9 +210,10 @@ class JobGroups:
         hosted.task = self._spawn(self._lead(hosted))
 
     async def over(self, job: str, *, may_keep: bool = False) -> None:
-        """Delete a finished job's group here, and have `on_over` delete its attempts and files.
+        """Delete this node's replica of a finished job's Raft group, and call `on_over`.
 
-        See `Over` for `may_keep`.
+        `on_over` deletes the job's attempts and files. With `may_keep`, outputs that another job
+        may still use are kept.
         """
         self._ended_jobs[job] = None
         await self._leave(job)
@@ -274,10 +275,10 @@ class JobGroups:
         return _Role.VOTER if self._ports.me in record.voters else _Role.NON_VOTER
 
     async def _sweep(self) -> None:
-        """Periodically delete the groups whose jobs are over or have moved to other nodes.
+        """Periodically delete the Raft groups whose jobs are over or have moved to other nodes.
 
-        To save reads, a job record is only checked if the group seemed leaderless in two
-        consecutive sweeps, or is older than `JobGroup.doubtful_at`.
+        To save reads, a group's job record is only checked in two cases: the group seemed
+        leaderless in two consecutive sweeps, or its `JobGroup.doubtful_at` has passed.
         """
         loop = asyncio.get_running_loop()
         while True:
@@ -386,7 +387,10 @@ class JobGroups:
             logger.info("event=ending_failed job=%s error=%s", hosted.job, failure)
 
     async def _announce_over(self, hosted: _HostedGroup, nodes: Sequence[str]) -> None:
-        """Notify nodes that the job is archived. A node that misses this finds out in its sweep."""
+        """Notify nodes that the job is archived.
+
+        A node that misses the notification finds out in its periodic cleanup.
+        """
         request = Over(hosted.job, may_keep=bool(compute_resume_deadline(hosted.replica.state)))
         others = dict.fromkeys(nodes)
         others.pop(self._ports.me, None)
@@ -501,7 +505,10 @@ class JobGroups:
     def _serve_as_coordinator(
         self, method: Method[J, A], handler: Callable[[Coordinator, str, J], Awaitable[A]]
     ) -> None:
-        """Register a handler that runs if this node coordinates the job, and redirects if not."""
+        """Register an RPC handler for requests to a job's coordinator.
+
+        If this node does not coordinate the job, the caller is redirected instead.
+        """
 
         async def respond(node: str, request: J) -> Response:
             hosted = self._hosted.get(request.job)

@@ -121,7 +121,7 @@ class Jobs:
         return self._config.job.max_failed_inputs
 
     async def submit(self, pack: bytes) -> JobHandle:
-        """Submit a job pack, and return once the job is committed in its Raft group.
+        """Submit a serialized job (`pack`), and return once it is committed in its Raft group.
 
         With three or more voters, the job then survives the failure of any one node.
 
@@ -193,7 +193,7 @@ class Jobs:
         return refusal or await self._explain_refusal_beside_run(spec, nodes)
 
     async def _explain_refusal_beside_run(self, spec: JobSpec, nodes: Sequence[str]) -> str:
-        """Explain why a job could not start until its own run has ended, or return ""."""
+        """Explain why a job cannot start until the program that submitted it ends, or return ""."""
         members = self._ports.members
         capacities = members.capacities()
         stages = find_sole_nodes(spec, nodes, capacities) if spec.parent_run else {}
@@ -214,7 +214,10 @@ class Jobs:
         return ""
 
     async def _build_start(self, spec: JobSpec, pack: bytes, *, may_log: bool) -> Start:
-        """Build the `Start` request: a small pack is included, a large one stored as a blob."""
+        """Build the `Start` request that sends a serialized job to its coordinator.
+
+        A small job is included in the request. A large job is stored as a blob.
+        """
         blobs = self._ports.blobs
         if may_log and len(pack) < LOGGED_BYTES_MAX:
             return Start(spec.name, spec, LOGGED + await blobs.admit(pack), pack)
@@ -271,7 +274,7 @@ class Jobs:
         return (await self.status(name)).results
 
     async def resumable_stages(self, name: str) -> Sequence[str]:
-        """Return the names of the stages that have finished tasks for a resuming job to reuse."""
+        """Return the names of the stages with finished tasks that a resuming job could reuse."""
         status = await self._wait_until_resumable(name)
         try:
             return await self._finished.stages(status)
@@ -296,7 +299,10 @@ class Jobs:
         return status
 
     async def pack(self, name: str) -> bytes:
-        """Return a job's pack, or empty bytes if it was never stored. May raise storage errors."""
+        """Return the serialized job, or empty bytes if it was never stored.
+
+        May raise storage errors.
+        """
         pack_id = (await self.status(name)).pack or (await self.archived(name)).pack
         logged = await self.logged_pack(name, pack_id)
         if logged is not None:
@@ -304,7 +310,7 @@ class Jobs:
         return await self._ports.blobs.read(pack_id, limit_bytes=PACK_BYTES_MAX) if pack_id else b""
 
     async def logged_pack(self, name: str, pack_id: str) -> bytes | None:
-        """Return a pack from the job's log or archive, or None if `pack_id` names a blob."""
+        """Return the serialized job from its Raft log or archive, or None if it is a blob."""
         if not pack_id.startswith(LOGGED):
             return None
         try:
@@ -428,9 +434,10 @@ class Jobs:
             raise failures[0]
 
     async def _defer_purge(self, name: str, record: JobRecord, by: str) -> bool:
-        """If an active run still needs a job, only kill the job, and return True.
+        """Postpone a purge if the program that submitted the job is active and still needs it.
 
-        `end_run` deletes the job later.
+        In that case the job is only killed, and the result is True. `end_run` deletes the job
+        later.
         """
         if not record.needed_by_run or record.state is RecordState.PURGED:
             return False
@@ -455,7 +462,8 @@ class Jobs:
     ) -> tuple[int, JobRecord] | None:
         """Kill a job and wait until it is archived.
 
-        Returns `read` if the job was already archived, or None because `read` is stale now.
+        `read` is the job record as it was last read. It is returned if the job was already
+        archived. Otherwise `read` is stale, and the result is None.
         """
         if self._groups.route(name) is None and read and read[1].state is RecordState.DONE:
             return read
@@ -496,9 +504,10 @@ class Jobs:
         return job.spec, await self._ports.blobs.read(job.pack, limit_bytes=PACK_BYTES_MAX)
 
     async def _drop_finished(self, status: JobStatus) -> None:
-        """Delete an archived job's resumable tasks, and tell the nodes to check its segments.
+        """Delete the tasks that an archived job has saved for resuming.
 
-        A node that misses the notification finds out in a later sweep.
+        Nodes are then told to check whether they still need the job's intermediate outputs. A node
+        that misses the notification finds out in its periodic cleanup.
         """
         if not status.resumable_until:
             return
@@ -526,7 +535,10 @@ class Jobs:
     # Helpers.
 
     async def _form_late(self, name: str) -> Route | None:
-        """Finish forming the group of an interrupted submission. Return its route, or None."""
+        """Finish forming a job's Raft group after an interrupted submission.
+
+        Returns the route to the group's voters, or None.
+        """
         try:
             record = await self._job_records.read(name)
             founders = await self._job_records.founders(name)

@@ -44,7 +44,10 @@ HOPS_MAX = 3
 
 @dataclass(slots=True)
 class Route:
-    """The last known leader and voters of a job's group, and the leader's reason for a refusal."""
+    """The last known leader and voters of a job's Raft group.
+
+    If the leader has refused a request, the route also records its reason.
+    """
 
     leader: str = ""
     voters: tuple[str, ...] = ()
@@ -100,7 +103,7 @@ class LeaderClient:
     async def heartbeat(
         self, job: str, request: Callable[[], Heartbeat], route: Route
     ) -> HeartbeatResponse:
-        """Send a heartbeat as `call` would, but build a new one for each attempt.
+        """Send a heartbeat to a job's coordinator, building a new heartbeat for each retry.
 
         The coordinator ignores a heartbeat whose number it has seen, and a retry's list of running
         attempts must be current.

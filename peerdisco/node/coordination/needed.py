@@ -40,17 +40,18 @@ DELETED_WITH_JOB = (OOB_TAG, JOB_TAG, INPUT_TAG)
 
 @dataclass(frozen=True, slots=True)
 class _Dependencies:
-    """A job's dependencies: the names of other jobs, and the blobs that it does not hold itself."""
+    """The other jobs that a job depends on, and its input blobs that it did not upload itself."""
 
     jobs: frozenset[str] = frozenset()
     blobs: frozenset[str] = frozenset()
 
 
 class Needed:
-    """One search for needed jobs, which caches what it has read from their job packs.
+    """Finds the jobs that must not be purged, because a tag or another job still needs them.
 
-    The methods return a reason for each needed job. If anything cannot be read, they raise
-    JobUnreachable or a storage error, because the unreadable job or tag might need one of the jobs.
+    An instance serves one search, and caches what it reads about the jobs. The methods return a
+    reason for each needed job. If a job or tag cannot be read, they raise JobUnreachable or a
+    storage error, because it might need one of the jobs.
     """
 
     def __init__(self, ports: Ports, jobs: Jobs) -> None:
@@ -59,7 +60,7 @@ class Needed:
         self._dependencies: dict[str, _Dependencies] = {}
 
     async def by_tags(self, names: Sequence[str]) -> dict[str, str]:
-        """Return the given jobs that a tag links to. This reads all user tags."""
+        """Return the jobs among `names` that are linked from a tag. This reads all user tags."""
         wanted = frozenset(names)
         tags = self._ports.tags
         needed: dict[str, str] = {}
@@ -81,9 +82,9 @@ class Needed:
         return needed
 
     async def by_jobs(self, names: Sequence[str]) -> dict[str, str]:
-        """Return the given jobs that an unarchived job reads or resumes.
+        """Return the jobs among `names` that are read or resumed by a job that is not archived.
 
-        Readers that are themselves among `names` do not count, unless they turn out to be needed.
+        If the reading job is itself among `names`, it counts only if it is needed too.
         """
         live, is_complete = await self._jobs.listing.live_names()
         if not is_complete:
@@ -111,7 +112,7 @@ class Needed:
     async def _find_readers(
         self, readers: Sequence[str], names: Sequence[str]
     ) -> Mapping[str, str]:
-        """Map each of the named jobs that a reader needs to one such reader."""
+        """Find the jobs among `names` that `readers` depend on, and map each to one reader."""
         found: dict[str, str] = {}
         wanted = frozenset(names)
         for reader in readers:
@@ -150,7 +151,7 @@ class Needed:
 
 
 def _jobs_in(url: str) -> Iterator[str]:
-    """Yield the parts of a URL that might name a job whose purge would break the URL."""
+    """Yield the parts of a URL that might be job names. Purging such a job would break the URL."""
     if url.startswith(TAG):
         tag = url.rpartition("/")[2]
         yield from (tag.removeprefix(kind) for kind in DELETED_WITH_JOB if tag.startswith(kind))

@@ -57,7 +57,7 @@ class OutputFolders:
         self._spawn: Spawn | None = None
 
     def serve(self, spawn: Spawn) -> None:
-        """Start serving `Discard` requests."""
+        """Start serving requests to remove jobs' files from output directories (`Discard`)."""
 
         async def respond(_node: str, request: Discard) -> Response:
             has_failed = asyncio.Event()
@@ -68,7 +68,7 @@ class OutputFolders:
         calls.serve(self._ports.rpc, calls.DISCARD, respond)
 
     async def clear(self, job: ArchivedJob) -> None:
-        """Remove a purged job's files, unless saved tasks still refer to them.
+        """Remove a purged job's output files, unless tasks saved for resuming refer to them.
 
         This includes the files of purged jobs that this job resumed. Call it after the job's own
         saved tasks were dropped. Raises storage errors.

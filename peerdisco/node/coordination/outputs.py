@@ -69,7 +69,7 @@ CONTRIBUTIONS_MAX = 64
 
 
 class OutputReader:
-    """Locates job outputs and reads side results for the attempts on this node."""
+    """Locates jobs' outputs for the attempts on this node, and reads values stored with `put`."""
 
     def __init__(self, ports: Ports, config: CoordinationConfig) -> None:
         self._execution = ports.execution
@@ -81,7 +81,7 @@ class OutputReader:
         self._contributions: BoundedDict[str, Sequence[str]] = BoundedDict(CONTRIBUTIONS_MAX)
 
     async def run(self, assignment: Assignment, devices: tuple[int, ...] = ()) -> Outcome:
-        """Locate any inputs that other jobs keep, then run the attempt on the GPUs `devices`."""
+        """Run an attempt on the GPUs `devices`, after locating inputs that other jobs produced."""
         if not any(map(_is_kept, assignment.inputs)):
             return await self._execution.run(assignment, devices)
         try:
@@ -165,7 +165,10 @@ class OutputReader:
         return msgspec.structs.replace(found, outputs=outputs, complete=is_complete)
 
     async def bundle(self, job: str, stage: int, bundle: str) -> BundleContents | None:
-        """Ask a job's coordinator for a bundle's contents. Return None if they are unavailable."""
+        """Ask a job's coordinator which outputs are in a bundle (one node's shuffle outputs).
+
+        Returns None if the list is unavailable.
+        """
         with suppress(JobOver, NoSuchJob, JobUnreachable, JobRefused, BadMessage):
             request = BundleRequest(job, stage, bundle)
             contents = await self._leader_client.call(calls.BUNDLE, request)
@@ -186,7 +189,10 @@ class OutputReader:
             raise LookupError(f"job {job} keeps no outputs of this stage") from None
 
     async def side_result(self, assignment: Assignment, key: str) -> bytes | None:
-        """Return the `records` for a `SideResultFound`, or None. Raises storage errors."""
+        """Read the value that a task has stored under `key` with `put`.
+
+        Returns the `records` for a `SideResultFound` message, or None. Raises storage errors.
+        """
         if key.startswith(MARK):
             return await self._read_contribution(assignment, Wanted.of(key))
         try:
@@ -201,9 +207,10 @@ class OutputReader:
         return joined
 
     async def _read_contribution(self, assignment: Assignment, wanted: Wanted) -> bytes:
-        """Read one blob of a contribution, in exactly the version that the assignment named.
+        """Read one blob of a contribution (a named value that tasks pass to later stages).
 
-        The task's cache key includes that version, so a newer one must not be substituted.
+        Exactly the version in the assignment is read, because the task's cache key includes that
+        version.
         """
         urls = self._contributions.use(wanted.version)
         if urls is None:
@@ -333,7 +340,7 @@ class OutputReader:
 
 
 def changed(job: str) -> str:
-    """Return the error message for a URL whose version of an output no longer exists."""
+    """Return the error message for a URL that names an outdated version of a job's output."""
     return (
         f"the outputs of job {job} have changed: some were lost, and its functions wrote other "
         "records when they ran again. Ask the job for its results again, and read them from the "

@@ -27,13 +27,13 @@ RAFT_OR_STORAGE_ERRORS = (RaftError, StorageError, OSError)
 
 @dataclass(frozen=True, slots=True)
 class Ports:
-    """The dependencies of coordination, which `node.py` provides.
+    """The services and functions that job coordination needs from the node (see `node.py`).
 
     Attributes:
         me: The id of this node.
         wall_time: Returns the current time in seconds since the epoch.
-        read_spec: Reads the specification from a job pack's header. Raises ValueError if the data
-            is not a valid pack.
+        read_spec: Reads the specification from the header of a serialized job. Raises ValueError if
+            the data is invalid.
         usable_bytes: Returns how much more this node can store before its disk is low, or -1.
         memo_store: Opens the store of memoized results with a given name, for a given job owner.
         is_ephemeral: True if this node only runs tasks, and is never a voter.

@@ -57,12 +57,12 @@ def commands(events: Sequence[LogEvent]) -> list[bytes]:
 
 @dataclass(slots=True)
 class JobGroup:
-    """A job's Raft group on this node, together with its replica.
+    """A job's Raft group on this node, together with this node's copy of the job's state.
 
     Attributes:
-        wire: A wire version that all of the group's voters support.
-        doubtful_at: The event loop time from which the voters may have been cut off for long enough
-            that the job was killed without them (`voterless.py`).
+        wire: A protocol version that all of the group's voters support.
+        doubtful_at: The event loop time after which the job record must be checked again. By then,
+            the job may have been killed while its voters were unreachable (`voterless.py`).
     """
 
     job: str
@@ -73,7 +73,7 @@ class JobGroup:
 
 
 class JobReplica:
-    """Implements the `StateMachine` protocol of `election` for one job.
+    """The Raft state machine of one job. It implements `election`'s `StateMachine` protocol.
 
     Attributes:
         state: The committed state. Only `apply` and `restore` may change it.
@@ -87,7 +87,11 @@ class JobReplica:
         self._on_change = on_change
 
     def entries(self, events: Sequence[LogEvent]) -> list[bytes]:
-        """Encode events as log entries. After a restart, they are hidden from old voters."""
+        """Encode events as Raft log entries.
+
+        If the job has restarted on a newer release, the events are hidden from voters of older
+        releases.
+        """
         restarts = (event.wire for event in events if isinstance(event, JobRestarted))
         wire = max(restarts, default=self._restarted_on)
         if not wire:

@@ -49,7 +49,7 @@ DOUBT_S_MAX = 86_400.0
 
 @dataclass(frozen=True, slots=True)
 class RetentionConfig:
-    """How a node applies the retention of jobs, which `peerdisco job retention set` turns on.
+    """Settings for the automatic purging of old jobs. `peerdisco job retention set` enables it.
 
     Attributes:
         sweep_interval_s: Interval of the checks for jobs to purge.
@@ -80,14 +80,15 @@ OFF = Limits()
 
 
 class RetentionState(Message, frozen=True, array_like=True):
-    """The value of the retention register: the policy, and the outcome of the latest sweep.
+    """The stored retention policy, and the outcome of the latest sweep (check for old jobs).
 
     Attributes:
         seen_at: The wall time of the latest sweep or policy change.
         swept_at: The wall time of the latest sweep, or 0 if there was none under this policy.
         spared: The number of expired jobs that the sweep kept because they are still needed.
         problem: The reason why the sweep ended early, or empty if it completed.
-        doubted_until: The wall time before which nothing is purged, after a suspicious gap.
+        doubted_until: The wall time before which nothing is purged, because the clock may have
+            jumped.
     """
 
     limits: Limits = OFF
@@ -140,13 +141,16 @@ class Retention:
         return (await self._read())[1]
 
     async def set(self, limits: Limits) -> RetentionState:
-        """Replace the policy. A sweep that is in progress stops after its current batch."""
+        """Replace the retention policy. A purge in progress stops after its current batch."""
         state = await self._change(lambda _: RetentionState(limits, self._ports.wall_time()))
         logger.info("event=retention_set age_s=%s jobs=%s", limits.age_s_max, limits.jobs_max)
         return state
 
     async def needed(self, names: Sequence[str]) -> dict[str, str]:
-        """Return the given jobs that are still needed, with reasons. May raise JobUnreachable."""
+        """Return the jobs among `names` that a tag or another job still needs, with reasons.
+
+        May raise JobUnreachable.
+        """
         needed = Needed(self._ports, self._jobs)
         linked = await needed.by_tags(names)
         return linked | await needed.by_jobs([name for name in names if name not in linked])

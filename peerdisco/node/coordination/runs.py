@@ -24,7 +24,11 @@ _OUTCOMES = {JobPhase.READY: "done", JobPhase.DEAD: "failed"}
 
 
 async def end_run(ports: Ports, jobs: Jobs, run: str, phase: JobPhase) -> None:
-    """Clean up after a run that has ended. This is idempotent, and raises storage failures."""
+    """Clean up after a run (a job that executes a whole program) has ended.
+
+    This closes the run's journal, stops the jobs that it submitted, and performs postponed purges.
+    It is idempotent, and raises storage errors.
+    """
     tag = run_logs.journal_tag(run)
     if not await ports.tags.exists(tag):
         return
@@ -57,7 +61,10 @@ async def end_run(ports: Ports, jobs: Jobs, run: str, phase: JobPhase) -> None:
 
 
 async def _keep_summaries(ports: Ports, jobs: Jobs, run: str, names: list[str]) -> None:
-    """Add summaries of jobs that are about to be purged to the journal, for the run's page."""
+    """Save summaries of a program's jobs before they are purged.
+
+    They go into the journal of the program's run, so that the web UI can still list the jobs.
+    """
     markers: list[list[str]] = []
 
     async def summarize(name: str) -> None:

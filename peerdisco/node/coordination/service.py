@@ -25,7 +25,7 @@ class Coordination:
         groups: Hosts the jobs' Raft groups on this node.
         outputs: Locates the outputs that jobs keep on the nodes that produced them.
         details: Reads the tasks and attempts of jobs.
-        items: Adds items to open jobs, and reports which items are finished.
+        items: Adds items (arguments of calls) to map jobs, and reports which items are finished.
     """
 
     def __init__(self, ports: Ports, config: CoordinationConfig | None = None) -> None:

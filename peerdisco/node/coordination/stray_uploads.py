@@ -27,9 +27,10 @@ _GENERATED = re.compile(r".+@[0-9a-f]+:[0-9a-f]+:[0-9a-f]+")
 
 
 class StrayUploads:
-    """Deletes an upload tag if it has no job and is unchanged in two consecutive checks.
+    """Deletes uploaded inputs whose job was never submitted.
 
-    Checks are `interval_s` apart by the monotonic clock, so a wrong wall clock cannot hasten them.
+    An upload's tag is deleted if it has no job and is unchanged in two consecutive checks. Checks
+    are `interval_s` apart by the monotonic clock, so a wrong wall clock cannot hasten them.
     """
 
     def __init__(self, ports: Ports, interval_s: float) -> None:
@@ -41,7 +42,7 @@ class StrayUploads:
         """The versions of the tags that had no job at the last check."""
 
     async def sweep(self) -> None:
-        """Run a check if one is due. Raises storage errors."""
+        """Delete abandoned uploads, if a check for them is due. Raises storage errors."""
         loop = asyncio.get_running_loop()
         if self._checked_at is None:
             self._checked_at = loop.time()

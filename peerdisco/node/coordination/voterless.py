@@ -38,7 +38,10 @@ KILLED = "WARN: Job killed; its events and tasks were lost with the nodes that h
 
 
 class VoterlessJobs:
-    """Finds voterless jobs among the job records on this node, and kills lost jobs on request."""
+    """Finds active jobs whose Raft groups have lost most of their voters.
+
+    It examines the job records that are stored on this node. It also kills such jobs on request.
+    """
 
     def __init__(self, ports: Ports, config: CoordinationConfig) -> None:
         self._ports = ports
@@ -48,7 +51,10 @@ class VoterlessJobs:
         self._active = ports.registers.watch(PREFIX, active_record)
 
     async def run(self) -> None:
-        """Keep refreshing this node's possibly stale records of voterless jobs, until cancelled."""
+        """Keep refreshing the records of jobs that have lost most voters, until cancelled.
+
+        This node's copies of these records may be stale.
+        """
         await self._active.load()
         changed = asyncio.Event()
         self._ports.members.subscribe(lambda _change: changed.set())
@@ -60,11 +66,11 @@ class VoterlessJobs:
                     await changed.wait()
 
     def groups(self) -> list[str]:
-        """Return the names of the voterless jobs' Raft groups."""
+        """Return the names of the jobs' Raft groups that have lost most of their voters."""
         return sorted(PREFIX + job for job in self._find_voterless())
 
     def summaries(self) -> JobSummaries:
-        """Return listing rows for the voterless jobs, built from their records."""
+        """Return listing rows, built from job records, for jobs that have lost most voters."""
         jobs = (
             ListedJob(
                 name=job,
@@ -87,9 +93,10 @@ class VoterlessJobs:
         }
 
     async def kill(self, job: str, record: JobRecord) -> None:
-        """Archive a lost job as killed. This is idempotent, and raises storage errors.
+        """Archive a job as killed, because it has lost the majority of its Raft voters.
 
-        If the voters return later, they learn from the job record that the job is over.
+        This is idempotent, and raises storage errors. If the voters return later, they learn from
+        the job record that the job is over.
         """
         try:
             await self._archive.read(job)  # the job may have ended just before its voters were lost

@@ -109,12 +109,12 @@ def plan_voters(
 
 
 def _limit_size(size: int, nodes: int) -> int:
-    """Return `size` if there are enough nodes, or else the largest odd number that fits."""
+    """Return `size` if there are that many nodes, or else the largest odd number up to `nodes`."""
     return size if nodes >= size else max(1, nodes - 1 + nodes % 2)
 
 
 class VoterUpkeep:
-    """Maintains the voters of one group. It runs on the group's leader.
+    """Replaces lost voters in one job's Raft group. It runs on the group's leader.
 
     Pass `is_new=True` if the group still has its original voters.
     """
@@ -142,7 +142,7 @@ class VoterUpkeep:
         """True if the job record is known to list exactly the group's voters."""
 
     async def run(self) -> None:
-        """Check the group at intervals until cancelled."""
+        """Check the Raft group's voters at intervals and change them if needed, until cancelled."""
         for number in count(1):
             await asyncio.sleep(self._config.upkeep_interval_s)
             may_call = number in FIRST_CALLS or number % CALLS_EVERY == 0
@@ -173,10 +173,10 @@ class VoterUpkeep:
         return self._config.voters or self._ports.members.group_size()
 
     def _seems_complete(self) -> bool:
-        """Return True if the group is full, and all voters are alive as at the previous check.
+        """Return True if the group has enough voters, all alive now and at the previous check.
 
         This shortcut matters because a node may lead hundreds of groups, and a full check examines
-        the wire versions of all nodes.
+        the protocol versions of all nodes.
         """
         voters = self._group.voters
         alive = self._ports.members.alive()

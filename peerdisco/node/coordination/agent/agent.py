@@ -92,7 +92,7 @@ node, which does not use up one of the task's retries.
 
 
 class Agent:
-    """Requests attempts from coordinators for this node's slots, and runs them."""
+    """Requests task attempts from job coordinators for this node's free slots, and runs them."""
 
     def __init__(self, ports: Ports, config: CoordinationConfig, outputs: OutputReader) -> None:
         self._ports = ports
@@ -117,7 +117,7 @@ class Agent:
         ports.pauses.subscribe(self.adapt)
 
     async def run(self) -> None:
-        """Accept offers and run attempts until cancelled."""
+        """Accept offers of work from coordinators and run attempts, until cancelled."""
         async with background() as spawn:
             self._spawn = spawn
             calls.serve(self._ports.rpc, calls.OFFER, self._serve_offer)
@@ -137,10 +137,10 @@ class Agent:
         return [job.name for job in unfinished if job.is_working or keeps_outputs(job.name)]
 
     async def more_inputs(self, assignment: Assignment) -> MoreInputs:
-        """Wait for inputs that an attempt lacked when it started, or tell it to yield its slot.
+        """Wait for more inputs for an attempt that started before all its inputs existed.
 
-        The attempt keeps waiting only while nothing else wants its slot. The wait continues across
-        a change of coordinator.
+        If other work needs the attempt's slot, the result tells the attempt to give up the slot.
+        The wait continues across a change of coordinator.
         """
         name = assignment.job
         missing = assignment.missing
@@ -171,7 +171,9 @@ class Agent:
         return MoreInputs((), missing, must_yield=True)
 
     async def ask_for_calls(self, assignment: Assignment, request: CallRequest) -> CallResponse:
-        """Forward an attempt's request to make calls to the job's coordinator.
+        """Forward an attempt's request for permission to call a limited function.
+
+        The request goes to the job's coordinator, which enforces the call limits.
 
         Returns an empty response on failure, after which the attempt repeats its request.
         """
@@ -223,15 +225,16 @@ class Agent:
         self._wake_borrowers()
 
     def over(self, name: str, may_keep: bool = False) -> None:
-        """Stop an ended job's attempts, delete its files, and ignore any late offers from it.
+        """Stop an ended job's attempts and delete its files on this node.
 
-        With `may_keep`, outputs that another job may still use are kept. See `Over`.
+        Offers of work that arrive late from the job are ignored. With `may_keep`, outputs that
+        another job may still use are kept.
         """
         self._ended_jobs[name] = None
         self._forget(name, may_keep=may_keep)
 
     def _forget(self, name: str, *, may_keep: bool = False) -> None:
-        """Stop a job's attempts and delete its files. The job may be offered again later."""
+        """Stop a job's attempts and delete its files. The job may come back to this node later."""
         job = self._jobs.pop(name, None)
         if job is not None:
             for task in list(job.running.values()):
@@ -242,7 +245,7 @@ class Agent:
             self._spawn(self._leftovers.delete(name, may_keep=may_keep))
 
     def _withdraw(self, job: TrackedJob) -> None:
-        """Cancel the heartbeats and preparation of a dropped job, and remove its claims."""
+        """Cancel a dropped job's heartbeats, its environment setup and its demand for slots."""
         for task in filter(None, (job.heartbeats, job.preparing)):
             task.cancel()
         for claim in job.claims.values():
@@ -259,7 +262,7 @@ class Agent:
         return NOTHING
 
     def _accept_offer(self, offer: Offer) -> None:
-        """Start tracking the offered job if it is new, and make a heartbeat due."""
+        """Handle a coordinator's offer of work: track the job and schedule a heartbeat."""
         assert self._spawn is not None
         if offer.job in self._ended_jobs:
             return
@@ -299,7 +302,10 @@ class Agent:
         self._wake_next(job)
 
     def _prepare(self, job: TrackedJob, requirements: Requirements | None) -> None:
-        """Start preparing for a job's requirements, or check again for what was missing."""
+        """Start setting up the libraries or environment that a job requires.
+
+        If that has been started before, check again for whatever was missing.
+        """
 
         def on_change() -> None:
             job.claim.has_work = job.is_due = True
@@ -314,9 +320,9 @@ class Agent:
             job.preparing = self._spawn(job.preparation.run())
 
     def _evict_idle_job(self) -> bool:
-        """Drop one idle job, and return False if there is none.
+        """Stop tracking one idle job. Return False if no job is idle.
 
-        This is safe because the job's coordinator sends a new offer when it has work.
+        This is safe because the job's coordinator contacts this node again when it has work.
         """
         for job in self._jobs.values():
             if not (job.running or job.reports or job.claim.asking or job.has_work):
@@ -328,7 +334,7 @@ class Agent:
     # Slots.
 
     def _wake_next(self, changed: TrackedJob) -> None:
-        """Update a job's claims after a change, and wake the jobs that may now request slots."""
+        """Update a job's demand for slots, and wake the jobs that may now request slots."""
         self._update_claims(changed)
         for claim in self._shares.next():
             self._jobs[claim.name].wake.set()
@@ -340,7 +346,7 @@ class Agent:
                 job.wake.set()
 
     def _update_claims(self, job: TrackedJob) -> None:
-        """Work out whether the job may request slots, and update its claims in `Shares`."""
+        """Decide whether the job may request slots, and pass its demand to `Shares`."""
         if self._jobs.get(job.name) is job:
             is_held_up = (
                 job.is_unreachable or job.is_paused or job.is_declined or self._lacks_memory(job)
@@ -367,7 +373,10 @@ class Agent:
                 job.wake.set()
 
     def adapt(self) -> None:
-        """Re-evaluate all claims after this node pauses, resumes or changes its slot count."""
+        """Re-evaluate every job's demand for slots after this node's availability has changed.
+
+        Call this when the node pauses, resumes or changes its number of slots.
+        """
         capacity = self._ports.execution.capacity
         self._slot_queue.resize(capacity)
         claims = (claim for job in self._jobs.values() for claim in job.claims.values())
@@ -376,7 +385,10 @@ class Agent:
             job.wake.set()
 
     def _count_attempts_to_request(self, job: TrackedJob) -> int:
-        """Return how many attempts the job may request now, and set `job.claim` accordingly."""
+        """Return how many attempts the job may request now.
+
+        This also sets `job.claim`, which determines the resource need of the requested attempts.
+        """
         kept_until = job.kept_until
         if kept_until is None:
             return self._count_from_free_slots(job)
@@ -393,7 +405,10 @@ class Agent:
         return share
 
     def _count_from_free_slots(self, job: TrackedJob) -> int:
-        """Return how many attempts fit in the job's share of the free slots, or in lent slots."""
+        """Return how many attempts fit in the job's share of this node's free slots.
+
+        The job may instead borrow the slots of tasks that are waiting for it.
+        """
         if self._ports.pauses.own:
             return 0
         with_work = [claim for claim in job.claims.values() if claim.has_work]
@@ -478,7 +493,10 @@ class Agent:
         return self._config.keepalive_s if is_busy else self._config.idle_check_s
 
     def _collect_printed(self, job: TrackedJob) -> bool:
-        """Collect the attempts' printed lines if it is time to, and return True if any are due."""
+        """Collect the lines that the job's attempts have printed, if a collection is due.
+
+        Returns True if there are lines to send to the coordinator.
+        """
         now = asyncio.get_running_loop().time()
         is_early = now < job.listened_at + self._config.listen_s
         if is_early or not supports(job.wire, Feature.LIVE_EVENTS):
@@ -549,7 +567,7 @@ class Agent:
         )
 
     def _describe_progress(self, job: TrackedJob) -> tuple[tuple[LiveAttempt, ...], int]:
-        """Return the progress of the job's attempts, and how many other attempts use a slot."""
+        """Return the progress of the job's attempts, and the number of other attempts in slots."""
         live = []
         others = 0
         for attempt in self._ports.execution.running():
@@ -577,16 +595,19 @@ class Agent:
         return self._slot_queue.loans.holders(job.name, only_runs=self._waits_for_runs(job))
 
     def _waits_for_runs(self, job: TrackedJob, only: Container[str] | None = None) -> bool:
-        """Return True if runs leave no room for any of the job's next tasks.
+        """Return True if runs (whole-program jobs) leave no room for the job's next tasks.
 
-        If `only` is given, only the runs that it names are counted.
+        If `only` is given, only the runs with these names are counted.
         """
         return bool(job.needs) and all(
             self._slot_queue.waits_for_runs(need, only) for need in job.needs
         )
 
     def _is_deadlocked(self, job: TrackedJob) -> bool:
-        """Return True if the job waits for runs that are themselves blocked (`starvation.py`)."""
+        """Return True if the job waits for resources that blocked programs have reserved.
+
+        Such a program (a run) cannot end, because its own jobs cannot start. See `starvation.py`.
+        """
         if not job.blocked_run:
             return False
         # Newer jobs are ignored so that only the newest job in a deadlock fails. Its failure
@@ -602,7 +623,10 @@ class Agent:
         sent: dict[int, EndedAttempt],
         response: HeartbeatResponse,
     ) -> None:
-        """Apply the response to a heartbeat that requested `slots` and reported `sent`."""
+        """Apply the coordinator's response to a heartbeat.
+
+        The heartbeat requested `slots` attempts, and reported the attempts in `sent`.
+        """
         job.heard_at = asyncio.get_running_loop().time()
         job.is_unreachable = False
         # A coordinator sets `keep` until it has committed the reports. Meanwhile every heartbeat
@@ -687,7 +711,7 @@ class Agent:
 
     @contextmanager
     def _count_turn(self, job: TrackedJob, task: Assignment) -> Iterator[None]:
-        """Count the time spent in the block towards the job's turn (see `turns.py`)."""
+        """Charge the time spent in the block to the job's round-robin time slice (`turns.py`)."""
         if task.resources.is_run:
             yield
             return
@@ -711,7 +735,10 @@ class Agent:
         return any(other.has_work for other in self._slow_jobs.values() if other is not job)
 
     def _compute_queue_limit_s(self, claim: SlotClaim, assignment: Assignment) -> float:
-        """Return how long an attempt may be queued before it is handed back, or 0 for no limit."""
+        """Return how long an attempt may wait for a slot on this node, or 0 for no limit.
+
+        After that time, the attempt is handed back to the coordinator.
+        """
         # A restore says nothing about how long tasks take to compute, so the width may be far too
         # high. Use shorter limits after one.
         if not (claim.is_restoring and assignment.queued_s_max):
@@ -722,11 +749,11 @@ class Agent:
     def _set_width(
         self, claim: SlotClaim, last: Assignment, outcome: Outcome, took_s: float
     ) -> None:
-        """Set how many attempts to request per slot, based on the duration of the last one.
+        """Set how many attempts to request per slot, based on the last attempt's duration.
 
-        The width at most doubles each time, because a slow attempt delays those queued behind it
-        until they are handed back or are run speculatively. It stays 1 for batches, which are
-        already cut to the right length, and for tasks with GPUs, which are counted per attempt.
+        The number at most doubles each time, because a slow attempt delays the attempts that are
+        queued behind it. It stays 1 for batches of items, which already have the right length. It
+        also stays 1 for tasks with GPUs, because GPUs are counted per attempt.
         """
         fitting = self._config.slot_work_s / max(took_s, self._config.slot_work_s / WIDTH_MAX)
         may_queue = isinstance(outcome, Finished) and last.batch is None and not claim.need.gpus
@@ -734,7 +761,7 @@ class Agent:
         claim.is_restoring = isinstance(outcome, Finished) and bool(outcome.made_by)
 
     def _reset_widths(self) -> None:
-        """Reset the width of every busy claim to 1, after an attempt has been queued too long."""
+        """Make all busy jobs request one attempt per slot, after an attempt was queued too long."""
         for job in self._jobs.values():
             for claim in job.claims.values():
                 if claim.width > 1 and claim.running:

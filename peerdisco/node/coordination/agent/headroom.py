@@ -23,7 +23,8 @@ class Headroom:
     Attributes:
         slots: The free slots. This is negative while a node that has shrunk runs too many tasks.
         gpus: The free part of each device, in thousandths.
-        runs: How many more runs may start. A run takes one of these places instead of a slot.
+        runs: How many more runs (jobs that execute a whole program) may start. A run counts against
+            this limit instead of taking a slot.
     """
 
     slots: int
@@ -33,14 +34,14 @@ class Headroom:
 
     @classmethod
     def of(cls, capacity: Capacity, runs: int = 0) -> Headroom:
-        """Return the headroom of an idle node."""
+        """Return the free resources of an idle node."""
         return cls(capacity.slots, capacity.memory_bytes, [GPU] * capacity.gpus, runs)
 
     def copy(self) -> Headroom:
         return Headroom(self.slots, self.memory_bytes, [*self.gpus], self.runs)
 
     def count(self, need: Resources) -> int:
-        """Return how many tasks with this need fit."""
+        """Return how many tasks that each require `need` fit in the free resources."""
         count = self.runs if need.is_run else self.slots // need.slots
         if need.memory_bytes:
             count = min(count, self.memory_bytes // need.memory_bytes)
@@ -49,7 +50,10 @@ class Headroom:
         return max(0, count)
 
     def take(self, need: Resources, recent: Devices = ()) -> Devices:
-        """Reserve resources for a task that fits, and return its GPUs, preferring `recent` ones."""
+        """Reserve resources for a task, and return the GPUs chosen for it.
+
+        The task must fit. The GPUs in `recent` are preferred.
+        """
         self.slots -= need.slots
         self.runs -= need.is_run
         self.memory_bytes -= need.memory_bytes
@@ -89,9 +93,9 @@ class Headroom:
     def hold(self, need: Resources) -> None:
         """Set aside the resource that a task is waiting for, so that later tasks cannot take it.
 
-        The first resource that is short is set aside, in the order GPUs, memory, slots. While the
-        task waits for a GPU or for memory, tasks that need neither can therefore still use the
-        slots.
+        GPUs, memory and slots are checked in that order, and only the first insufficient resource
+        is set aside. Other tasks can therefore still use the slots while this task waits for a GPU
+        or for memory.
         """
         if need.gpus and not self._count_on_gpus(need.gpus):
             self.gpus = [0] * len(self.gpus)

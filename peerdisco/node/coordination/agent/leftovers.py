@@ -28,7 +28,10 @@ SPACE_CHECK_S = 10.0
 
 
 class Leftovers:
-    """Cleans up after ended jobs. `is_known` returns True for jobs that the agent still tracks."""
+    """Deletes the files that ended jobs have left on this node.
+
+    `is_known` returns True for the jobs that this node is still working on.
+    """
 
     def __init__(
         self, ports: Ports, config: CoordinationConfig, is_known: Callable[[str], bool]
@@ -41,13 +44,13 @@ class Leftovers:
         self._is_full = asyncio.Event()
 
     async def sweep(self) -> None:
-        """Periodically delete expired files and those of jobs whose end this node missed."""
+        """Periodically delete expired files, and the files of jobs that ended unnoticed."""
         while True:
             await asyncio.sleep(self._config.garbage_interval_s)
             await self._delete_unneeded()
 
     async def watch_space(self) -> None:
-        """Delete kept segments whenever disk space is low, until cancelled."""
+        """Delete ended jobs' intermediate outputs whenever disk space is low, until cancelled."""
         while True:
             with suppress(TimeoutError):
                 async with asyncio.timeout(SPACE_CHECK_S):
@@ -58,18 +61,28 @@ class Leftovers:
                 await self._delete_kept_segments(None if is_full else 1)
 
     async def _delete_kept_segments(self, jobs: int | None) -> None:
-        """Delete the kept segments of the `jobs` jobs that expire soonest, or of all if None."""
+        """Delete the intermediate outputs that were kept for ended jobs.
+
+        `jobs` is the number of jobs to clean up, starting with those that expire soonest. None
+        means all jobs.
+        """
         kept = await self._delete_unneeded()
         for name in sorted(kept, key=kept.__getitem__)[:jobs]:
             logger.warning("event=finished_tasks_given_up job=%s reason=disk_short", name)
             await self.delete(name)
 
     def disk_was_full(self) -> None:
-        """Schedule the deletion of all kept segments, because an attempt ran out of disk space."""
+        """Schedule the deletion of all intermediate outputs that were kept for ended jobs.
+
+        Call this when an attempt has run out of disk space.
+        """
         self._is_full.set()
 
     async def delete(self, name: str, *, may_keep: bool = False) -> None:
-        """Delete a job's files. With `may_keep`, keep any segments that other jobs may need."""
+        """Delete a job's files on this node.
+
+        With `may_keep`, intermediate outputs that other jobs may need are kept.
+        """
         await self._forget(name, keeps_segments=may_keep)
         if may_keep:
             await self._delete_unneeded(only=name)
@@ -82,9 +95,9 @@ class Leftovers:
             logger.warning("event=cleanup_failed job=%s error=%s", name, error)
 
     async def _delete_unneeded(self, only: str = "") -> dict[str, float]:
-        """Delete the files that are no longer needed, of all jobs or `only` of the named job.
+        """Delete the job files that are no longer needed. `only` limits this to one job.
 
-        Returns the expiry time of each job whose segments are kept.
+        Returns the expiry time for each job whose intermediate outputs are kept.
         """
         try:
             names = await self._ports.execution.jobs()

@@ -28,7 +28,8 @@ class Seat:
 
     Attributes:
         attempt: The attempt's number, or None until the waiting attempt has woken up.
-        slots: For each of the seat's slots, the stack of seats that share the slot.
+        slots: One stack for each slot that the attempt occupies. A stack lists the seats that share
+            the slot because it was lent.
     """
 
     job: str
@@ -39,10 +40,13 @@ class Seat:
 
 
 class Loans:
-    """Tracks the seats on one node, and the slots that they lend to each other.
+    """Tracks which attempts occupy one node's slots, and which slots are lent.
+
+    A task that waits for jobs that it has submitted lends its slots to those jobs.
 
     Attributes:
-        borrowed: How many slots are shared: the seats' total slots minus the node's occupied slots.
+        borrowed: The number of slots that are borrowed. This is the sum of all attempts' slots,
+            minus the node's occupied slots.
     """
 
     def __init__(self) -> None:
@@ -66,7 +70,7 @@ class Loans:
         return [job for jobs in self._awaited.values() for job in jobs]
 
     def offered(self, job: str) -> int:
-        """Return how many slots the job could borrow now."""
+        """Return how many slots the job could borrow now from the tasks that wait for it."""
         return len(self._find_lendable_slots(job))
 
     def _find_lendable_slots(self, job: str) -> list[list[Seat]]:
@@ -74,7 +78,10 @@ class Loans:
         return [stack for seat in lenders for stack in seat.slots if stack[-1] is seat]
 
     def enter(self, seat: Seat) -> int:
-        """Assign slots to a seat, borrowing where possible, and return how many it borrowed."""
+        """Assign slots to an attempt (`seat`), and return how many of them are borrowed.
+
+        Where possible, slots are borrowed from tasks that wait for the attempt's job.
+        """
         lent = self._find_lendable_slots(seat.job)[: seat.need.slots]
         seat.slots = lent + [[] for _ in range(seat.need.slots - len(lent))]
         for stack in seat.slots:
@@ -84,7 +91,10 @@ class Loans:
         return len(lent)
 
     def leave(self, seat: Seat) -> int:
-        """Remove a seat, and return how many of its slots a lender or borrower still occupies."""
+        """Remove an attempt (`seat`), and return how many of its slots stay occupied.
+
+        A slot stays occupied if it is shared with a lender or a borrower.
+        """
         del self._seats[seat]
         self._awaited.pop(seat, None)
         for stack in seat.slots:
@@ -96,7 +106,10 @@ class Loans:
     def left_by_runs(
         self, capacity: Capacity, runs_max: int, only: Container[str] | None = None
     ) -> Headroom:
-        """Return the resources that are not reserved by runs, or by `only` the named runs."""
+        """Return the node's resources, minus those reserved by runs (whole-program jobs).
+
+        If `only` is given, only the runs with these names are subtracted.
+        """
         free = Headroom.of(capacity, runs_max)
         for seat in self._seats:
             if seat.need.is_run and (only is None or seat.job in only):

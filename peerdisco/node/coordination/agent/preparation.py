@@ -25,7 +25,9 @@ TEXT_CHARACTERS_MAX = 3000
 
 
 class Preparation:
-    """Prepares this node for one job, and calls `on_change` whenever `readiness` has changed.
+    """Checks or installs the libraries and the environment that one job needs on this node.
+
+    `on_change` is called whenever `readiness` has changed.
 
     Attributes:
         has_news: Set when `readiness` changes for the first time.
@@ -43,10 +45,10 @@ class Preparation:
         self.has_news = asyncio.Event()
 
     async def run(self) -> None:
-        """Prepare for the job, and keep its environment, if it has one, in use until cancelled.
+        """Prepare this node for the job, and keep any environment in use until cancelled.
 
-        A node that is retrying continues to report that it is unable. Otherwise nodes that took
-        turns failing could keep a job waiting forever.
+        During a retry, the node continues to report that it cannot run the job. Otherwise, nodes
+        that fail in alternation could keep a job waiting forever.
         """
         while True:
             environment = self._requirements.environment
@@ -61,7 +63,7 @@ class Preparation:
             await self._is_asked.wait()
 
     def ask_again(self) -> None:
-        """Request another try, because missing libraries may have been installed since the last."""
+        """Request another check, because missing libraries may have been installed meanwhile."""
         self._is_asked.set()
 
     async def _check_libraries(self) -> None:
@@ -90,7 +92,7 @@ class Preparation:
             self._set_readiness(Readiness(ReadyState.READY, missing=modules, versions=versions))
 
     async def _build(self, environment: Environment) -> None:
-        """Build the job's environment and keep it in use. This returns only if that fails."""
+        """Build the job's environment and keep it in use. Return only if the build fails."""
         try:
             await self._hold_environment(environment)
         except NoEnvironment as error:

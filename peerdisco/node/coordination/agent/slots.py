@@ -52,25 +52,31 @@ STALE_RANKS_MAX = 64
 
 @dataclass(slots=True, kw_only=True, eq=False)
 class SlotClaim:
-    """A job's usage of this node, and its demand for more, for tasks with one resource need.
+    """A job's use of this node's slots, and its demand for more.
+
+    A job has one claim for each distinct resource need among its tasks.
 
     Attributes:
         submitted: The timestamp of the job's submission.
         need: The resources that each of these tasks requires.
         is_nested: Whether the job was submitted by a task, which may be waiting for it.
-        turn: The job's turn, which all its claims share.
+        turn: The job's place and time slice in the node's round-robin order. All claims of a job
+            share it.
         keeps_slot: Whether one task's resources stay reserved for the job's next stage.
-        throttled: How many of the claim's attempts have given up their slots (`throttled.py`).
+        throttled: How many of the claim's attempts have given up their slots while call limits
+            delay them (`throttled.py`).
         running: The claim's attempts on this node, with the GPUs of those that have begun.
         begun: How many of the attempts in `running` have begun.
         recent: The GPUs that the claim's attempts have used, most recently released first.
         asking: How many attempts the heartbeat in flight has requested.
         width: How many attempts are queued for one slot, to run in sequence.
-        is_restoring: Whether the last attempt only restored outputs, so its duration is misleading.
+        is_restoring: Whether the last attempt only restored stored outputs, so that its duration is
+            not typical.
         has_work: Whether the job's coordinator may have tasks for another slot.
         may_ask: Whether the claim may request slots now.
         counted: How many of the claim's tasks `Shares` counts as running at the same time.
-        seated: How many of the counted tasks fit the node, or have begun although they do not.
+        seated: How many of the `counted` tasks fit on the node. Tasks that have already begun are
+            included even if they do not fit.
         rank: The claim's sort key among the waiting claims, or None if it is not waiting.
         ticket: A sequence number that is assigned whenever the claim starts to wait.
     """
@@ -98,15 +104,16 @@ class SlotClaim:
 
     @property
     def tasks(self) -> int:
-        """How many tasks' worth of resources the running and requested attempts take up.
+        """The number of tasks for which this claim occupies or has requested resources.
 
-        Every `width` attempts count as one task. A remainder of at most half the width is ignored,
-        so that a slot's queue is refilled before it runs empty.
+        Attempts that are queued for the same slot share resources, so every `width` attempts count
+        as one task. A remainder of at most half the width is ignored, so that a slot's queue is
+        refilled before it runs empty.
         """
         return (len(self.running) + self.asking + (self.width - 1) // 2) // self.width
 
     def for_need(self, need: Resources) -> SlotClaim:
-        """Return a new claim of the same job for tasks with another need."""
+        """Return a new claim of the same job, for tasks that require the resources in `need`."""
         return SlotClaim(
             name=self.name,
             submitted=self.submitted,
@@ -118,7 +125,7 @@ class SlotClaim:
 
 
 class _Line:
-    """A priority queue of the claims that are waiting with the same resource need.
+    """A priority queue of the jobs' slot claims that wait with the same resource need.
 
     Attributes:
         equals: The number of waiting claims for each value of `Policy.place`.
@@ -131,7 +138,7 @@ class _Line:
         """A heap of the claims' ranks. Outdated ranks are removed lazily."""
 
     def place(self, claim: SlotClaim, rank: Rank | None) -> None:
-        """Add a claim or change its rank. If `rank` is None, remove the claim."""
+        """Add a job's slot claim to the queue, or change its rank. A `rank` of None removes it."""
         if claim.rank is not None:
             self.equals[claim.rank[0]] -= 1
             if not self.equals[claim.rank[0]]:
@@ -150,7 +157,7 @@ class _Line:
             heapify(self._queue)
 
     def first(self) -> tuple[Rank, SlotClaim]:
-        """Return the smallest rank and its claim. The line must not be empty."""
+        """Return the smallest rank and its slot claim. The queue must not be empty."""
         while True:
             rank = self._queue[0]
             claim = self.claims.get(rank[-1])
@@ -159,13 +166,20 @@ class _Line:
             heappop(self._queue)
 
     def turn(self) -> tuple[float, int, int, float, int]:
-        """Return the line's sort key. Tied lines take turns, so that no size of task starves."""
+        """Return the key by which this queue is ordered among the other queues.
+
+        Tied queues alternate, so that tasks of every size eventually run.
+        """
         rank, claim = self.first()
         return *rank[:-1], claim.ticket
 
 
 class Shares:
-    """Decides how many tasks each job may request. Call `update` whenever a claim changes."""
+    """Divides a node's resources among jobs, by deciding how many tasks each may request.
+
+    A job's usage and demand are described by `SlotClaim` objects. Call `update` whenever one
+    changes.
+    """
 
     def __init__(
         self,
@@ -193,7 +207,7 @@ class Shares:
         self._holding: list[SlotClaim] = []
 
     def update(self, claim: SlotClaim) -> None:
-        """Account for a new or changed claim."""
+        """Update the totals and queues after a job's usage or demand (`claim`) has changed."""
         self._count(claim, max(claim.tasks, int(claim.keeps_slot)))
         self._update_line(claim, claim.has_work and not claim.asking and self._may_request(claim))
 
@@ -202,7 +216,10 @@ class Shares:
         self._update_line(claim, is_waiting=False)
 
     def resize(self, capacity: Capacity, claims: Iterable[SlotClaim]) -> None:
-        """Change the node's capacity and recount. `claims` must be all the claims on this node."""
+        """Change the node's capacity, and recompute the totals.
+
+        `claims` must contain the slot claims of all jobs on this node.
+        """
         self._capacity = capacity
         self._slots_taken = self._memory_taken = self._runs_taken = self._crowding = 0
         self._on_gpus.clear()
@@ -211,7 +228,7 @@ class Shares:
             self.update(claim)
 
     def free_for(self, claim: SlotClaim) -> int:
-        """Return how many more tasks a claim may request now, leaving other claims their share."""
+        """Return how many more tasks a job may request now, leaving other jobs their share."""
         self.update(claim)
         lacks_slots = self._free_slots <= 0 and not claim.need.is_run
         if lacks_slots or self._is_saturated(claim) or not self._may_request(claim):
@@ -237,7 +254,7 @@ class Shares:
         return min(share, 1) if claim.need.is_run else share
 
     def _is_saturated(self, claim: SlotClaim) -> bool:
-        """Return True if the claim has as many tasks as it could run with the node to itself."""
+        """Return True if the job has as many tasks as it could run alone on this node."""
         if claim.need.is_run:
             return claim.counted > 0
         return (claim.counted + 1) * claim.need.slots > self._capacity.slots
@@ -247,14 +264,17 @@ class Shares:
         return any(len(line.claims) > (job in line.claims) for line in self._lines.values())
 
     def is_holding(self, claim: SlotClaim) -> bool:
-        """Return True if resources were held for the claim at the last `next` or `free_for`."""
+        """Return True if resources are set aside for this claim's waiting task.
+
+        The result reflects the last call of `next` or `free_for`.
+        """
         return claim in self._holding
 
     def next(self) -> list[SlotClaim]:
-        """Return the claims that may request tasks now, and those for which resources are held.
+        """Return the jobs' slot claims that may request tasks now or have resources set aside.
 
-        If a line has more claims of equal priority than it has room for, only its first claim is
-        returned.
+        Claims with the same resource need wait in one queue. If the resources do not suffice for
+        all claims of equal priority in a queue, only its first claim is returned.
         """
         found: list[SlotClaim] = []
         for line, free in self._divide().items():
@@ -268,7 +288,7 @@ class Shares:
         return found + self._holding
 
     def _divide(self) -> dict[_Line, int]:
-        """Divide the free resources, and return how many more tasks each line may start."""
+        """Divide the free resources, and return how many more tasks each queue may start."""
         self._holding = []
         if not self._lines or (self._free_slots <= 0 and not self._runs_waiting):
             return {}
@@ -336,7 +356,7 @@ class Shares:
         )
 
     def _count(self, claim: SlotClaim, tasks: int) -> None:
-        """Update the totals of reserved resources, now that the claim counts as `tasks` tasks."""
+        """Record that `claim` now needs resources for `tasks` tasks, and update the totals."""
         if tasks == claim.counted == claim.seated:
             return
         need = reserved(claim.need, self._capacity)
@@ -355,7 +375,7 @@ class Shares:
             del self._on_gpus[claim]
 
     def _update_line(self, claim: SlotClaim, is_waiting: bool) -> None:
-        """Put the claim in its line at its current rank, or take it out."""
+        """Queue a job's slot claim at its current rank if `is_waiting`, or else dequeue it."""
         rank = self._compute_rank(claim) if is_waiting else None
         if rank == claim.rank:
             return
@@ -397,9 +417,10 @@ class SlotQueue:
         return not self._waiting
 
     def waits_for_runs(self, need: Resources, only: Container[str] | None = None) -> bool:
-        """Return True if a task would fit this node, but not alongside its runs.
+        """Return True if a task would fit on this node, but runs occupy the resources it needs.
 
-        If `only` is given, only the runs that it names are counted.
+        A run is a job that executes a whole program. If `only` is given, only the runs with these
+        names are counted.
         """
         left = self.loans.left_by_runs(self._capacity, self._runs_max, only)
         return is_sufficient(self._capacity, need) and not left.count(
@@ -413,17 +434,23 @@ class SlotQueue:
         self._admit()
 
     def add_slots(self, slots: int) -> None:
-        """Add the slots that a throttled attempt gives up. A negative number takes them back."""
+        """Add free slots that an attempt has given up while call limits delay it.
+
+        A negative number takes the slots back.
+        """
         self._free.slots += slots
         self._admit()
 
     def lend(self, job: str, attempt: int, awaited: tuple[str, ...]) -> None:
-        """Lend an attempt's slots to exactly the jobs that it is now waiting for."""
+        """Let the jobs that an attempt is waiting for (`awaited`) borrow the attempt's slots."""
         self.loans.waits(job, attempt, awaited)
         self._admit()
 
     def on_loan(self, claim: SlotClaim) -> int:
-        """Return how many more of the claim's attempts could begin now on borrowed slots."""
+        """Return how many more of a job's attempts could begin now on borrowed slots.
+
+        The slots are borrowed from tasks that are waiting for the job.
+        """
         lent = self.loans.offered(claim.name)
         if not lent or claim.need.is_run or not is_sufficient(self._capacity, claim.need):
             return 0
@@ -484,7 +511,7 @@ class SlotQueue:
                 self._leave(key, admission)
 
     def _leave(self, key: _Key, admission: asyncio.Future[Seat | None]) -> None:
-        """Remove a waiting attempt from the queue, which frees the resources held for it."""
+        """Remove a waiting attempt from the queue, and free the resources set aside for it."""
         attempts = self._waiting.get(key, deque())
         if admission in attempts:
             attempts.remove(admission)
@@ -505,7 +532,10 @@ class SlotQueue:
             self._admit()
 
     def _admit(self) -> None:
-        """Start waiting attempts while they fit. Each moves its job to the back of the queue."""
+        """Start waiting attempts while they fit.
+
+        A job moves to the back of the queue whenever one of its attempts starts.
+        """
         while self._waiting and (key := self._find_borrower() or self._find_next()) is not None:
             attempts = self._waiting.pop(key)
             following = attempts.popleft()
@@ -520,7 +550,10 @@ class SlotQueue:
         return next((key for key in keys if self.on_loan(key[1])), None)
 
     def _find_next(self) -> _Key | None:
-        """Return the first claim whose attempt fits beside what is held for earlier claims."""
+        """Return the first waiting job's claim whose attempt fits now.
+
+        Resources that are set aside for claims earlier in the queue do not count as free.
+        """
         if self._free.slots <= 0 and not any(claim.need.is_run for _, claim in self._waiting):
             return None
         free = self._free.copy()

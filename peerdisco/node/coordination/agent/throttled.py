@@ -23,7 +23,7 @@ def is_held_back(request: CallRequest, grant: CallGrant) -> bool:
 
 
 class ThrottledTasks:
-    """Tracks the attempts on one node that have given up their slots while they are throttled.
+    """Tracks the attempts on one node that have given up their slots due to call limits.
 
     Attributes:
         slots: The total number of slots that these attempts have given up.
@@ -34,7 +34,7 @@ class ThrottledTasks:
         self._held_back_at: dict[tuple[str, int], float] = {}
 
     def add(self, task: Assignment, node_slots: int, now: float) -> bool:
-        """Record that an attempt is held back, and return True if it now gives up its slots."""
+        """Record that call limits delay an attempt. Return True if it now gives up its slots."""
         key = task.job, task.attempt
         is_new = key not in self._held_back_at
         if is_new:
@@ -45,7 +45,7 @@ class ThrottledTasks:
         return is_new
 
     def has_recovered(self, task: Assignment, now: float) -> bool:
-        """Return True if a throttled attempt has not been held back recently."""
+        """Return True if call limits have not recently delayed an attempt that gave up slots."""
         return now - self._held_back_at.get((task.job, task.attempt), now) > THROTTLED_S
 
     def remove(self, task: Assignment) -> bool:

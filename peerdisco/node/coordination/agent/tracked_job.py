@@ -31,11 +31,12 @@ class EndedAttempt(NamedTuple):
 
 @dataclass(slots=True, kw_only=True)
 class TrackedJob:
-    """The agent's state for one job.
+    """What this node knows about one job whose tasks it runs or may run.
 
     Attributes:
         heard_at: When the coordinator last responded.
-        claims: One claim for each distinct resource need of the job's tasks.
+        claims: The job's use of slots and demand for slots, with one entry for each distinct
+            resource need.
         claim: The claim that most recently requested slots.
         running: The asyncio tasks of the job's attempts on this node, by attempt number.
         is_unreachable: Whether the last heartbeat failed to reach a coordinator.
@@ -44,17 +45,19 @@ class TrackedJob:
         is_declined: Whether the job's tasks are meant for nodes of another release.
         reports: The outcomes that no coordinator has acknowledged yet.
         uncommitted: The reports that the coordinator has received and will acknowledge later.
-        wire: The job's wire version, taken from its offers.
+        wire: The job's protocol version, as its coordinator has announced it.
         printed: For each attempt, the printed lines that no coordinator has acknowledged yet.
         listened_at: When the printed lines of the job's attempts were last collected.
         is_due: Whether a heartbeat is due even without reports or free slots.
         stage: The highest stage from which this node has been assigned a task.
-        faults: How many attempts have failed because of this node since the last that did not fail.
+        faults: How many attempts have failed because of this node. An attempt that does not fail
+            resets the count.
         wake: Set to make the heartbeat loop check whether a heartbeat is due.
         call: The heartbeat in flight.
         heartbeats: The asyncio task that runs the heartbeat loop.
         preparation: None unless the job requires libraries or an environment.
-        kept_until: Until when a slot is reserved for the job's next stage, or None if none is.
+        kept_until: The time until which a slot is reserved for the job's next stage, or None
+            without a reservation.
         needs, blocked_run: Copied from the latest `HeartbeatResponse`.
     """
 
@@ -103,7 +106,7 @@ class TrackedJob:
 
     @property
     def is_working(self) -> bool:
-        """Whether this node runs attempts of the job, has reports for it, or prepares for it."""
+        """Whether this node is running the job's attempts, reporting them or preparing for them."""
         return bool(self.running or self.reports) or self.state is ReadyState.PREPARING
 
     def add_printed(self, attempt: int, new_lines: tuple[str, ...]) -> None:
@@ -117,7 +120,10 @@ class TrackedJob:
         self.printed[attempt] = Printed(attempt, first, lines[-PRINTED_MAX:])
 
     def acknowledge(self, reported: Iterable[int]) -> None:
-        """Drop the reports of these attempts and all printed lines, which are now committed."""
+        """Drop the reports of the `reported` attempts, and all buffered printed lines.
+
+        Call this once the coordinator has committed them.
+        """
         for attempt in reported:
             self.reports.pop(attempt, None)
         # Lines are only collected between heartbeats, so these are the ones that were sent.
@@ -128,7 +134,7 @@ class TrackedJob:
         }
 
     def expect(self, needs: tuple[Resources, ...]) -> None:
-        """Record that the coordinator has tasks for this node with exactly these needs."""
+        """Record the resource needs of the tasks that the coordinator now has for this node."""
         self.needs = needs
         for need in needs:
             if need not in self.claims:

@@ -22,7 +22,9 @@ LOADING_FACTOR = 4
 
 @dataclass(slots=True, eq=False)
 class JobTurn:
-    """One job's latest turn on a node. Times are on the event loop's clock.
+    """One job's latest turn (time slice) in a node's round-robin order of jobs.
+
+    Times are on the event loop's clock.
 
     Attributes:
         position: The job's position in the queue. The smallest position goes first.
@@ -54,7 +56,10 @@ class Turns:
         return JobTurn(self._last_position)
 
     def note_start(self, turn: JobTurn, attempt: int, now: float) -> None:
-        """Record the start of an attempt, which begins a turn if the job takes over a slot."""
+        """Record the start of an attempt.
+
+        If the job is taking over a slot, the attempt begins a new time slice (turn).
+        """
         was_away = not turn.running and now - turn.last_ended_at > self._config.stage_gap_s
         takes_over = self._last_ended is not turn
         if takes_over and (turn.is_over or was_away):
@@ -67,7 +72,10 @@ class Turns:
     def note_end(
         self, turn: JobTurn, attempt: int, need: Resources, took_s: float, now: float
     ) -> None:
-        """Record the end of an attempt, and move its job to the back if the turn is over."""
+        """Record the end of an attempt.
+
+        If the job's time slice (turn) is over, the job moves to the back of the queue.
+        """
         self._last_ended = turn
         turn.running -= 1
         turn.last_ended_at = now
@@ -79,7 +87,7 @@ class Turns:
             turn.position = self._last_position
 
     def _compute_length_s(self, turn: JobTurn, need: Resources, last_task_s: float) -> float:
-        """Return how long the turn lasts, allowing for the time that the job took to load."""
+        """Return the length of a job's time slice, extended if the job was slow to load."""
         config = self._config
         if not (need.gpus or need.memory_bytes):
             return config.job_turn_s

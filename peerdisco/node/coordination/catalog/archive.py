@@ -72,7 +72,7 @@ class Archive:
         self._is_job: BoundedDict[str, bool] = BoundedDict(KINDS_MAX)
 
     async def save_results(self, job: ArchivedJob) -> None:
-        """List a successful job's results in their own tag, which survives a purge. Idempotent."""
+        """List a successful job's results in a tag that survives purging the job. Idempotent."""
         if job.status.results:
             await self._tags.replace(RESULTS_TAG + job.status.name, job.status.results)
 
@@ -121,7 +121,7 @@ class Archive:
         newest_first.cache_clear()
 
     async def names(self, prefix: str) -> tuple[list[str], bool]:
-        """Return the archived job names that start with `prefix`, and whether the list is whole."""
+        """Return archived job names that start with `prefix`, and whether the list is complete."""
         found: list[str] = []
         is_complete = True
         after = ""
@@ -140,7 +140,7 @@ class Archive:
         return found, False
 
     async def _select_jobs(self, names: Sequence[str]) -> tuple[list[str], bool]:
-        """Return the names that are jobs' archives, and whether every name could be classified."""
+        """Return the names that belong to archived jobs, and whether all names were checked."""
         kinds = {name: self._is_job.get(name) for name in names if name.startswith(AMBIGUOUS)}
 
         async def look_up(name: str) -> None:
@@ -165,7 +165,10 @@ class Archive:
             return ""
 
     async def has_nothing_beside(self) -> bool:
-        """Return True only if it is certain that no job has an `OOB_TAG` or `CLEANED_TAG` tag."""
+        """Return True only if it is certain that no job has an optional extra tag.
+
+        The extra tags are those with the prefixes `OOB_TAG` and `CLEANED_TAG`.
+        """
         for prefix, deleted in product((OOB_TAG, CLEANED_TAG), (False, True)):
             try:
                 page = await self._tags.list(prefix, deleted=deleted)
@@ -181,8 +184,8 @@ class Archive:
         Blobs that another owner or tag refers to are kept, such as saved results. After a failure,
         call this again to delete the rest.
 
-        Pass `disowns` if the caller releases the job's blobs itself. Pass the result of
-        `has_nothing_beside` as `is_alone`, to skip looking for tags that cannot exist.
+        Set `disowns` if the caller itself removes the job's ownership of its blobs. Pass the result
+        of `has_nothing_beside` as `is_alone`, to skip looking for tags that cannot exist.
         """
         if name.startswith(AMBIGUOUS) and await self._read_owner(name) not in (None, name):
             # The tag is not an archive. It holds another job's extra values.
@@ -211,7 +214,7 @@ class Archive:
         self._cache.pop(name, None)
 
     async def _delete_extra_tag(self, tag: str) -> None:
-        """Delete a tag that few jobs have, after checking that it exists.
+        """Delete one of a job's optional tags, after checking that the tag exists.
 
         Deleting a tag that does not exist would leave a tombstone.
         """
@@ -222,11 +225,11 @@ class Archive:
             await self._tags.delete(tag, now=True)
 
     async def _forget_tag(self, name: str, owner: str, *, last: int = 0) -> None:
-        """Delete a tag, and release the owner's claims to the blobs that it lists.
+        """Delete a tag, and remove `owner` as an owner of the blobs that the tag lists.
 
-        The first `last` entries are released only after the tag is deleted, because a retry needs
-        to read them while the tag exists. If releasing them fails, garbage collection eventually
-        deletes the blobs that a purged job owned.
+        The blobs of the first `last` entries are handled only after the tag is deleted, because a
+        retry needs to read those blobs while the tag exists. If that final step fails, garbage
+        collection eventually deletes the blobs of the purged job.
         """
         try:
             urls = (await self._tags.get(name)).urls

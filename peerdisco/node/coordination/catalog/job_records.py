@@ -39,17 +39,20 @@ CREATED_REMEMBERED_MAX = 1000
 
 
 class _VersionedRecord(Message, frozen=True, array_like=True):
-    """Wraps an active record above wire version 1, so that the first release cannot decode it."""
+    """Wraps an active job's record, so that the first release cannot decode it.
+
+    This is used for jobs whose protocol version is greater than 1.
+    """
 
     wire: int
     record: JobRecord
 
 
 class JobRecords:
-    """Reads and updates job records.
+    """Reads and updates job records: the replicated entries that map job names to Raft groups.
 
-    Errors from the registers propagate. OSError is raised for a record that cannot be decoded, or
-    whose job is active and needs a newer wire version.
+    Errors from the underlying key-value store propagate. OSError is raised if a record cannot be
+    decoded, or if an active job needs a newer protocol version.
     """
 
     def __init__(self, registers: Registers, wire: int = WIRE) -> None:
@@ -70,12 +73,15 @@ class JobRecords:
         return None if register is None else self._decode(register.value)
 
     async def versioned(self, job: str) -> tuple[int, JobRecord] | None:
-        """Return the register's version and the job's record, or None if there is no record."""
+        """Return a job's record together with its stored version, or None if there is no record."""
         register = await self._registers.read(PREFIX + job)
         return None if register is None else (register.version, self._decode(register.value))
 
     async def may_be_over(self, job: str) -> bool:
-        """Return True unless the job's record can be read and shows that the job is active."""
+        """Return False if the job is known to be active, and True otherwise.
+
+        The result is also True if the job's record cannot be read.
+        """
         try:
             record = await self.read(job)
         except STORAGE_ERRORS:
@@ -83,7 +89,7 @@ class JobRecords:
         return record is None or record.state is not RecordState.ACTIVE
 
     async def founders(self, job: str) -> tuple[str, ...]:
-        """Return the group's initial voters, or () if the record has changed since its creation.
+        """Return the initial voters of a job's Raft group, or () if its record has changed since.
 
         A voter that joins late needs them, because the Raft log contains only changes of voters.
         """
@@ -93,7 +99,7 @@ class JobRecords:
         return self._decode(register.value).voters
 
     async def admit(self, job: str, voters: tuple[str, ...]) -> tuple[str, ...]:
-        """Add nodes that will become voters. Return all voters, or () if the job is over."""
+        """Add future Raft voters to a job's record. Return all voters, or () if the job is over."""
         all_voters: tuple[str, ...] = ()
 
         def add_voters(record: JobRecord) -> JobRecord | None:
@@ -106,7 +112,7 @@ class JobRecords:
         return all_voters if await self._change(job, add_voters) else ()
 
     async def release(self, job: str, nodes: Sequence[str]) -> bool:
-        """Remove nodes that are no longer voters. Return False if the job is over.
+        """Remove former Raft voters from a job's record. Return False if the job is over.
 
         Only the given nodes are removed, because another leader may have added voters meanwhile.
         """
@@ -122,7 +128,10 @@ class JobRecords:
         return await self._change(job, remove_voters)
 
     async def add_keepers(self, job: str, keepers: Sequence[Keeper]) -> None:
-        """Record that these tags need the job's segments, which then survive even a purge."""
+        """Record that the tags in `keepers` refer to the job's intermediate outputs.
+
+        The outputs are then kept even if the job is purged.
+        """
 
         def add(record: JobRecord) -> JobRecord:
             latest_first = sorted(
@@ -133,11 +142,11 @@ class JobRecords:
         await self._change(job, add)
 
     async def defer_purge(self, job: str) -> None:
-        """Record that a job is to be purged when its run ends."""
+        """Record that a job must be purged once the program that submitted it has ended."""
         await self._change(job, lambda record: msgspec.structs.replace(record, is_purge_due=True))
 
     async def finish(self, job: str, state: RecordState) -> bool:
-        """Record that the job's group is over. Return False if the job is unknown or purged."""
+        """Record that the job has ended. Return False if the job is unknown or purged."""
 
         def set_state(record: JobRecord) -> JobRecord | None:
             if record.state is RecordState.PURGED:
@@ -196,7 +205,7 @@ class JobRecords:
 
 
 def owner_of(key: str, value: bytes) -> str | None:
-    """Return the job's name if this register is an active job's record, otherwise None.
+    """Return the job's name if a key-value entry is an active job's record, or else None.
 
     An active job still owns its blobs. A record that cannot be decoded counts as active, so that
     garbage collection never deletes blobs on a guess.
@@ -211,7 +220,10 @@ def owner_of(key: str, value: bytes) -> str | None:
 
 
 def is_over(key: str, value: bytes, now: float) -> bool:
-    """Return True if the register is the record of a purged job whose segments nobody needs."""
+    """Return True if a key-value entry is the record of a purged job that nothing needs.
+
+    A purged job is still needed while a tag refers to its intermediate outputs.
+    """
     if not key.startswith(PREFIX):
         return False
     try:
@@ -224,7 +236,7 @@ def is_over(key: str, value: bytes, now: float) -> bool:
 
 
 def active_record(value: bytes) -> JobRecord | None:
-    """Return the record in a register's value if it belongs to an active job, otherwise None."""
+    """Decode a stored job record, and return it if the job is active. Otherwise return None."""
     try:
         record = decode_record(value)
     except OSError:
@@ -239,7 +251,7 @@ def _encode(record: JobRecord) -> bytes:
 
 
 def decode_record(value: bytes) -> JobRecord:
-    """Decode a register's value, or raise OSError if it is not a job record."""
+    """Decode a stored job record. Raises OSError if the value is not a job record."""
     with suppress(BadMessage):
         return decode(value, _VersionedRecord).record
     try:

@@ -68,7 +68,10 @@ class KnownNames:
         self._until = now + (FOLLOWED_S if is_whole else UNFOLLOWED_S)
 
     def follow(self, responses: Sequence[JobSummaries], now: float) -> bool:
-        """Apply the changes that the nodes report. Return False if a full listing is needed."""
+        """Update the cached names with the archived and purged jobs that nodes report.
+
+        Returns False if a full listing is needed.
+        """
         if now > min(self._until, self._seen_at + UNFOLLOWED_S):
             return False
         self._seen_at = now

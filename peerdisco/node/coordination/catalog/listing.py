@@ -61,8 +61,8 @@ class JobList:
         whole: Whether all nodes responded and the archive was read. If not, jobs may be missing.
         next: The value of `after` that requests the next page. Empty on the last page.
         unsearched: How many jobs were not searched because the page ended early.
-        has_all_names: Like `whole`, but also true if a job lacks its details, as it does while it
-            is being submitted.
+        has_all_names: Whether no job is missing from the list. Unlike `whole`, this is true even if
+            a job lacks its details because it is still being submitted.
     """
 
     jobs: Sequence[ListedJob]
@@ -104,7 +104,10 @@ class Listing:
             ports.on_forgetting(cache.clear)
 
     async def run(self) -> None:
-        """Run the background readers and the watch on quiet nodes, until cancelled."""
+        """Run the background tasks that job listings rely on, until cancelled.
+
+        They read archived jobs, and long-poll the nodes that have no jobs to report.
+        """
         async with asyncio.TaskGroup() as group:
             group.create_task(self._reader.run())
             group.create_task(self._measurer.run())
@@ -151,8 +154,8 @@ class Listing:
         After `wait_s`, the page ends at the first job that has not been read yet. A page may
         therefore be short or empty although more pages follow.
 
-        A periodic search passes a key that identifies its `matches` as `periodic_as`, so that
-        archived jobs that it has rejected are not examined again.
+        For a search that is repeated periodically, set `periodic_as` to a key that identifies the
+        filter. Archived jobs that the filter has already rejected are then skipped.
         """
         loop = asyncio.get_running_loop()
         is_periodic = periodic_as is not None
@@ -199,7 +202,10 @@ class Listing:
         return page()
 
     async def sizes(self, names: Sequence[str], *, wait_s: float) -> dict[str, int]:
-        """Return the bytes that ended jobs occupy in DDFS, omitting any unknown after `wait_s`."""
+        """Return the bytes that each of these ended jobs occupies in DDFS.
+
+        Jobs whose size is still unknown after `wait_s` seconds are omitted.
+        """
         loop = asyncio.get_running_loop()
         deadline = loop.time() + wait_s
         missing = [name for name in names if self._sizes.use(name) is None]
@@ -229,7 +235,7 @@ class Listing:
         return [job.name for job in jobs], has_all
 
     async def _collect_reports(self, *, is_periodic: bool = False) -> Sequence[JobSummaries]:
-        """Collect each permanent node's report. A failed call yields an incomplete report."""
+        """Ask each non-ephemeral node for its jobs. A failed call yields an incomplete report."""
         rpc = self._ports.rpc
         timeout_s = self._config.call_timeout_s
         summaries = self._quiet.reports() if is_periodic else {}
@@ -375,7 +381,7 @@ class Listing:
         return summary
 
     async def _measure(self, names: Sequence[str]) -> None:
-        """Measure and cache the sizes of jobs, except those with a blob of unknown size."""
+        """Measure and cache the sizes of jobs. Skip any job that has a blob of unknown size."""
         blobs: dict[str, Sequence[str]] = {}
 
         async def read(name: str) -> None:
@@ -393,7 +399,7 @@ class Listing:
 
 
 async def blobs_of(ports: Ports, job: str) -> Sequence[str]:
-    """Return the blob ids of an archived job's record, pack, results and uploads.
+    """Return the ids of an archived job's blobs: its record, code, results and uploads.
 
     The result is empty if the job is not archived. Storage errors propagate.
     """
@@ -415,7 +421,7 @@ class _BackgroundReader:
         self._progressed = asyncio.Event()
 
     def want(self, names: Sequence[str]) -> None:
-        """Put these jobs at the front of the queue."""
+        """Put these jobs at the front of the queue of jobs to read."""
         if names:
             self._wanted = dict.fromkeys([*names, *self._wanted][:WANTED_MAX])
             self._asked_at = asyncio.get_running_loop().time()

@@ -49,12 +49,12 @@ class QuietNodes:
             self._spawn = None
 
     def reports(self) -> dict[str, JobSummaries]:
-        """Return an empty report for each quiet node, and keep the long-polling calls going."""
+        """Return an empty report for each node known to have no jobs, and keep polling them."""
         self._asked_at = asyncio.get_running_loop().time()
         return dict.fromkeys(self._quiet, QUIET)
 
     def watch(self, nodes: Iterable[str]) -> None:
-        """Start a long-polling call to each of these nodes, which have just reported nothing."""
+        """Start a long-polling call to each of these nodes, which have just reported no jobs."""
         for node in nodes:
             if node not in self._quiet and self._spawn is not None:
                 self._quiet[node] = None
@@ -71,7 +71,7 @@ class QuietNodes:
 
 
 async def next_report(report: Callable[[], Awaitable[JobSummaries]]) -> JobSummaries:
-    """Return this node's report as soon as it is not quiet, or after WAIT_S."""
+    """Return this node's report on its jobs once there is something to report, or after WAIT_S."""
     for _ in range(round(WAIT_S / LOOK_S)):
         found = await report()
         if found != QUIET:

@@ -120,7 +120,7 @@ class StatisticsCollector:
                 yield
 
     def _place_spans(self, state: JobState, now: float) -> Iterator[None]:
-        """Move the new spans into the lanes, starting with those that ended first."""
+        """Add the newly ended attempts to the rows of the timeline, earliest end first."""
         self._unplaced_spans.sort(key=attrgetter("until"), reverse=True)
         while self._unplaced_spans:
             earliest = self._unplaced_spans[-STEP_TASKS:]
@@ -130,7 +130,7 @@ class StatisticsCollector:
 
 
 class _StageCollector:
-    """The statistics of a stage's attempts so far. Reused tasks are left out of its measures."""
+    """The statistics of a stage's attempts so far. Reused tasks are not measured."""
 
     def __init__(self, number: int, name: str, opened_at: float) -> None:
         self.name = name
@@ -146,7 +146,10 @@ class _StageCollector:
         self._failed: list[int] = []
 
     def catch_up(self, tasks: Sequence[JobTask]) -> Iterator[list[Span]]:
-        """Count the attempts that have ended since the last call, and yield each step's spans."""
+        """Count the attempts that have ended since the last call.
+
+        This works in steps, and yields the timeline bars (spans) of each step's attempts.
+        """
         for step, start in enumerate(range(0, len(tasks), STEP_TASKS)):
             if step == len(self._seen_tasks):
                 self._seen_tasks.append([])
@@ -180,7 +183,11 @@ class _StageCollector:
         spans: list[Span],
         successes: list[_Success],
     ) -> None:
-        """Count a task's attempts that are not in `seen`, appending to `spans` and `successes`."""
+        """Count those attempts of a task that are not in `seen`.
+
+        Their timeline bars are appended to `spans`, and the measurements of successful attempts to
+        `successes`.
+        """
         has_failed = False
         for attempt in task.past:
             if attempt not in seen:
@@ -195,7 +202,7 @@ class _StageCollector:
             insort(self._failed, number)
 
     def _measure(self, number: int, task: JobTask, attempt: TaskAttempt) -> _Success:
-        """Add a successful attempt to the stage's measures, and return its measurements."""
+        """Add a successful attempt to the stage's statistics, and return its measurements."""
         took_s = attempt.until - attempt.since
         measures = (took_s, task.bytes_in, task.records_in, task.bytes_out)
         for values, value in zip(self._measures, measures, strict=True):
@@ -257,7 +264,7 @@ class _StageCollector:
 
 
 def _find_heavy_key(state: JobState, stage: int) -> tuple[str, int, float]:
-    """Return the most frequent key that a stage reads, its record count and its fraction."""
+    """Return a stage's most frequent input key, with the number and fraction of its records."""
     keys = state.history.heavy_keys.get(stage - 1)
     if not keys or stage >= len(state.stages) or state.grouping(stage) is Grouping.SPLIT:
         return "", 0, 0.0
@@ -278,7 +285,7 @@ def _select_slowest(tasks: list[SlowTask]) -> tuple[SlowTask, ...]:
 
 
 def _iterate_running_spans(state: JobState, stages: int) -> Iterator[Span]:
-    """Yield a span for each running attempt of the first `stages` stages."""
+    """Yield a timeline bar (`Span`) for each running attempt of the first `stages` stages."""
     for number, attempt in state.attempts.items():
         if attempt.stage < stages:
             past = state.task(attempt.task_key).past

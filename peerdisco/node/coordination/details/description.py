@@ -15,7 +15,10 @@ T = TypeVar("T")
 
 
 def describe_spec(spec: JobSpec | None, request: DescriptionRequest) -> Description:
-    """Return the specification with one page of its inputs, and without its other long fields."""
+    """Return a shortened job specification for display.
+
+    It contains only the requested page of the inputs, and omits the other long fields.
+    """
     if spec is None:
         return Description(None)
     numbers: Sequence[int] = range(len(spec.inputs))

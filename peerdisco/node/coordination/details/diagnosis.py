@@ -132,7 +132,7 @@ def _check_imports(stages: Sequence[_StageAnalysis], took_s: float) -> Finding:
 
 
 class _StageAnalysis:
-    """Applies the diagnosis rules to one stage that has attempts."""
+    """Looks for bottlenecks in one stage of a job. The stage must have attempts."""
 
     def __init__(self, statistics: JobStatistics, number: int) -> None:
         self._statistics = statistics
@@ -183,7 +183,7 @@ class _StageAnalysis:
         return self._to_wall_time((elapsed_us - cpu_us) / MICROSECONDS), text
 
     def check_few_tasks(self) -> Finding | None:
-        """Return a finding if the stage has at most half as many tasks as could run at once."""
+        """Report a bottleneck if the stage has at most half as many tasks as could run at once."""
         stage = self._stage
         is_indivisible = stage.name in (COMMIT, *STAGE_NAMES) or stage.heavy_share > 1 / 2
         if is_indivisible or stage.is_growing or not 0 < 2 * stage.tasks <= stage.room:
@@ -211,7 +211,7 @@ class _StageAnalysis:
         return Finding(Cause.FEW_TASKS, lost_s, text)
 
     def check_heavy_key(self) -> Finding | None:
-        """Return a finding if one frequent key made its task much slower than all the others."""
+        """Report a bottleneck if one frequent key made its task much slower than all the others."""
         stage = self._stage
         spans = [span for span in self._good_spans if span.state is not AttemptState.STOPPED]
         if stage.heavy_share < KEY_SHARE_MIN or not spans:
@@ -236,7 +236,7 @@ class _StageAnalysis:
         return Finding(Cause.HEAVY_KEY, max(0.0, alone_s), text)
 
     def check_slow_node(self, name_of: Callable[[str], str]) -> Finding | None:
-        """Return a finding if most tasks of one node are much slower than nearly all others."""
+        """Report a bottleneck if most tasks on one node are much slower than nearly all others."""
         done = [
             span for span in self._good_spans if span.state is AttemptState.DONE and span.timing
         ]
@@ -279,7 +279,7 @@ class _StageAnalysis:
         return span.until or self._statistics.at
 
     def _work_s(self, span: Span) -> float:
-        """Return the total duration of a span's attempts, excluding their loading time."""
+        """Return the total duration of the attempts in a timeline bar, without loading time."""
         # Prefer the measured time, because a merged span may contain gaps or parallel attempts.
         if span.timing and span.until:
             return span.timing.total / MICROSECONDS - _loading_s(span)

@@ -35,7 +35,10 @@ SEVERITY = (
 
 
 class Lanes:
-    """Keeps each node's lanes of spans, sorted by the time at which each lane ends."""
+    """Arranges the bars (spans) of a job's timeline in rows (lanes) for each node.
+
+    A node's rows are sorted by the time at which they end.
+    """
 
     def __init__(self) -> None:
         self._lanes: dict[str, list[list[Span]]] = {}
@@ -46,7 +49,10 @@ class Lanes:
         return (span for node in sorted(self._lanes) for lane in self._lanes[node] for span in lane)
 
     def add(self, spans: Iterable[Span], length_s: float) -> None:
-        """Add spans to a timeline that is `length_s` seconds long. Sort them by end time first."""
+        """Add bars to a timeline that is `length_s` seconds long.
+
+        The caller must sort `spans` by end time.
+        """
         for span in spans:
             lanes = self._lanes.setdefault(span.node, [])
             # Continue the lane that became free last, or start a new lane if none is free.
@@ -79,9 +85,10 @@ class Lanes:
 
 
 def merge_across_lanes(spans: Iterable[Span]) -> Iterator[list[Span]]:
-    """Yield each node's spans, reduced to its share of SPANS_MAX by merging across lanes.
+    """Yield each node's timeline bars, merging bars from different rows if there are too many.
 
-    Only spans with the same stage and state are merged, so a node may exceed its share slightly.
+    The nodes share a limit of SPANS_MAX bars. Only bars with the same stage and state are merged,
+    so a node may exceed its share slightly.
     """
     by_node: dict[str, list[Span]] = {}
     for span in spans:

@@ -88,7 +88,10 @@ async def encode_task_archive(state: JobState, progress: LiveProgress | None = N
 
 
 async def _run_steps(steps: Generator[None, None, T], *, should_yield: bool = True) -> T:
-    """Run a generator and return its result. By default, the event loop runs between steps."""
+    """Run a generator to its end, and return its result.
+
+    By default, other asyncio tasks can run between the generator's steps.
+    """
     while True:
         try:
             next(steps)

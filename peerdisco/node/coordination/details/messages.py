@@ -64,7 +64,8 @@ class TaskDetail(Message, frozen=True, array_like=True):
         labels: The first and last label that the task reads, if partitioning is automatic.
         key: The key of the task's stored outputs, once the job has ended (`task_keys.py`).
         made_by: The job that computed the outputs, if they were reused.
-        scanned, share: See `JobTask`. None unless the task scans, or shares its labels.
+        scanned, share: See `JobTask`. `scanned` is None unless the task reads the job's inputs
+            directly in a scan. `share` is None unless several tasks divide the same partitions.
     """
 
     number: int
@@ -127,7 +128,7 @@ class Spread(Message, frozen=True, array_like=True):
 
 
 class StageStatistics(Message, frozen=True, array_like=True):
-    """Statistics about the tasks of one stage. Reused tasks are left out of the measures.
+    """Statistics about the tasks of one stage. Reused tasks are not measured.
 
     Attributes:
         opened_at: The timestamp at which the stage began.
@@ -200,7 +201,7 @@ class JobStatistics(Message, frozen=True, array_like=True):
         stages: The stages that have begun.
         spans: The attempts on each node. If there are many, short ones are merged.
         coordinators: The timestamp and the node for each change of coordinator.
-        slow: The slowest of the tasks that are outliers in their stages.
+        slow: The slowest outlier tasks across all stages.
         builds: A (node, start, end) tuple for each build of the job's environment. The end is 0 for
             an unfinished build.
         held_s: The estimated wall time that the job lost because other jobs occupied the slots.

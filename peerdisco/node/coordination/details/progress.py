@@ -45,7 +45,11 @@ class LiveProgress:
     def on_turn(
         self, state: JobState, alive: Sequence[str], eligibility: NodeEligibility, wall: float
     ) -> None:
-        """Add up the time lost to other jobs so far, and measure the current rate of loss."""
+        """Update how much time the job has lost because other jobs occupy the slots.
+
+        This adds the time lost since the last scheduling step, and measures the current rate of
+        loss.
+        """
         self._lost_s = self._compute_lost_s(wall)
         self._measured_at = wall
         self._alive = alive
@@ -53,7 +57,7 @@ class LiveProgress:
         self._loss_rate = self._measure_loss_rate(state)
 
     def _measure_loss_rate(self, state: JobState) -> float:
-        """Return the fraction of the slots that this job could use now but other jobs occupy."""
+        """Return the fraction of this job's usable slots that other jobs currently occupy."""
         unfinished = (number for number, stage in enumerate(state.stages) if not stage.is_done)
         stage = next(unfinished, None)
         if not self._foreign_attempts or stage is None or state.spec is None or state.ended:
@@ -92,7 +96,11 @@ class LiveProgress:
         return replace(status, stages=tuple(stages))
 
     def add_to_statistics(self, statistics: JobStatistics, state: JobState) -> JobStatistics:
-        """Return `statistics` with live timings, each stage's `room` and the time lost."""
+        """Return `statistics` with information from heartbeats added.
+
+        This adds the running attempts' timings, each stage's possible parallelism (`room`), and the
+        time lost to other jobs.
+        """
         timings = {
             (attempt.stage, attempt.task, attempt.node): live.timing
             for attempt, live in self._iterate_running(state)

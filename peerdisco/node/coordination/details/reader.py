@@ -78,7 +78,7 @@ class DetailReader:
         )
 
     async def stack(self, job: str, node: str, attempt: int) -> str:
-        """Return the stack traces of a running attempt, or a message on why there are none."""
+        """Return a running attempt's stack traces, or a message that explains their absence."""
         request = StackRequest(job, attempt)
         try:
             stack = await calls.call(self._ports.rpc, node, calls.STACK, request, STACK_TIMEOUT_S)
@@ -87,7 +87,7 @@ class DetailReader:
         return stack.text
 
     async def errors(self, job: str) -> tuple[ErrorGroup, ...] | None:
-        """Return the job's errors, or None if it was archived by a release that kept none."""
+        """Return a job's errors, or None if an earlier release archived the job without them."""
         request = JobRequest(job)
         route = self._jobs.route(job)
         try:
@@ -99,7 +99,10 @@ class DetailReader:
         return response.groups
 
     async def description(self, request: DescriptionRequest, *, is_served: bool) -> Description:
-        """Return what a job was submitted with. If `is_served` is False, only read the archive."""
+        """Return a job's specification with one page of its inputs.
+
+        If `is_served` is False, only the archive is read, and no coordinator is asked.
+        """
         try:
             if is_served:
                 route = self._jobs.route(request.job)
@@ -114,7 +117,7 @@ class DetailReader:
             return Description(None)
 
     async def _read_archive(self, job: str) -> TaskArchive:
-        """Return an ended job's details. They are empty if its release did not archive any."""
+        """Return an ended job's task details. They are empty if an earlier release omitted them."""
         if (cached := self._cache.use(job)) is not None:
             return cached
         record = await self._jobs.archived(job)

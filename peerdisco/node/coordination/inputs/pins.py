@@ -28,10 +28,10 @@ logger = logging.getLogger(__name__)
 
 
 class InputPins:
-    """Pins the inputs of one job.
+    """Protects one job's input blobs from garbage collection, by listing them in a tag.
 
-    Pass `is_new` if no earlier coordinator can have pinned them. `release` can then skip deleting a
-    tag that was never written.
+    Pass `is_new` if no earlier coordinator can have written that tag. `release` can then avoid
+    deleting a tag that does not exist.
     """
 
     def __init__(self, job: str, ports: Ports, *, is_new: bool) -> None:
@@ -44,7 +44,10 @@ class InputPins:
         self._lock = asyncio.Lock()
 
     async def keep(self, replica: JobReplica, after_s: float) -> None:
-        """Pin the inputs after `after_s` seconds, and retry at that interval if necessary."""
+        """After `after_s` seconds, protect the job's input blobs from garbage collection.
+
+        A failure is retried at the same interval.
+        """
         await asyncio.sleep(after_s)
         while True:
             state = replica.state
@@ -61,14 +64,17 @@ class InputPins:
             await asyncio.sleep(after_s)
 
     async def _choose_owner(self, spec: JobSpec | None) -> str:
-        """Return the pins' owner: the tag's own name if the job names any blob directly."""
+        """Return the owner to record for the input blobs that the job protects.
+
+        If the job refers to any blob directly, the owner is the name of the protecting tag.
+        """
         async for urls in in_steps(spec.inputs if spec else ()):
             if any(url.startswith(BLOB) for url in urls):
                 return self._name
         return TAG_OWNER
 
     async def _write_tag(self, inputs: Sequence[Input], owner: str) -> None:
-        """List the input blobs in the job's tag.
+        """Write the tag that protects the job's input blobs from garbage collection.
 
         Raises LookupError if a blob no longer exists. Storage errors propagate.
         """
@@ -81,7 +87,10 @@ class InputPins:
                 await self._tags.replace(self._name, entries, owner=owner)
 
     async def release(self) -> None:
-        """Delete the tag once the job has ended. After a storage error, call this again."""
+        """Delete the tag that protects the input blobs, once the job has ended.
+
+        After a storage error, call this again.
+        """
         self._is_over = True
         async with self._lock:
             if self._may_exist:

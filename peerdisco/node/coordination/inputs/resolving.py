@@ -49,7 +49,7 @@ def names_tag(urls: Sequence[str]) -> bool:
 
 
 def named_inputs(spec: JobSpec) -> list[Input]:
-    """Return a job's inputs as submitted. Their origins are the names that the user knows."""
+    """Return a job's inputs as submitted, each with the name (origin) that the user knows."""
     return _fit_size_limit(list(spec.listed_inputs()))
 
 
@@ -88,9 +88,11 @@ async def resolve(inputs: Sequence[Input], get_tag: GetTag) -> Iterator[Input]:
 
 
 def _expand(inputs: Iterable[Input], contents: Sequence[_Level]) -> Iterator[Input]:
-    """Replace tags by their entries. `contents` holds the tags of this depth and all deeper ones.
+    """Replace the tags among the inputs with their entries, recursively.
 
-    A tag that occurs twice at one depth is expanded twice. If it recurs deeper, it is skipped.
+    `contents` contains the tags at this nesting depth and at all greater depths. A tag that occurs
+    twice at one depth is expanded twice. A tag that occurs again at a greater depth is skipped
+    there.
     """
     for given in inputs:
         if names_tag(given.urls):
@@ -111,7 +113,7 @@ def _make_input(urls: Sequence[str], tag: str, name: str) -> Input:
 
 
 def in_one_entry(inputs: Sequence[Input]) -> list[Input]:
-    """Return the inputs for a single log entry, as wire version 1 requires.
+    """Return the inputs in a form that fits one Raft log entry, for protocol version 1.
 
     Raises Unresolvable if they do not fit.
     """
@@ -121,9 +123,9 @@ def in_one_entry(inputs: Sequence[Input]) -> list[Input]:
 
 
 def _fit_size_limit(inputs: list[Input]) -> list[Input]:
-    """Return the inputs, without their origins if the list would otherwise be too large.
+    """Return the inputs, dropping their display names (origins) if the list is too large.
 
-    Origins are only for display, so the job can run without them.
+    The job can run without the display names.
     """
     if (
         _count_bytes(given.origin + given.name + "".join(given.urls) for given in inputs)
@@ -214,7 +216,7 @@ def locator(replica_set: Callable[[str], Sequence[str]]) -> Callable[[Input], Se
 
 
 def places(inputs: Sequence[Input], locate: Callable[[Input], Sequence[str]]) -> list[str]:
-    """Choose the node that each input belongs to, for a stage that groups its inputs by node.
+    """Assign each input to a node, for a stage that groups its inputs by node.
 
     The choice rotates through the replicas, so that such a stage uses all nodes. An input outside
     the cluster belongs to the host in its URL, as in Disco.

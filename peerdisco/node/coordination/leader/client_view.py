@@ -18,9 +18,10 @@ from peerdisco.node.coordination.state.view import build_batch_page, build_empty
 
 
 class ClientView:
-    """Builds one job's status and its pages of finished batches from the committed state.
+    """Builds what clients see of one job: its status, and its finished batches of items.
 
-    `me` is this node's id, and `own_wire` the highest wire version that this node supports.
+    Only committed state is used. `me` is this node's id, and `own_wire` is the highest protocol
+    version that this node supports.
     """
 
     def __init__(self, group: JobGroup, me: str, finalizer: Finalizer, own_wire: int) -> None:
@@ -40,7 +41,7 @@ class ClientView:
         return state.ended and not self._finalizer.is_saving
 
     def build_status(self) -> JobStatus:
-        """Return the status for clients, in which the job is active until `has_ended`."""
+        """Return the job's status for clients. It shows as active until `has_ended` is True."""
         status = self._finalizer.hide_unsaved_results(self.build_committed_status())
         if self._may_replace_results():
             return replace(status, status=JobPhase.ACTIVE, ended=0.0, results=())

@@ -103,7 +103,7 @@ class Deposed(Exception):
 
 @dataclass(slots=True)
 class _WaitingHeartbeat:
-    """A heartbeat whose handler is waiting for a turn to produce the response."""
+    """A heartbeat whose handler waits for the next scheduling step to produce its response."""
 
     session: str
     number: int
@@ -111,7 +111,7 @@ class _WaitingHeartbeat:
 
 
 class Coordinator:
-    """Coordinates one job until the job is archived or this node is deposed.
+    """Coordinates one job until the job is archived or this node loses the Raft leadership.
 
     Request handlers may be called before `run` has started. They wait until the coordinator is
     ready, and raise Deposed if it has stopped.
@@ -163,8 +163,8 @@ class Coordinator:
     async def start(self, request: Start) -> Nothing:
         """Accept the job, and return once its submission is committed. This may be repeated.
 
-        Raises Deposed. That includes the case that the job ended before its specification arrived,
-        which the caller can find out from the job record.
+        Raises Deposed if this node no longer coordinates the job. Deposed is also raised if the job
+        ended before its specification arrived. The job record tells the two cases apart.
         """
         core = await self._wait_for_core()
         if core.has_ended and not core.is_submitted:
@@ -185,10 +185,10 @@ class Coordinator:
         return NOTHING
 
     async def _offer_to_own_node(self, core: CoordinatorCore) -> None:
-        """Offer a new job to this node first, and wait briefly for its heartbeat.
+        """Invite this node to request a new job's tasks first, and briefly await its heartbeat.
 
         The first assignments can then be committed together with the submission. A small job needs
-        no other node, and can run ahead of its log (`scheduling/commit_batcher.py`).
+        no other node, and can run before anything is committed (`scheduling/commit_batcher.py`).
         """
         me = self._ports.me
         await self._offer(me, self._group.voters, core)
@@ -203,13 +203,17 @@ class Coordinator:
             await asyncio.sleep(0)
 
     async def logged_pack(self) -> bytes:
-        """Return the job pack if it is stored in the log, or else empty bytes. Raises Deposed."""
+        """Return the serialized job if it is stored in the Raft log, or else empty bytes.
+
+        Raises Deposed.
+        """
         return (await self._wait_for_core()).draft.logged_pack
 
     async def kill(self, cause: str = "") -> Nothing:
         """Kill the job, and return once clients no longer see it as active. Raises Deposed.
 
-        A job that has already ended keeps its phase, but the outputs that it retains are released.
+        If the job has already ended, its outcome does not change. Any outputs that it still keeps
+        on the nodes can then be deleted.
         """
         self._finalizer.released.set()
         core = await self._wait_for_core()
@@ -239,9 +243,10 @@ class Coordinator:
         return NOTHING
 
     async def heartbeat(self, node: str, heartbeat: Heartbeat) -> HeartbeatResponse:
-        """Queue a node's heartbeat, and return the response of the next turn. Raises Deposed.
+        """Queue a node's heartbeat, and return the response from the next scheduling step.
 
-        A heartbeat that a newer one from the same node has superseded receives an empty response.
+        If a newer heartbeat from the same node arrives first, the response is empty. Raises
+        Deposed.
         """
         core = await self._wait_for_core()
         if not core.queue_heartbeat(node, heartbeat, _now()):
@@ -259,7 +264,10 @@ class Coordinator:
         return await response
 
     async def outputs(self, request: OutputsRequest) -> KeptOutputs:
-        """Return a stage's readable outputs, and have lost ones recomputed. Raises Deposed."""
+        """Return a stage's readable outputs, and schedule the recomputation of lost outputs.
+
+        Raises Deposed.
+        """
         core = await self._wait_for_core()
         tasks_to_recompute = request.tasks if request.recomputes else ()
         has_recorded_loss = core.outputs.recompute(request.stage, tasks_to_recompute, request.lost)
@@ -274,24 +282,24 @@ class Coordinator:
         return list_kept_outputs(state, request.stage, request.tasks)
 
     async def bundle(self, request: BundleRequest) -> BundleContents:
-        """Return the contents of a bundle. Raises Deposed.
+        """Return the list of outputs in a bundle (one node's shuffle outputs). Raises Deposed.
 
-        Reading from the uncommitted draft is safe here, because a bundle's id is a hash of its
-        contents.
+        Reading uncommitted state is safe here, because a bundle's id is a hash of its contents.
         """
         core = await self._wait_for_core()
         return core.outputs.get_bundle(request.stage, request.bundle)
 
     async def side_results(self, request: SideResultsRequest) -> SideResultUrls:
-        """Look up the committed side results that a task requests. Raises Deposed."""
+        """Look up committed values that tasks have stored with `put`. Raises Deposed."""
         await self._wait_for_core()
         await self._confirm_leadership()
         return SideResultUrls(look_up(self._replica.state, request.stage, request.key))
 
     async def more_inputs(self, node: str, request: InputsRequest) -> MoreInputs:
-        """Wait for further inputs for an attempt of a concurrent stage. Raises Deposed.
+        """Wait for more inputs for an attempt that started before all its inputs existed.
 
-        If none arrive in time, the response may tell the attempt to give up its slot.
+        If none arrive in time, the response may tell the attempt to give up its slot. Raises
+        Deposed.
         """
         core = await self._wait_for_core()
         state = self._replica.state
@@ -319,7 +327,10 @@ class Coordinator:
         return CallResponse(await self._call_service.exchange(call.attempt, call.request))
 
     async def add_items(self, request: AddItems) -> DoneBatches:
-        """Append items to an open job, and report how many it has afterwards. Raises Deposed."""
+        """Append items (arguments of calls) to a job that still accepts them. Raises Deposed.
+
+        The returned page reports how many items the job has afterwards.
+        """
         core = await self._wait_for_core()
         core.inputs.add_items(request, self._ports.wall_time())
         await self._wait_for_commit()
@@ -425,7 +436,7 @@ class Coordinator:
         self._changed.ring()
 
     def members_changed(self) -> None:
-        """Schedule a turn, because a node has joined, become suspect, died or left."""
+        """Trigger a scheduling step, because a node has joined, become suspect, died or left."""
         self._eligibility_expires_at = float("-inf")
         self._turn_requested.set()
 
@@ -438,7 +449,7 @@ class Coordinator:
     # The main loop.
 
     async def run(self) -> bool:
-        """Coordinate the job. Return True once it is archived, or False if this node is deposed."""
+        """Coordinate the job. Return True once it is archived, or False if leadership is lost."""
         try:
             async with background() as spawn:
                 return await self._lead(spawn)
@@ -446,7 +457,10 @@ class Coordinator:
             self._fail_waiters()
 
     async def _lead(self, spawn: Spawn) -> bool:
-        """Catch up with the log, start the background tasks, and run turns. See `run`."""
+        """Catch up with the Raft log, start the background tasks, and run the scheduling loop.
+
+        The result is the same as for `run`.
+        """
         # Nothing can have been proposed before the first term. Its leader can therefore skip the
         # barrier, which saves every new job a commit.
         is_new = self._is_first and self._group.term == FIRST_TERM
@@ -487,7 +501,7 @@ class Coordinator:
 
         The log may end with events whose commit timed out for an earlier coordinator, on this node
         or another. Once the barrier is applied, those events are applied too, and no other node can
-        add any. A draft that is created afterwards therefore misses nothing.
+        add any. A working copy of the state that is made afterwards therefore misses nothing.
         """
         entry = command([self._make_election_event()])
         try:
@@ -508,9 +522,10 @@ class Coordinator:
         archive: Callable[[], Coroutine[None, None, None]],
         spawn: Spawn,
     ) -> bool:
-        """Run turns until the job is archived (True) or this coordinator must stop (False).
+        """Run the scheduling loop. Return True once the job is archived, or False to step down.
 
-        Turns continue while an ended job is being archived, so that requests are still answered.
+        The loop continues while an ended job is being archived, so that requests are still
+        answered.
         """
         is_archiving = False
         while not self._deposed.is_set():
@@ -533,9 +548,10 @@ class Coordinator:
         return self._is_archived
 
     async def _run_turn(self, core: CoordinatorCore, spawn: Spawn) -> Decisions | None:
-        """Run one turn: decide, send offers, commit, and respond to the heartbeats.
+        """Run one scheduling step: decide, offer work to nodes, commit, and answer heartbeats.
 
-        Returns the turn's decisions, or None if the commit failed. It may still take effect.
+        Returns the step's decisions, or None if the commit failed. A failed commit may still take
+        effect.
         """
         # Callers that start waiting after this point may have recorded events that this turn does
         # not include, so they must wait for the next turn.
@@ -570,7 +586,7 @@ class Coordinator:
         return decisions
 
     async def _offer(self, node: str, voters: tuple[str, ...], core: CoordinatorCore) -> None:
-        """Invite a node to send a heartbeat. If the offer is lost, a later turn repeats it."""
+        """Invite a node to send a heartbeat. A lost invitation is repeated later."""
         spec = core.draft.spec
         offer = Offer(
             job=self._job,
@@ -593,7 +609,7 @@ class Coordinator:
         await calls.notify(self._ports.rpc, node, calls.FAULT, fault, self._config.call_timeout_s)
 
     async def _commit(self, decisions: Decisions) -> bool:
-        """Commit a turn's events. Return False if it is unknown whether they were committed."""
+        """Commit a scheduling step's events. Return False if the commit's outcome is unknown."""
         if not decisions.events:
             return True
         try:
@@ -646,7 +662,10 @@ class Coordinator:
             waiting.response.set_result(due.response)
 
     async def _wait_for_core(self) -> CoordinatorCore:
-        """Wait until this node has caught up with the log, and return the core. Raises Deposed."""
+        """Wait until this node has caught up with the Raft log, and return the `CoordinatorCore`.
+
+        Raises Deposed.
+        """
         while self._core is None and not self._deposed.is_set():
             await self._changed.wait(self._config.commit_timeout_s)
         if self._core is None or self._deposed.is_set():
@@ -654,7 +673,7 @@ class Coordinator:
         return self._core
 
     async def _wait_for_commit(self) -> None:
-        """Wake the main loop, and wait until its next turn has committed. Raises Deposed."""
+        """Wake the scheduling loop, and wait until its next step has committed. Raises Deposed."""
         committed: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._commit_waiters.append(committed)
         self._turn_requested.set()
@@ -695,7 +714,7 @@ class Coordinator:
     async def _start_services(
         self, core: CoordinatorCore, stored_outputs: StoredOutputs, spawn: Spawn
     ) -> None:
-        """Wait for the job's specification, then start its call service and load reusable work."""
+        """Start enforcing call limits and load reusable outputs, once the job is submitted."""
         while core.spec is None:
             await self._changed.wait(self._config.upkeep_interval_s)
         if core.spec.calls and not core.has_ended:

@@ -63,8 +63,10 @@ class Finalizer:
 
     Attributes:
         released: Set when the job is killed or purged, so that retained outputs can be deleted.
-        stall_reason: Why the results are not stored yet. It is empty until an attempt has failed.
-        has_saved_tasks: True once the job's finished tasks are saved, or that has been given up.
+        stall_reason: Why the results are not stored yet. It is empty until storing them has failed
+            once.
+        has_saved_tasks: True once the job's finished tasks are saved for resuming. It is also True
+            once saving them has been given up.
     """
 
     def __init__(
@@ -95,7 +97,7 @@ class Finalizer:
 
     @property
     def is_saving(self) -> bool:
-        """True if the log says that the job is ready, but clients may not be told so yet."""
+        """True if the job has succeeded in the Raft log, but must not yet be shown as ready."""
         state = self._replica.state
         if state.phase is not JobPhase.READY or self._has_saved_results:
             return False
@@ -109,7 +111,7 @@ class Finalizer:
 
     @cached_property
     def _may_be_killed(self) -> bool:
-        """True if the job may have been killed as lost while its group was cut off.
+        """True if the job may have been killed from outside while its voters were unreachable.
 
         The job record must then be checked before the job is shown as ready. The value is cached,
         so that a job that was shown as ready does not become doubtful later.
@@ -119,14 +121,15 @@ class Finalizer:
 
     @property
     def is_status_unknown(self) -> bool:
-        """True if an earlier coordinator may have shown the job as ready, but this one cannot yet.
+        """True if this coordinator cannot yet confirm a success that clients may have seen.
 
-        No status can be reported then, because "active" could contradict what a client has seen.
+        An earlier coordinator may have shown the job as ready. No status can be reported in that
+        case, because "active" could contradict what a client has seen.
         """
         return self._was_ready and self.is_saving
 
     def hide_unsaved_results(self, status: JobStatus) -> JobStatus:
-        """Return the status for clients, in which the job stays active until it is saved."""
+        """Return the status for clients, which shows the job as active until results are saved."""
         if not self.is_saving or self._replica.state.is_withheld:
             return status
         active = hide_readiness(status)
@@ -162,7 +165,10 @@ class Finalizer:
         return self._are_blobs_stored()
 
     async def kill(self, cause: str) -> None:
-        """Kill the job if its results are withheld. Raises Raft errors if the commit fails."""
+        """Kill a job that has finished its tasks, but whose results could not be stored yet.
+
+        This applies only after `ResultsWithheld`. Raises Raft errors if the commit fails.
+        """
         if self._replica.state.is_withheld:
             wall = self._ports.wall_time()
             await self._commit(
@@ -270,7 +276,7 @@ class Finalizer:
         self._on_saved()
 
     async def _write_archive(self, record: ArchivedJob, pins: InputPins) -> None:
-        """Write the archive, unpin the job's inputs, and mark its job record as done."""
+        """Archive the job, stop protecting its input blobs, and mark its job record as done."""
         status = record.status
         if status.saved and status.status is JobPhase.KILLED and self._replica.state.complete:
             # The write of withheld results may have taken effect during or after the kill.
@@ -284,9 +290,10 @@ class Finalizer:
             await self._archive.delete(self._job)
 
     async def _withhold_results(self) -> bool:
-        """Commit `ResultsWithheld` if no client can have seen the job ready.
+        """Keep a successful job active while its results cannot be stored (`ResultsWithheld`).
 
-        Returns False only if the commit failed.
+        Nothing is committed if a client may already have seen the job as ready. Returns False only
+        if the commit failed.
         """
         state = self._replica.state
         is_unseen = self.is_saving and not self.is_status_unknown and not state.temporary.ready_at

@@ -25,7 +25,7 @@ Entries = Sequence[Sequence[str]]
 
 
 async def replace_output_tag(state: JobState, ports: Ports) -> TaskError | None:
-    """Update the output tag atomically. Return None, or the error if it can never succeed.
+    """Update a job's output tag atomically. Return None, or the error if it fails permanently.
 
     Every coordinator of the job uses the same operation id, and the tag applies or refuses each id
     only once. A repetition after a failover therefore cannot undo what others have written since.

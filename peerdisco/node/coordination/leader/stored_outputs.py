@@ -31,7 +31,10 @@ T = TypeVar("T")
 
 
 class StoredOutputs:
-    """Loads the cache and resume entries for one job, and renews the entries that it used."""
+    """Loads the stored task outputs that one job can reuse from a cache or a resumed job.
+
+    It also postpones the expiry of the cache entries that the job has used.
+    """
 
     def __init__(self, core: CoordinatorCore, ports: Ports, config: CoordinationConfig) -> None:
         self._core = core
@@ -40,7 +43,7 @@ class StoredOutputs:
         self._entries = ports.entries
 
     async def load(self, spec: JobSpec, reuse: Reuse, *, is_cache_open: bool) -> None:
-        """Load the reusable entries and pass them to the core.
+        """Load the task outputs that the job can reuse, and pass them to the coordinator core.
 
         Pass `is_cache_open=True` if an earlier coordinator has opened the cache for this job.
         """
@@ -72,7 +75,7 @@ class StoredOutputs:
         core.reusable.set_entries(cached, resumed)
 
     async def renew(self) -> None:
-        """Postpone the expiry of the entries that were used. Storage errors are ignored."""
+        """Postpone the expiry of the cache entries that the job used. Ignore storage errors."""
 
         async def renew_tag(tag: str) -> None:
             with suppress(*STORAGE_ERRORS):
@@ -99,7 +102,7 @@ class StoredOutputs:
 
 
 async def _find_partition_count(entries: Iterable[StoredTask]) -> int:
-    """Return the count that these tasks passed to `partitioned_output`.
+    """Return the number of partitions that these tasks passed to `partitioned_output`.
 
     Returns 0 if none of them called it, or if they disagree.
     """

@@ -31,9 +31,10 @@ logger = logging.getLogger(__name__)
 
 
 class StageSummer:
-    """Sums the outputs of one job's stages in the background, one stage at a time.
+    """Collects the output size of each partition of a job's stages, in the background.
 
-    `on_recorded` is called after the sums, or the loss of outputs, have been passed to the core.
+    One stage is handled at a time. `on_recorded` is called once the coordinator core has received
+    the sizes, or has learned that outputs are lost.
     """
 
     def __init__(
@@ -47,7 +48,7 @@ class StageSummer:
         """The number and the `changes` counter of the stage that is being summed."""
 
     def update(self, core: CoordinatorCore, spawn: Spawn) -> None:
-        """Start summing a stage's outputs if the core needs that, and cancel a stale round."""
+        """Start collecting a stage's output sizes if needed, and cancel an outdated collection."""
         number = core.outputs.find_stage_to_sum()
         wanted = None if number is None else (number, core.draft.stages[number].changes)
         if wanted == self._current:
@@ -72,7 +73,8 @@ class _SummingRound:
     """One round of collecting the output sizes of a stage from the nodes that hold its outputs.
 
     Attributes:
-        lost: The tasks whose node no longer has their output index, or did not respond in time.
+        lost: The tasks whose output sizes are unavailable, because their node has lost the index or
+            did not respond in time.
     """
 
     def __init__(self, ports: Ports, config: CoordinationConfig) -> None:
@@ -87,7 +89,7 @@ class _SummingRound:
         self.lost: list[int] = []
 
     async def run(self, stage: StageState) -> Sums:
-        """Return the totals of a finished stage. They are incomplete unless `lost` is empty."""
+        """Return a finished stage's output sizes. They are incomplete unless `lost` is empty."""
         by_holder: dict[BundleKey, list[Producer]] = {}
         for _ in group_by_holder(stage, by_holder):
             await asyncio.sleep(0)

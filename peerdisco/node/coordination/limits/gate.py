@@ -48,7 +48,7 @@ class Account:
     Attributes:
         slots: An upper bound on the task's concurrent calls, even if the last response was lost.
         charge: An upper bound on the total calls that the task starts before its next request.
-        demand: The number of concurrent calls that the task has work for.
+        demand: How many concurrent calls the task could make if there were no limits.
     """
 
     request: CallRequest
@@ -125,7 +125,7 @@ class Gate:
 
     @property
     def has_failed(self) -> bool:
-        """Whether the number of failures has reached `max_failures`.
+        """Whether the number of failed calls has reached `max_failures`.
 
         The job then ends in the same way as when it reaches `max_calls`.
         """
@@ -154,7 +154,10 @@ class Gate:
         account.charge = charge
 
     def _fair_share(self, attempt: int) -> int:
-        """Return the task's max-min fair concurrency, limited to what other tasks leave free."""
+        """Return a task's max-min fair share of the concurrent calls.
+
+        The share is capped at the concurrency that other tasks leave unused.
+        """
         left = self.limits.concurrency
         if not left:
             return 1
@@ -168,7 +171,7 @@ class Gate:
         return max(0, min(fair[attempt], free))
 
     def _count_permits(self, request: CallRequest, ready: int, share: int, first_s: float) -> int:
-        """Return how many new permits to grant, if the first could start in `first_s` seconds."""
+        """Return how many more calls to allow, if the first can start in `first_s` seconds."""
         wanted: float = min(ready - request.permits, self._calls_left) if share else 0
         interval_s = self._interval_s
         # A permit that is not used soon may be wasted, so grant only as many as the task can use

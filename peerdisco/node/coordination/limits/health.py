@@ -51,9 +51,10 @@ class Health:
         return None if self._success_began_at is None else now - self._success_began_at
 
     def count_suspects(self) -> int:
-        """Return the number of items that have failed since the last success.
+        """Return the number of items that have failed since the last successful call.
 
-        Items with the same host count once, provided that a call to another host has succeeded.
+        Failed items that call the same host count as one, provided that a call to a different host
+        has succeeded.
         """
         sources = {
             host if host and any(other != host for other in self._working_hosts) else item

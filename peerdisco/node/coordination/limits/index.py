@@ -19,7 +19,7 @@ _ENTRY = struct.Struct(f"<{KEY_BYTES}sIII")
 
 
 class Place(NamedTuple):
-    """The location of a memoized result: a byte range in a result file (a run)."""
+    """The location of a memoized result: a byte range in a result file. `run` names the file."""
 
     run: str
     offset: int

@@ -38,7 +38,10 @@ CONFLICT_PAUSE_S = 0.1
 
 
 class QueuedJob(Message, frozen=True, array_like=True):
-    """A queue entry: a job, its `remember` names, and its parent job if a task submitted it."""
+    """A job in the queue of jobs that memoize results.
+
+    The entry includes the job's `remember` names, and its parent job if a task submitted it.
+    """
 
     job: str
     names: tuple[str, ...]
@@ -52,7 +55,7 @@ class QueuedJobs(Message, frozen=True, array_like=True):
 
 
 class JobQueue:
-    """Makes a job wait for earlier jobs that use the same `remember` name.
+    """Makes a job wait for earlier jobs that memoize results under the same `remember` name.
 
     `show` is called with a message that explains what the job is waiting for.
     """
@@ -67,9 +70,9 @@ class JobQueue:
         self._records = JobRecords(ports.registers, config.wire)
 
     async def wait(self, spec: JobSpec, locks: ExitStack) -> list[str]:
-        """Wait for earlier jobs that use the same `remember` names to finish.
+        """Wait for the earlier jobs that memoize results under the same `remember` names.
 
-        Returns the names of the running jobs that were not awaited, because waiting could deadlock.
+        Jobs are skipped if waiting for them could deadlock. Returns the names of the skipped jobs.
         """
         steps = [limits for limits in spec.calls.values() if limits.remember]
         entry = QueuedJob(self._job, tuple(limits.remember for limits in steps), steps[0].parent)

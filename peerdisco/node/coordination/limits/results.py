@@ -90,8 +90,9 @@ class RememberedResults:
     def claim(
         self, task: Hashable, request: CallRequest, *, may_call: bool
     ) -> tuple[bytes, list[Place]]:
-        """Decide for each requested key whether the task calls, waits or uses a stored result.
+        """Decide how a task obtains the result for each requested memoization key.
 
+        The task either calls the function, waits for another task's call, or uses a stored result.
         Returns one `Claim` byte per key, and the locations of the stored results.
         """
         self.release(task)
@@ -119,7 +120,7 @@ class RememberedResults:
         return bytes(claims), places
 
     def release(self, task: Hashable) -> None:
-        """Release a task's claimed keys, so that other tasks may compute their results."""
+        """Give up the keys that a task was going to compute, so that other tasks may do so."""
         for key in self._held.pop(task, ()):
             self._holders.pop(key, None)
 

@@ -45,7 +45,7 @@ OWN_KEYS_MAX = 50_000
 
 
 class Leadership(NamedTuple):
-    """The coordinator operations that the call service uses.
+    """The coordinator operations that `CallService` needs in order to enforce call limits.
 
     `commit` and `confirm` raise an exception if the coordinator has lost its leadership.
 
@@ -90,7 +90,10 @@ class CallService:
         self._warned: dict[str, None] = {}
 
     async def run(self, job: str, config: CoordinationConfig) -> None:
-        """Wait for the job's turn, then refresh its statistics and stored results until it ends."""
+        """Keep the job's call statistics and memoized results up to date until the job ends.
+
+        This first waits for earlier jobs that memoize results under the same names.
+        """
         core = self._core
         assert core.spec is not None
         with ExitStack() as locks:
@@ -113,7 +116,7 @@ class CallService:
         self._leader.wake()
 
     async def exchange(self, attempt: int, request: CallRequest) -> CallGrant | None:
-        """Answer a task's request, or return None if the task should retry it later."""
+        """Answer a task's request to make calls. Return None if the task should retry later."""
         began = self._clock()
         gate = self._gates.get(request.step)
         if gate is None:
@@ -140,7 +143,10 @@ class CallService:
     async def _respond(
         self, gate: Gate, attempt: int, request: CallRequest
     ) -> tuple[CallGrant | None, float]:
-        """Store the task's results, and return its grant and the time at which it was made."""
+        """Store a task's results, and decide which further calls the task may make.
+
+        Returns that permission (the grant), and the time of the decision.
+        """
         superseded: tuple[tuple[bytes, bytes], ...] = ()
         results = self._results.get(gate.limits.remember)
         if results is not None:

@@ -34,7 +34,7 @@ class Absences:
         self._absent_since: dict[str, float] = {}
 
     def update(self, alive: Collection[str], now: float) -> None:
-        """Start timing the holders that are newly absent, and forget those that are back."""
+        """Start timing newly absent nodes that store outputs, and forget those that returned."""
         if not self._draft.keeps_results:
             self._absent_since = {}
             return
@@ -69,7 +69,10 @@ class Absences:
                 yield AttemptEnded(attempt=attempt, outcome=_rebuild_outcome(task), at=wall)
 
     def _find_left_behind(self) -> dict[TaskKey, JobTask]:
-        """Return the earlier state of tasks that must rerun only because their node was lost."""
+        """Find the tasks that must rerun only because their node was lost.
+
+        Returns the state that each task had before the loss.
+        """
         draft = self._draft
         if not draft.keeps_results or draft.wire >= self._config.wire:
             return {}

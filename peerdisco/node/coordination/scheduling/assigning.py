@@ -35,7 +35,7 @@ from peerdisco.spec.wire_versions import Feature, supports
 def assign_tasks(
     context: Context, responses: Sequence[ResponseBuilder], liveness: Liveness, now: float
 ) -> None:
-    """Add assignments to the responses, round-robin, one task at a time."""
+    """Assign tasks to the nodes' heartbeat responses, round-robin, one task at a time."""
     unfilled = []
     for response in responses:
         heartbeat = response.heartbeat
@@ -70,7 +70,7 @@ def announce_needs(context: Context, responses: Sequence[ResponseBuilder], now: 
 
 
 def _assign_one_task(context: Context, response: ResponseBuilder, now: float) -> bool:
-    """Add a task to a response if one is available. Return True if more tasks may follow."""
+    """Add a task to a heartbeat response if one is available. Return True if more may follow."""
     choice = context.trackers.scheduler.choose(
         context.draft,
         response.node,
@@ -95,7 +95,7 @@ def _assign_one_task(context: Context, response: ResponseBuilder, now: float) ->
 
 
 def _mark_unserved(context: Context, response: ResponseBuilder) -> None:
-    """Remember the node's free slots, so that it receives an offer when it can have a task."""
+    """Record a node's unfilled slots, so that it is notified when a task becomes available."""
     context.peers[response.node].unserved = response.unfilled_slots
 
 

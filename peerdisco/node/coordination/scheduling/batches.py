@@ -76,7 +76,7 @@ IDLE_S = 30.0
 
 
 class _Gap(NamedTuple):
-    """A range of items, within one block, that no batch covers.
+    """A range of items that are not in any batch yet. All are from one submitted block.
 
     `size_max` limits the size of the batches that are cut from the range. 0 means no limit.
     """
@@ -87,10 +87,10 @@ class _Gap(NamedTuple):
 
 
 class BatchCutter:
-    """Chooses the batches of one job that maps over items.
+    """Groups the items (calls) of one map job into batches. Each batch becomes a task.
 
     Attributes:
-        trial_until: The time until which further batches wait for the trial batch, or None.
+        trial_until: The time until which further batches wait for a trial batch to finish, or None.
     """
 
     def __init__(self, draft: JobState) -> None:
@@ -126,7 +126,7 @@ class BatchCutter:
         return sorted(ranges, reverse=True)
 
     def _queue_new_blocks(self, covered: list[tuple[int, int]]) -> None:
-        """Queue the items of blocks not seen before, except for the `covered` ranges."""
+        """Queue the items of newly submitted blocks, except for the `covered` ranges."""
         items = self._items
         for number in range(self._blocks_seen, len(items.blocks)):
             start = items.starts[number]
@@ -146,7 +146,7 @@ class BatchCutter:
             self._unbatched_items += self._count_items_to_run(gap)
 
     def _count_items_to_run(self, gap: _Gap) -> int:
-        """Return the number of items to compute in a gap, which is 0 if its values are reused."""
+        """Return how many items of a range must be computed, or 0 if its results are reused."""
         return 0 if self._items.is_reused(gap.first) else gap.items
 
     def on_heartbeat(self, node: str, heartbeat: Heartbeat) -> None:
@@ -210,7 +210,7 @@ class BatchCutter:
         return _make_event((), wall, is_last=True) if is_over else None
 
     def _cut_ahead(self, nodes: Collection[str]) -> tuple[Input, ...]:
-        """Cut new batches until enough of them wait for a slot. See READY_MAX."""
+        """Create batches until enough of them are waiting for a slot. See READY_MAX."""
         waiting = len(self._draft.idle[0].untried)
         wanted = min(1 + len(nodes) // NODES_PER_READY, READY_MAX) - waiting
         batches: list[Input] = []
@@ -233,7 +233,7 @@ class BatchCutter:
         return task == 0 and count > 1 and not (self._concurrency or self._items.is_reused(first))
 
     def _cut(self, wanted: int) -> Input:
-        """Remove a batch of about `wanted` items from the start of the earliest gap."""
+        """Take a batch of about `wanted` items from the first range of unbatched items."""
         gap = heappop(self._gaps)
         size = gap.items if self._items.is_reused(gap.first) else wanted
         if gap.size_max:  # The gap is being split to isolate a slow or crashing item.
@@ -269,7 +269,7 @@ class BatchCutter:
         return max(1, int(min(timed_size, guided_size, items_per_slot)))
 
     def _choose_overlapping_size(self, parallelism: int) -> int:
-        """Return the batch size for calls with a `concurrency`."""
+        """Return the batch size for a function whose calls overlap (its `concurrency` option)."""
         in_flight = math.ceil(self._concurrency / parallelism) * self._items_per_call
         timed_size = self._batch_s / self._seconds_per_item if self._seconds_per_item else 0
         even_size = self._unbatched_items / parallelism
@@ -292,7 +292,7 @@ class BatchCutter:
 
 
 def validate_batch(outcome: Finished, count: int) -> Outcome:
-    """Return a batch's outcome, or a failure if it is impossible for `count` items."""
+    """Return a batch's outcome unchanged, or a failure if it does not match `count` items."""
     if len(outcome.outputs) == 1 and 0 < outcome.records_in <= count:
         return outcome
     reported = f"{outcome.records_in} of {count} items in {len(outcome.outputs)} outputs"

@@ -56,7 +56,10 @@ def check_node_faults(context: Context, now: float) -> None:
 
 
 def check_disk_space(context: Context, now: float) -> Collection[str]:
-    """Release outputs or warn if disk space is short. Return the nodes that must delete files."""
+    """If disk space is short, give up intermediate outputs or warn the user.
+
+    Returns the nodes that must delete files.
+    """
     draft = context.draft
     disk_space = context.trackers.disk_space
     if draft.ended or draft.sampling.is_active or not supports(draft.wire, Feature.FORECASTS):
@@ -88,7 +91,10 @@ def explain_waiting(context: Context, readiness_warnings: tuple[str, ...], now: 
 
 
 def check_deadlock(context: Context) -> None:
-    """Fail the job if it is deadlocked with runs, unless another node may become available."""
+    """Fail the job if it waits for resources reserved by programs (runs) that cannot end.
+
+    The job keeps waiting if another node may become available.
+    """
     if context.eligibility.may_gain_node:
         return
     message = context.starvation.find_deadlock()

@@ -41,7 +41,7 @@ GATHERED_MAX = 128
 
 
 class CommitBatcher:
-    """Holds the events that have been applied to the draft state but not yet committed.
+    """Buffers the events that a coordinator has applied locally but not yet committed.
 
     Attributes:
         due_at: The deadline for committing the events, or None if there are no events.

@@ -16,7 +16,7 @@ RUNS_MAX = 8
 
 
 class Policy(enum.StrEnum):
-    """Which job gets a free slot."""
+    """The rule that decides which job receives a free slot."""
 
     PRIORITY = "priority"
     """Jobs of the highest priority; those of the same priority share."""
@@ -60,7 +60,7 @@ class JobDefaults:
 
 @dataclass(frozen=True, slots=True)
 class SchedulerConfig:
-    """Times in seconds.
+    """Settings for data locality, retries and speculative execution. Times are in seconds.
 
     Attributes:
         locality_delay_s: How long a task may wait for a node that has its inputs.
@@ -112,7 +112,7 @@ class SchedulerConfig:
 
 @dataclass(frozen=True, slots=True)
 class CoordinationConfig:
-    """Timeouts, intervals and limits.
+    """The timeouts, intervals and limits for coordinating and running jobs.
 
     Attributes:
         scheduler: Settings of each job's scheduler.
@@ -126,11 +126,11 @@ class CoordinationConfig:
         stage_gap_s: How long this node keeps a slot free for a job's next stage during the job's
             turn. A slot is kept only if another job with longer tasks than this would take it.
         job: Defaults for jobs that this node accepts.
-        sizes: From which sizes on a job is warned.
+        sizes: The sizes above which a job receives a warning.
         voters: The number of nodes in a job's Raft group. With 0, jobs tolerate as many node
             failures as tags do.
         call_timeout_s: Timeout of one call to another node.
-        commit_timeout_s: Timeout of one proposal, barrier or change of voters.
+        commit_timeout_s: The timeout of one Raft proposal, barrier or change of voters.
         submissions_max: Submissions that a node handles at a time; further ones wait.
         submit_timeout_s: Timeout of a whole submission.
         ask_timeout_s: Timeout of finding and calling a coordinator.
@@ -176,12 +176,13 @@ class CoordinationConfig:
         voter_missing_s: How long a voter may be absent before it is replaced.
         voters_lost_s: How long a job's Raft group may be without a majority before waiting clients
             receive an error and the job can be killed.
-        holder_missing_s: How long readers wait for the node that holds temporary results if no
-            other can recompute them, as during an upgrade.
+        holder_missing_s: How long readers wait for an absent node that stores temporary results.
+            This applies if no other node can recompute the results, as during an upgrade.
         abandoned_s: How long a new Raft group waits for its job to be submitted before the group is
             dissolved.
         resolve_timeout_s: Timeout of reading the tags among a job's inputs.
-        keep_inputs_after_s: Age at which a job's inputs get protected from garbage collection.
+        keep_inputs_after_s: How long a job must have run before its inputs are protected from
+            garbage collection.
         sweep_interval_s: Interval of the checks of groups that have no leader.
         garbage_interval_s: Interval of the searches for files of ended jobs on the node.
         offers_max: The maximum number of work offers that a coordinator sends in one scheduling
@@ -199,7 +200,8 @@ class CoordinationConfig:
         records_cached_max: Archived jobs that a node caches.
         summaries_cached_max: Summaries and sizes of archived jobs that a node caches.
         listen_s: Interval of collecting the lines that a job's tasks print.
-        wire: The highest wire version that this node uses; tests lower it to imitate older nodes.
+        wire: The highest node-to-node protocol version that this node uses. Tests lower it to
+            imitate older nodes.
     """
 
     scheduler: SchedulerConfig = field(default_factory=SchedulerConfig)

@@ -33,11 +33,13 @@ class Trackers:
     """What a coordinator has observed about the job's current tasks.
 
     None of this is replicated. It refers to tasks and stages by their numbers, so it is discarded
-    whenever the job discards stages: on a restart, after sampling, and when a stage is repeated.
+    whenever the job discards stages: on a restart, after key sampling, and when a stage is
+    repeated.
 
     Attributes:
-        failed_sums: How many times in a row summing a stage's outputs has failed.
-        assigned_bundles: For each stage, the bundles that its latest assignment named.
+        failed_sums: How many times in a row collecting a stage's output sizes has failed.
+        assigned_bundles: For each stage, the bundles (per-node groups of shuffle outputs) in its
+            latest assignment.
         stages_awaiting_inputs: The stages with running attempts that still wait for inputs.
     """
 
@@ -52,17 +54,17 @@ class Trackers:
 
 
 class Context:
-    """Holds one coordinator's draft and its knowledge of the nodes, and records its events.
+    """The state that the parts of one job's coordinator share. It also records their events.
 
     Attributes:
         draft: The job's state, including the events that are not committed yet.
         locate: Returns the nodes that hold an input.
-        peers: The nodes that have received an offer or sent a heartbeat.
+        peers: The nodes that have been offered work or have sent a heartbeat.
         cutter: Splits the job's items into batches. It is None unless the job has items.
         trackers: The observations about the current tasks. `reset_trackers` replaces this object.
-        wall: The wall time of the latest turn, which is the timestamp of its events.
-        eligibility: The nodes' eligibility in the latest turn.
-        eligible_nodes: The live nodes that could run the job in the latest turn.
+        wall: The wall time of the latest scheduling step, which is the timestamp of its events.
+        eligibility: Which nodes could run the job in the latest scheduling step, in detail.
+        eligible_nodes: The live nodes that could run the job in the latest scheduling step.
     """
 
     def __init__(
@@ -101,7 +103,7 @@ class Context:
         )
 
     def create_cutter(self) -> None:
-        """Create the batch cutter, if the draft describes a job over items."""
+        """Create the `BatchCutter` that groups items into tasks, if this is a map over items."""
         if self.draft.items is not None:
             self.cutter = BatchCutter(self.draft)
 
@@ -114,7 +116,7 @@ class Context:
         self.placement.stages = eligibility.stages
 
     def record(self, event: LogEvent) -> None:
-        """Apply an event to the draft immediately, and queue it to be committed."""
+        """Apply an event to the coordinator's working state now, and queue it to be committed."""
         apply(self.draft, event)
         self.batcher.events.append(event)
 
@@ -141,5 +143,8 @@ class Context:
             self.time_attempt(number, attempt.stage, now)
 
     def get_assigned_bundles(self, stage: int) -> Bundles:
-        """Return the bundles that a stage's attempts refer to in their requests and reports."""
+        """Return the bundles (per-node groups of shuffle outputs) last sent to a stage's tasks.
+
+        Attempts refer to these bundles in their requests and reports.
+        """
         return self.trackers.assigned_bundles.get(stage) or get_bundles(self.draft, stage)

@@ -87,7 +87,8 @@ class CoordinatorCore:
     `locate` returns the nodes that hold an input, and `name_of` returns a node's display name. In
     all methods, `now` is the time used for timeouts, and `wall` is the timestamp for events.
 
-    Methods that record an event change the draft immediately, and a later turn commits the event.
+    Methods that record an event change `draft` immediately. A later scheduling step (`turn`)
+    commits the event.
 
     Attributes:
         draft: The job's state, including uncommitted events. Callers must not modify it.
@@ -142,10 +143,11 @@ class CoordinatorCore:
         wall: float,
         eligibility: NodeEligibility = ALL_ELIGIBLE,
     ) -> Decisions:
-        """Process the queued heartbeats and due timers, and return what the driver must do.
+        """Run one scheduling step, which processes the queued heartbeats and expired timers.
 
-        `alive` lists the nodes that gossip considers alive, and `eligibility` says which of them
-        can run this job. The module's docstring follows one turn through an example.
+        Returns the events that the caller must commit, and the messages that it must send. `alive`
+        lists the nodes that gossip considers alive, and `eligibility` says which of them can run
+        this job. The module's docstring has an example.
         """
         context = self._context
         context.begin_turn(alive, wall, eligibility)
@@ -188,7 +190,7 @@ class CoordinatorCore:
     def _schedule_next_turn(
         self, now: float, offers_due_at: float | None, stranding_due_at: float | None
     ) -> float | None:
-        """Return when the next turn is due even if no request arrives, or None for never."""
+        """Return when the next scheduling step is due without any request, or None for never."""
         if self._heartbeats:  # These exceeded the limit of one turn.
             return now
         if self.has_ended:
@@ -204,14 +206,14 @@ class CoordinatorCore:
         return min(deadline for deadline in deadlines if deadline is not None)
 
     def prepare(self) -> bool:
-        """Build part of the shuffle bundles, so that the next `turn` does not block the loop.
+        """Do part of the work of grouping shuffle outputs by node. Return True if more remains.
 
-        Returns True if there is more to build.
+        Call this before `turn`, so that `turn` does not block the event loop with that work.
         """
         return prepare_bundles(self.draft)
 
     def queue_heartbeat(self, node: str, heartbeat: Heartbeat, now: float) -> bool:
-        """Queue a node's heartbeat for the next turn, replacing any that it has queued already.
+        """Queue a node's heartbeat for the next scheduling step, replacing its previous one.
 
         Returns False, and ignores the heartbeat, if it is a duplicate or a later one arrived first.
         """
@@ -226,7 +228,7 @@ class CoordinatorCore:
         return True
 
     def record_first_election(self, event: CoordinatorElected) -> None:
-        """Record a new group's first election, which can share a commit with the submission."""
+        """Record a new Raft group's first election. It can be committed with the submission."""
         self._context.batcher.is_first = True
         self._context.record(event)
 
@@ -243,7 +245,10 @@ class CoordinatorCore:
         self._context.create_cutter()
 
     def record_cache_opened(self, changes: Sequence[str], wall: float) -> None:
-        """Record the messages for the user that resulted from opening the job's cache."""
+        """Record that the job has opened its cache.
+
+        `changes` tells the user what differs from the last job with the same name.
+        """
         if not self.has_ended:
             self._context.record(CacheOpened(changes=tuple(changes), at=wall))
 
@@ -266,5 +271,5 @@ class CoordinatorCore:
         return self._context.trackers.offers.claim_slot(node, stage, self._liveness.alive, now)
 
     def has_contacted(self, node: str) -> bool:
-        """Return True if this core has sent the node an offer or received its heartbeat."""
+        """Return True if this coordinator has offered the node work or received its heartbeat."""
         return node in self._context.peers

@@ -29,7 +29,7 @@ class Choice:
 
 @dataclass(frozen=True, slots=True)
 class DueResponse:
-    """A response to a heartbeat, which must not be sent before the turn's events are committed."""
+    """A response to a heartbeat. Send it only after the scheduling step's events are committed."""
 
     node: str
     session: str
@@ -39,14 +39,15 @@ class DueResponse:
 
 @dataclass(frozen=True, slots=True)
 class Decisions:
-    """Lists what the driver must do: commit the events, then send the responses and offers.
+    """The result of one scheduling step: events to commit, and messages to send to nodes.
 
     Attributes:
         events: The events to commit, in order. Empty if there is nothing to commit yet.
         responses: The responses to send after the commit. They promise nothing that depends on a
             later commit.
         offers: The nodes to send an offer of work to.
-        again_at: When to run the next turn even if no request arrives, or None for never.
+        again_at: When to run the next scheduling step even if no request arrives, or None for
+            never.
         faulty_nodes: The nodes that failed a task which then succeeded elsewhere. Each node is
             reported only once.
         is_ahead: Whether the job's submission is still uncommitted, so that nothing may be

@@ -68,7 +68,11 @@ def evaluate_eligibility(
     readiness: NodeReadiness,
     without_ephemeral: Callable[[Collection[str]], Sequence[str]],
 ) -> NodeEligibility:
-    """Evaluate which nodes can run a job. `own_wire` is the coordinator's wire version."""
+    """Evaluate which nodes can run a job.
+
+    `wires`, `job_wire` and `own_wire` are the protocol versions of the nodes, the job and the
+    coordinator.
+    """
     same_release = nodes_of_release(alive, wires, job_wire)
     newer_release = nodes_of_release(alive, wires, own_wire) if own_wire > job_wire else []
     # If no node has the job's Python version, exclude none of them. The tasks then fail with an

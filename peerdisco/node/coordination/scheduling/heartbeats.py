@@ -19,7 +19,7 @@ from peerdisco.spec.wire_versions import Feature, supports
 
 @dataclass(slots=True)
 class ResponseBuilder:
-    """Collects the response to one heartbeat during a turn.
+    """Collects the response to one heartbeat during a scheduling step.
 
     Attributes:
         assignments: The attempts that the node has received so far.
@@ -39,7 +39,7 @@ class ResponseBuilder:
         return self.heartbeat.slots - len(self.assignments)
 
     def build(self, context: Context) -> DueResponse:
-        """Build the response from the draft as it is at the end of the turn."""
+        """Build the heartbeat response from the job's state at the end of the scheduling step."""
         draft = context.draft
         heartbeat = self.heartbeat
         # While events are uncommitted, the node must keep its reports and send them again. They
@@ -96,7 +96,8 @@ class HeartbeatQueue:
     def take(self, attempts_max: int) -> list[ResponseBuilder]:
         """Dequeue heartbeats, and return an empty response for each.
 
-        To keep the turn short, this stops once they report or request `attempts_max` attempts.
+        To keep the scheduling step short, this stops once the heartbeats report or request
+        `attempts_max` attempts.
         """
         responses = []
         attempts = 0
@@ -109,7 +110,7 @@ class HeartbeatQueue:
 
 
 def _list_finished_stages(state: JobState) -> tuple[int, ...]:
-    """Return the stages whose persistent worker processes are no longer needed, barring losses."""
+    """Return the stages that no longer need their worker processes, unless outputs are lost."""
     will_run_again = state.sampling.is_active and not state.ended  # The real run follows.
     if will_run_again or not supports(state.wire, Feature.PER_PROCESS):
         return ()

@@ -16,7 +16,7 @@ from peerdisco_common.codec import encode
 
 
 class InputRecorder:
-    """Adds inputs and items to the draft. A later turn commits the events."""
+    """Records a job's inputs and items as events, which a later scheduling step commits."""
 
     def __init__(self, context: Context) -> None:
         self._context = context
@@ -24,7 +24,7 @@ class InputRecorder:
 
     @property
     def spec_to_list(self) -> JobSpec | None:
-        """The job's specification if the driver still has to list its inputs, otherwise None."""
+        """The job's specification if its inputs still have to be listed, otherwise None."""
         draft = self._draft
         is_incomplete = draft.inputs is None or draft.lacks_inputs
         return draft.spec if is_incomplete and not draft.ended and draft.items is None else None
@@ -49,12 +49,14 @@ class InputRecorder:
             self._record_piece(inputs, nodes, wall, is_first=is_first, is_last=is_last)
 
     def set_all(self, inputs: Sequence[Input], nodes: Sequence[str], wall: float) -> None:
-        """Record all of the job's inputs at once. Only jobs of wire version 1 use this."""
+        """Record all of the job's inputs at once. Only jobs of protocol version 1 use this."""
         if self._draft.inputs is None:
             self._context.record(InputsResolved(inputs=tuple(inputs), nodes=tuple(nodes), at=wall))
 
     def add_items(self, request: AddItems, wall: float) -> None:
-        """Append items to an open job. If the job is full, close it without adding them.
+        """Append items (arguments of calls) to a job that still accepts them.
+
+        If the job is too large for more items, it is closed and the items are not added.
 
         A request that does not start at the current end of the items is ignored, so it is safe to
         repeat a request.

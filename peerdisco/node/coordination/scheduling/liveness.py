@@ -19,7 +19,7 @@ class Liveness:
     Attributes:
         alive: The nodes that were alive at the latest check.
         check_at: When the next check is due, even if the live nodes do not change.
-        absences: Tracks how long the holders of temporary results have been away.
+        absences: Tracks how long the nodes that store temporary results have been absent.
     """
 
     def __init__(self, context: Context, now: float) -> None:
@@ -56,7 +56,7 @@ class Liveness:
                 context.record(NodeLost(node=node, at=context.wall))
 
     def is_dead(self, node: str) -> bool:
-        """Return True if this coordinator has seen the node alive, and gossip no longer does."""
+        """Return True if this coordinator once saw the node alive, but gossip now does not."""
         return node in self._ever_alive and node not in self.alive
 
     def _is_silent(self, node: str, now: float) -> bool:

@@ -25,9 +25,10 @@ class Locality:
         self._output_bytes.pop(stage, None)
 
     def find_local_nodes(self, state: JobState, key: TaskKey) -> frozenset[str]:
-        """Return the nodes that hold at least half as much of a task's input as the best node.
+        """Return the nodes that store much of a task's input.
 
-        The result is empty if no node is better than the others.
+        A node qualifies if it stores at least half as much as the node with the most. The result is
+        empty if no node is better than the others.
         """
         stage = key[0]
         task = state.task(key)
@@ -51,7 +52,7 @@ class Locality:
         return frozenset(node for node, size in bytes_by_node.items() if 2 * size >= most)
 
     def get_bytes_by_node(self, state: JobState, stage: int, label: int) -> dict[str, int]:
-        """Return how many bytes of a stage's outputs under one label each node holds.
+        """Return how many bytes each node stores of one partition (label) of a stage's outputs.
 
         The result is cached, because there may be a million outputs and scanning them delays the
         leader's Raft heartbeats. A task that reads all labels uses label 0, whose distribution is

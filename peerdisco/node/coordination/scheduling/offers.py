@@ -32,10 +32,10 @@ class Peer:
     """What a coordinator knows about its exchanges with one node.
 
     Attributes:
-        session: The id of the current run of the node's daemon.
+        session: An id that changes whenever the node's daemon restarts.
         number: The number of the node's latest heartbeat.
         heard_at: The time of the node's latest heartbeat.
-        offered_at: The time of the latest offer to the node.
+        offered_at: When the node was last offered work.
         unserved: How many attempts the node requested and did not get.
     """
 
@@ -47,7 +47,10 @@ class Peer:
 
 
 class Offers:
-    """Decides which nodes receive offers for one job, and records the offers in `peers`."""
+    """Decides which nodes to invite to request one job's tasks.
+
+    Such an invitation is an *offer*. The offers are recorded in `peers`.
+    """
 
     def __init__(
         self,
@@ -70,7 +73,7 @@ class Offers:
     def choose(
         self, alive: Sequence[str], eligible_nodes: Collection[str], now: float
     ) -> tuple[tuple[str, ...], float | None]:
-        """Return the nodes to send an offer to now, and the time at which to check again."""
+        """Return the nodes to invite to send a heartbeat now, and the time to check again."""
         if self._draft.ended or self._draft.spec is None:
             return (), None
         offers: dict[str, None] = {}
@@ -89,8 +92,9 @@ class Offers:
     def claim_slot(self, node: str, stage: int, alive: Collection[str], now: float) -> bool:
         """Return True if an attempt that waits for inputs must yield its slot to other work.
 
-        Waiting attempts could otherwise occupy the slots that their own producers need. There may
-        be a thousand of them, so each interval evicts only as many as there are tasks to run.
+        Waiting attempts could otherwise occupy the slots that are needed to produce their inputs. A
+        thousand attempts may be waiting, so each interval evicts only one attempt for each runnable
+        task.
         """
         if now >= self._interval_ends_at:
             self._slots_claimed = 0
@@ -113,8 +117,8 @@ class Offers:
     ) -> tuple[Resources, ...]:
         """Return the resource needs of the tasks that a node could run now, except for `refused`.
 
-        The node requests such tasks when it has room. If there are none, the node is marked as
-        unserved, so that it receives an offer when a task becomes available.
+        The node requests such tasks when it has room. If there are no such tasks, the node is
+        marked, so that it is notified when a task becomes available.
         """
         needs = tuple(
             need
@@ -127,7 +131,7 @@ class Offers:
     def _preview(
         self, node: str, eligible_nodes: Collection[str], now: float, need: Resources | None = None
     ) -> Choice:
-        """Return what the node would receive if it sent a heartbeat now."""
+        """Return the task choice that the node would receive if it sent a heartbeat now."""
         return self._scheduler.choose(
             self._draft, node, eligible_nodes=eligible_nodes, now=now, need=need
         )
@@ -139,11 +143,11 @@ class Offers:
         offers: dict[str, None],
         due_times: list[float],
     ) -> None:
-        """Add offers for nodes that received fewer tasks than requested and could run one now.
+        """Offer work to nodes that received fewer tasks than requested and could now run one.
 
-        When only speculative attempts remain, this also includes nodes that were never needed
-        before. After an interval it includes nodes that did not respond to the last offer, which
-        may have been lost.
+        When only speculative attempts remain, nodes that were never needed before are included too.
+        Nodes that did not respond to the last offer are included after an interval, because that
+        offer may have been lost.
         """
         idle_tasks = sum(map(len, self._draft.idle))
         if not idle_tasks:
@@ -181,10 +185,11 @@ class Offers:
         offers: dict[str, None],
         due_times: list[float],
     ) -> None:
-        """Add offers for nodes that may not know of the work, and for silent nodes with attempts.
+        """Invite heartbeats from nodes that may not know of the work, or have gone silent.
 
-        The first group is limited by the number of waiting tasks, and its best nodes are chosen
-        first. For the second group, the offer is a request for a heartbeat.
+        Nodes that may not know of the work are invited in order of preference, limited by the
+        number of waiting tasks. Silent nodes are invited if they run attempts, so that they report
+        on them.
         """
         idle_tasks = sum(map(len, self._draft.idle))
         interval_s = self._config.offer_interval_s
@@ -219,7 +224,7 @@ class Offers:
         offers.update(dict.fromkeys(candidates))
 
     def _fits_idle_task(self, node: str) -> bool:
-        """Return True if the node fits a stage that has tasks waiting."""
+        """Return True if the node has the resources for a stage that has tasks waiting."""
         if not self._placement.stages:
             return True
         stages = enumerate(self._draft.idle)
@@ -228,7 +233,7 @@ class Offers:
     def _sort_by_preference(
         self, nodes: Sequence[str], eligible_nodes: Collection[str], now: float
     ) -> list[str]:
-        """Sort nodes by preference for an offer.
+        """Sort nodes into the order in which they should be offered work.
 
         The least recently offered come first. Ties go to nodes that could start a task now, such as
         those that hold inputs, and then to the coordinator's own node. Remaining ties are broken by

@@ -17,7 +17,10 @@ from peerdisco.spec.bundle_messages import BundleContents, Sums
 
 
 class OutputRequests:
-    """Reads outputs from the draft, and records their loss or their sums for a later commit."""
+    """Serves a coordinator's requests about task outputs, using its uncommitted state.
+
+    Lost outputs and output sizes are recorded as events, which are committed later.
+    """
 
     def __init__(self, context: Context) -> None:
         self._context = context
@@ -50,7 +53,7 @@ class OutputRequests:
         return any(has_output(task, url) for url in unreadable_urls)
 
     def find_stage_to_sum(self) -> int | None:
-        """Return the number of a finished stage whose outputs need summing, or None."""
+        """Return the number of a finished stage whose output sizes must be collected, or None."""
         if self._draft.ended:
             return None
         stages = enumerate(self._draft.stages)
@@ -59,10 +62,10 @@ class OutputRequests:
         )
 
     def record_sums(self, stage: int, changes: int, sums: Sums, lost: Sequence[int]) -> None:
-        """Record the sums of a stage's outputs, or mark the unreadable tasks in `lost` to rerun.
+        """Record a stage's output sizes, or mark the unreadable tasks in `lost` to run again.
 
-        `changes` is the stage's counter of that name when summing began. The job fails after
-        LOSSES_MAX consecutive failures, so that it cannot recompute forever.
+        `changes` is the value that `StageState.changes` had when the sizes were requested. The job
+        fails after LOSSES_MAX consecutive failures, so that it cannot recompute forever.
         """
         context = self._context
         if not lost:
@@ -82,7 +85,10 @@ class OutputRequests:
         context.fail_job(TaskError(ErrorKind.NODE, message, node=holder))
 
     def get_bundle(self, stage: int, bundle_id: str) -> BundleContents:
-        """Return the contents of a bundle that a stage reads. They are empty if it is unknown."""
+        """Return the list of outputs in a bundle (one node's shuffle outputs) that a stage reads.
+
+        The list is empty if the bundle is unknown.
+        """
         if not self._draft.reads_bundles(stage):
             return BundleContents((), ())
         return self._context.get_assigned_bundles(stage).contents(bundle_id)

@@ -41,29 +41,39 @@ class Placement:
     """Holds the eligible nodes for each stage. The parts of a coordinator share one instance.
 
     Attributes:
-        stages: The latest fit of each stage. Empty if the job requests no resources.
+        stages: For each stage, its resource need and the nodes that may run it. Empty if the job
+            requests no resources.
     """
 
     def __init__(self) -> None:
         self.stages: Sequence[StageFit] = ()
 
     def get_nodes(self, stage: int, eligible_nodes: Collection[str]) -> Collection[str]:
-        """Return the nodes that fit a stage, or `eligible_nodes` if no stage requests resources."""
+        """Return the nodes that have the resources for a stage.
+
+        If no stage of the job requests resources, return `eligible_nodes`.
+        """
         return self.stages[stage].nodes if self.stages else eligible_nodes
 
     def admits(self, stage: int, node: str, need: Resources | None = None) -> bool:
-        """Return True if the node fits the stage, and `need` is None or equals the stage's need."""
+        """Return True if the node has the resources for the stage's tasks.
+
+        If `need` is given, it must also equal the stage's resource need.
+        """
         if not self.stages:
             return True
         fit = self.stages[stage]
         return node in fit.nodes and need in (None, fit.need)
 
     def list_needs(self, node: str) -> list[Resources]:
-        """Return the distinct resource needs of the stages that the node fits."""
+        """Return the distinct resource needs of the stages that the node can run."""
         return list(dict.fromkeys(fit.need for fit in self.stages if node in fit.nodes))
 
     def list_warnings(self, idle: Sequence[Sized]) -> tuple[str, ...]:
-        """Return the warnings of stages that fit no node and are unopened or have waiting tasks."""
+        """Return the warnings about stages that no node has the resources for.
+
+        A stage is included only if it has not begun yet, or has tasks waiting.
+        """
         return tuple(
             fit.warning
             for stage, fit in enumerate(self.stages)
@@ -94,7 +104,10 @@ def filter_suitable(need: Resources, nodes: Collection[str], capacities: Capacit
 def fit_stages(
     spec: JobSpec, nodes: Collection[str], capacities: Capacities, name_of: Callable[[str], str]
 ) -> tuple[StageFit, ...]:
-    """Return the fit of each stage among `nodes`, with a warning where no node fits."""
+    """Return, for each stage, which of `nodes` have the resources to run its tasks.
+
+    If no node qualifies, the stage's entry contains a warning.
+    """
     fits = []
     for stage, need in zip(spec.stages, list_needs(spec), strict=False):
         fitting = _find_fitting_nodes(need, nodes, capacities)
@@ -129,7 +142,10 @@ def explain_refusal(
 def find_sole_nodes(
     spec: JobSpec, nodes: Collection[str], capacities: Capacities
 ) -> dict[int, str]:
-    """Map each stage that reserves memory or GPUs and fits exactly one node to that node."""
+    """Find the stages that only one node can run, and map each stage to that node.
+
+    Only stages that reserve memory or GPUs are considered.
+    """
     sole_nodes = {}
     for stage, need in enumerate(list_needs(spec)):
         fitting = _find_fitting_nodes(need, nodes, capacities)
@@ -141,7 +157,10 @@ def find_sole_nodes(
 def explain_refusal_beside_run(
     spec: JobSpec, stage: int, run: Resources, node: str, capacity: Capacity
 ) -> str:
-    """Explain why a stage cannot share its only node with the job's run, or return ""."""
+    """Explain why a stage cannot run beside the program that submitted its job, or return "".
+
+    `node` is the only node that could run the stage.
+    """
     need = resources_of(spec, stage)
     run = reserved(run, capacity)
     shares_device = need.gpus + run.gpus <= GPU
@@ -164,9 +183,10 @@ def explain_refusal_beside_run(
 def _find_fitting_nodes(
     need: Resources, nodes: Collection[str], capacities: Capacities
 ) -> list[str]:
-    """Return the suitable nodes that have enough memory or, if none has, those with the most.
+    """Return the nodes that can run a task and have enough memory for it.
 
-    Nodes whose memory is unknown are always included.
+    If no node has enough memory, the nodes with the most memory are returned. Nodes whose memory is
+    unknown are always included.
     """
     candidates = filter_suitable(need, nodes, capacities)
     memory = {node: capacities[node].memory_bytes for node in candidates if node in capacities}

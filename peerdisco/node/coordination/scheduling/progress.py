@@ -16,7 +16,7 @@ from peerdisco.node.coordination.state.results import list_results
 
 
 def advance_job(context: Context, now: float) -> None:
-    """Open the stages that can be opened, and end the job if it is complete or has failed."""
+    """Start the stages that can begin, and end the job if it is complete or has failed."""
     draft = context.draft
     _time_attempts_with_all_inputs(context, now)
     if draft.ended:
@@ -41,7 +41,7 @@ def advance_job(context: Context, now: float) -> None:
 
 
 def cut_batches(context: Context, now: float) -> None:
-    """Create the next tasks of a job over items, if any are due."""
+    """Group the next items (calls) of a map job into tasks, if more tasks are due."""
     if context.cutter is not None and context.draft.fatal_error is None:
         event = context.cutter.next_event(context.eligible_nodes, now, context.wall)
         if event is not None:
@@ -49,7 +49,7 @@ def cut_batches(context: Context, now: float) -> None:
 
 
 def _time_attempts_with_all_inputs(context: Context, now: float) -> None:
-    """Start timing the attempts of concurrent stages that no longer wait for any input."""
+    """Start timing the attempts that began early and now have all their inputs."""
     trackers = context.trackers
     for stage in list(trackers.stages_awaiting_inputs):
         if not can_gain_inputs(context.draft, stage):

@@ -36,7 +36,9 @@ After a restart, nodes do not know about the nodes that have yet to return.
 
 @dataclass(frozen=True, slots=True)
 class Candidates:
-    """The live and absent nodes that could run a stage if they were ready.
+    """The nodes that could run a stage once they have the job's libraries or environment.
+
+    This covers both live and absent nodes.
 
     Attributes:
         is_narrowed: Whether some live nodes were left out because they lack the stage's resources.
@@ -48,7 +50,9 @@ class Candidates:
 
 
 class NodeReadiness:
-    """Tracks the readiness that nodes report for one job. `peers` is shared with the core.
+    """Tracks which nodes have the libraries or the environment that one job requires.
+
+    `peers` is shared with the `CoordinatorCore`.
 
     Attributes:
         is_changed: Whether the nodes' eligibility must be evaluated again. The caller that
@@ -100,7 +104,11 @@ class NodeReadiness:
         return heartbeat.readiness is not None and heartbeat.readiness.state is ReadyState.READY
 
     def on_heartbeat(self, node: str, report: Readiness | None, now: float) -> None:
-        """Record a node's readiness. None means it lacks the requirements, as after a restart."""
+        """Record a node's report on whether it has the job's libraries or environment.
+
+        A `report` of None means that the node has not received the requirements, as after a
+        restart.
+        """
         previous = self._reports.get(node)
         if report == previous or not self.has_requirements:
             return
@@ -130,9 +138,9 @@ class NodeReadiness:
     def list_nodes_to_skip(self, nodes: Sequence[str]) -> list[str]:
         """Return the nodes among `nodes` that should receive no tasks for now.
 
-        These are the nodes that are still preparing, and those that lack more of the modules that
-        items need than the best node does. If no node is best, because they lack different modules,
-        they all receive tasks and each item succeeds or fails by itself.
+        A node is skipped while it is still preparing. It is also skipped if the best node has more
+        of the modules that the job's items need. If the nodes lack different modules, no node is
+        best. They then all receive tasks, and each item succeeds or fails by itself.
         """
         if not self._unready:
             return []
@@ -160,12 +168,12 @@ class NodeReadiness:
     # The turn.
 
     def choose_nodes_to_ask(self, stages: Sequence[Candidates], now: float) -> tuple[str, ...]:
-        """Return the nodes to ask for their readiness, in addition to those offered work.
+        """Return the nodes to ask whether they have the job's libraries or environment.
 
-        Once any node lacks something, all nodes that have not reported are asked. Until then, one
-        node is asked for each later stage, so that the job can fail before it reaches that stage.
-        Nodes that are not ready are asked again periodically, because they may have restarted or
-        obtained what they lacked.
+        These are in addition to the nodes that are offered work. Normally one node is asked for
+        each later stage, so that the job can fail before it reaches that stage. Once any node lacks
+        something, all nodes that have not reported are asked. Nodes that are not ready are asked
+        again periodically, because they may have restarted or obtained what they lacked.
         """
         if not self._unready and all(stage is stages[0] for stage in stages):
             return ()
@@ -194,7 +202,7 @@ class NodeReadiness:
         return now >= peer.offered_at + self._config.offer_interval_s
 
     def _list_unfinished(self, stages: Sequence[Candidates]) -> list[Candidates]:
-        """Return the candidates of the stages that have not finished, including unopened stages."""
+        """Return the candidate nodes of each unfinished stage, including stages yet to begin."""
         if self._draft.ended or self._draft.complete:
             return []
         opened = self._draft.stages
@@ -238,16 +246,20 @@ class NodeReadiness:
     def take_events(
         self, heartbeats: Iterable[Heartbeat], now: float, wall: float
     ) -> list[NodeChecked]:
-        """Return the readiness events to show the user. Call this before recording the reports."""
+        """Return the messages for the user about the nodes' libraries and environments.
+
+        Call this before recording the reports in `heartbeats`.
+        """
         events = self._events.take_node_events(wall)
         if self._events.has_mismatches and self._are_mismatches_due(heartbeats, now):
             events.append(self._events.take_mismatch_event(wall))
         return [] if self._draft.ended else events
 
     def _are_mismatches_due(self, heartbeats: Iterable[Heartbeat], now: float) -> bool:
-        """Return True if the collected version mismatches should be reported now.
+        """Return True if the collected library version mismatches should be reported now.
 
-        They are held briefly, so that one event covers several nodes, but not if the job may end.
+        The report is delayed briefly, so that one event covers several nodes. There is no delay if
+        the job may be about to end.
         """
         if now >= self._events.mismatches_since + self._config.offer_interval_s:
             return True

@@ -27,7 +27,9 @@ REASONS_SHOWN_MAX = 3
 
 
 class ReadinessEvents:
-    """Turns changes in the nodes' readiness into `NodeChecked` events and error messages.
+    """Describes changes in the nodes' libraries and environments for a job's user.
+
+    The descriptions become `NodeChecked` events and error messages.
 
     Attributes:
         mismatches_since: When the oldest unannounced version mismatch was reported.
@@ -55,7 +57,7 @@ class ReadinessEvents:
     def on_change(
         self, node: str, report: Readiness, previous: Readiness | None, now: float
     ) -> None:
-        """Queue the events for a node whose report differs from its previous report."""
+        """Queue events for a node whose report on the job's libraries or environment changed."""
         is_preparing = report.state is ReadyState.PREPARING
         # The end of a build is recorded even beyond the limit, because the job's timeline needs it.
         ends_build = not is_preparing and self._is_building.pop(node, False)
@@ -77,7 +79,7 @@ class ReadinessEvents:
         return events
 
     def take_mismatch_event(self, wall: float) -> NodeChecked:
-        """Return one event that announces all version mismatches that have been collected."""
+        """Return one event that announces all collected mismatches of library versions."""
         spec = self._draft.spec
         has_environment = spec is not None and spec.environment is not None
         text = versions_warning(self._mismatches, has_environment=has_environment)

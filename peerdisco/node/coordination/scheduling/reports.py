@@ -47,7 +47,11 @@ class ReportProcessor:
         self._faulty_nodes_taken = 0
 
     def process(self, node: str, heartbeat: Heartbeat, now: float) -> None:
-        """Record a node's reports, and mark as lost any attempts that it should have but lacks."""
+        """Record the attempt outcomes in a node's heartbeat.
+
+        An attempt is marked as lost if it was assigned to the node but the heartbeat does not
+        mention it.
+        """
         self._record_printed(heartbeat.printed, now)
         records_read = {live.attempt: live.records_in for live in heartbeat.live}
         self._context.trackers.scheduler.speculator.on_progress(node, records_read)
@@ -144,7 +148,7 @@ class ReportProcessor:
         trackers.scheduler.on_success(report.attempt, attempt.stage, now, bytes_read, records_read)
 
     def _blame_other_nodes(self, attempt: Attempt) -> None:
-        """Mark as faulty the other nodes that failed the task of this successful attempt.
+        """After a task has succeeded, mark the other nodes on which it failed as faulty.
 
         Nodes are blamed only if every failure was of a kind that a machine can cause.
         """
@@ -190,7 +194,10 @@ class ReportProcessor:
         return explain_out_of_memory(name, task, error, len(nodes), limit_bytes)
 
     def _confirm_lost_inputs(self, attempt: Attempt, outcome: Outcome) -> Outcome:
-        """Return the outcome to record, which names only the producers that must run again."""
+        """Return the outcome to record for an attempt that could not read its inputs.
+
+        The result names only the earlier tasks that must run again.
+        """
         if not isinstance(outcome, InputsLost) or self._draft.reads_job_inputs(attempt.task_key):
             return outcome
         if self._draft.reads_bundles(attempt.stage):
@@ -200,9 +207,10 @@ class ReportProcessor:
         return self._drop_unconfirmed(attempt, outcome)
 
     def _expand_bundles(self, attempt: Attempt, outcome: InputsLost) -> InputsLost:
-        """Translate the unreachable bundles in an outcome into the tasks that produced them.
+        """Replace the unreachable bundles in an outcome with the tasks that produced them.
 
-        Tasks whose outputs are already known to be lost are left out.
+        A bundle is the group of shuffle outputs on one node. Tasks whose outputs are already known
+        to be lost are left out.
         """
         producers = self._draft.stages[attempt.stage - 1].tasks
         bundles = self._context.get_assigned_bundles(attempt.stage)
@@ -219,11 +227,11 @@ class ReportProcessor:
         return InputsLost(producers=(*lost, *unreached), unreached=(*outcome.unreached, *unreached))
 
     def _drop_unconfirmed(self, attempt: Attempt, outcome: InputsLost) -> InputsLost:
-        """Remove from an outcome the lost inputs that may be unreachable only from this node.
+        """Remove from an outcome the lost inputs that may be unreachable only from one node.
 
-        Recomputing inputs can cost as much as their whole stage. They count as lost only once a
-        second node fails to reach their holder, or the task has lacked inputs `unreached_max`
-        times. If the holder has died, gossip reports that separately.
+        Recomputing inputs can cost as much as their whole stage. Inputs therefore count as lost
+        only once a second node fails to reach them, or the task has lacked inputs `unreached_max`
+        times. If the node that stores them has died, gossip reports that separately.
         """
         producers = self._draft.stages[attempt.stage - 1].tasks
         can_retry = self._draft.task(attempt.task_key).starved < self._context.config.unreached_max

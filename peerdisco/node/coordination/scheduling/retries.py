@@ -54,7 +54,7 @@ class Wait:
 
 
 class RetryTimers:
-    """Tracks the waits of one job's idle tasks."""
+    """Tracks when, and on which nodes, one job's idle tasks may be tried again."""
 
     def __init__(self, config: SchedulerConfig, placement: Placement, locality: Locality) -> None:
         self._config = config
@@ -66,7 +66,10 @@ class RetryTimers:
         self._probe: TaskKey | None = None
 
     def nominate_probe(self, state: JobState, key: TaskKey, now: float) -> None:
-        """Report a failure that may affect every task. The first such task becomes the probe."""
+        """Record that a task has failed in a way that may affect every task.
+
+        The first such task becomes the *probe*, which is retried ahead of the other tasks.
+        """
         if self._probe is None or state.task(self._probe).done:
             self._probe = key
         if key == self._probe and is_task_ready(state, key):
@@ -78,7 +81,10 @@ class RetryTimers:
     def find_urgent(
         self, state: JobState, node: str, eligible_nodes: Collection[str], now: float
     ) -> TaskKey | None:
-        """Return the probe or a batch of items whose retry may start on `node` now, or None."""
+        """Return a task to retry on `node` now, ahead of other tasks, or None.
+
+        This is either a batch of items, or the task that tests whether a failure affects all tasks.
+        """
         if self._probe is not None and self._is_due(state, self._probe, node, eligible_nodes, now):
             return self._probe
         if state.items is None or not state.idle:
@@ -99,7 +105,10 @@ class RetryTimers:
         return self.compute_due(state, key, wait, node, eligible_nodes) <= now
 
     def get_wait(self, state: JobState, key: TaskKey, now: float) -> Wait:
-        """Return the task's current wait, starting a new one if another attempt has ended."""
+        """Return the state of a task's wait for its next attempt.
+
+        A new wait starts if another attempt has ended since the last call.
+        """
         task = state.task(key)
         attempts_ended = sum(task.failures.values()) + task.losses + task.starved
         wait = self._waits.get(key)
@@ -150,9 +159,10 @@ class RetryTimers:
         )
 
     def set_aside(self, idle: IdleTasks, key: TaskKey, until: float) -> bool:
-        """Set a task aside until its backoff ends, so that later scans skip it.
+        """Set a task aside until its backoff ends, so that the scheduler does not examine it.
 
-        Returns True if this brings a task that was beyond `scan_max` into the scanned range.
+        The scheduler examines only the first `scan_max` tasks. Returns True if another task has now
+        moved into that range.
         """
         stage, number = key
         if number not in idle.retries:
@@ -172,7 +182,7 @@ class RetryTimers:
                 idle.retries[number] = None
 
     def get_next_backoff_end(self, stage: int) -> float | None:
-        """Return when the first of the stage's tasks that were set aside is due, or None."""
+        """Return the earliest time at which a delayed task of the stage is due, or None."""
         backoffs = self._backoffs.get(stage)
         return backoffs[0][0] if backoffs else None
 

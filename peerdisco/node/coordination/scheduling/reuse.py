@@ -32,8 +32,9 @@ class Reusable:
         used: For each cache tag, the keys of the entries that were handed to attempts.
         partitioned_into: For each stage, the number of partitions that resumed tasks passed to
             `partitioned_output`.
-        has_turn: Whether all earlier jobs with the same `remember` names have ended.
-        queue_reason: The explanation of what the job is waiting for until then.
+        has_turn: Whether all earlier jobs that memoize results under the same `remember` names have
+            ended.
+        queue_reason: An explanation of what the job is waiting for while `has_turn` is False.
     """
 
     def __init__(self, draft: JobState, locate: Callable[[Input], Sequence[str]]) -> None:
@@ -48,7 +49,7 @@ class Reusable:
 
     @property
     def is_queued(self) -> bool:
-        """Whether tasks must wait, because another job may be paying for the same results."""
+        """Whether tasks must wait, because another job may compute the same memoized results."""
         spec = self._draft.spec
         if self.has_turn or spec is None:
             return False
@@ -57,7 +58,7 @@ class Reusable:
 
     @property
     def is_awaited(self) -> bool:
-        """Whether tasks must wait, because the stored entries are still being read."""
+        """Whether tasks must wait, because the list of reusable outputs is still being loaded."""
         return self._cached is None and self._draft.reuse is not None and self._draft.items is None
 
     def set_entries(self, cached: ByStage, resumed: ByStage) -> None:
@@ -105,7 +106,10 @@ class Reusable:
         return () if self._draft.is_final(stage) else (stored.node,)
 
     def _compute_key(self, task: TaskKey) -> bytes | None:
-        """Return a task's cache key, or None if its stage has no entries or it is not ready."""
+        """Return a task's cache key.
+
+        Returns None if the task's inputs are not ready, or if its stage has no stored outputs.
+        """
         stage = task[0]
         stages_with_entries = max(len(self._cached or ()), len(self._resumed))
         if stage >= stages_with_entries or not has_cache_keys(self._draft, stage):
@@ -113,7 +117,10 @@ class Reusable:
         return compute_cache_key(self._draft, task) if is_task_ready(self._draft, task) else None
 
     def _find_stored(self, stage: int, key: bytes) -> StoredTask | None:
-        """Return a task's stored entry, unless it has bad records and this job allows none."""
+        """Return the stored outputs that a task can reuse, if any.
+
+        Outputs of a task that skipped bad records are not reused if this job allows no bad records.
+        """
         cached = _get_entry(self._cached or (), stage, key)
         stored = cached or _get_entry(self._resumed, stage, key)
         assert self._draft.spec is not None

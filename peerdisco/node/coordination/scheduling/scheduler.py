@@ -70,7 +70,7 @@ class _UntriedIndex:
 
 @dataclass(slots=True)
 class _Search:
-    """The arguments of one call of `choose`, and what the call has found out so far.
+    """The arguments and intermediate results of one call of `Scheduler.choose`.
 
     Attributes:
         due_times: The times at which tasks that were passed over become available to the node.
@@ -230,7 +230,10 @@ class Scheduler:
         return None
 
     def _extend_index(self, search: _Search, stage: int) -> int | None:
-        """Index up to `scan_max` more tasks, and return the first that suits the node, or None."""
+        """Index up to `scan_max` more tasks by input location.
+
+        Returns the first of these tasks that suits the node, or None.
+        """
         state = search.state
         untried = state.idle[stage].untried
         index = self._untried[stage]

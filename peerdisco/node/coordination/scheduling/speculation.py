@@ -143,7 +143,11 @@ class Speculator:
         now: float,
         need: Resources | None = None,
     ) -> Choice:
-        """Choose the task whose newest attempt is most overdue, if `node` may duplicate it."""
+        """Choose a slow task for `node` to run speculatively.
+
+        Among the tasks that the node may duplicate, this picks the one whose newest attempt is most
+        overdue.
+        """
         if not state.attempts:
             return Choice()
         threshold_s = self._compute_lowest_threshold(state)
@@ -186,7 +190,10 @@ class Speculator:
         now: float,
         need: Resources | None,
     ) -> Choice:
-        """Choose from a cached list of overdue attempts, and refresh the list when it expires."""
+        """Choose a task to duplicate from a cached list of overdue attempts.
+
+        The list is rebuilt when it expires.
+        """
         if now >= self._next_search_at:
             self._search_overdue(state, now)
         while self._overdue and self._compute_due(state, self._overdue[0]) > now:
@@ -297,7 +304,10 @@ class Speculator:
 def _has_better_node(
     task: JobTask, node: str, running_on: Sequence[str], stage_nodes: Collection[str]
 ) -> bool:
-    """Return True if `node` runs the task or has failed it, and another node would be better."""
+    """Return True if a speculative attempt should go to another node than `node`.
+
+    That requires that `node` already runs the task or has failed it, and that a better node exists.
+    """
     unused_nodes = (other for other in stage_nodes if other not in running_on)
     if node in running_on:
         return next(unused_nodes, None) is not None

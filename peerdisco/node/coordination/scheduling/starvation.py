@@ -42,20 +42,24 @@ class Starvation:
         """The warning is not updated during a wait, because each change would be a log event."""
 
     def on_heartbeat(self, node: str, heartbeat: Heartbeat) -> None:
-        """Record what a node's heartbeat reports about the occupants of its slots."""
+        """Record what occupies a node's slots, according to its heartbeat."""
         self._occupants[node] = heartbeat.holders
         self._waits_for_runs[node] = heartbeat.waits_for_runs
         self._is_deadlocked[node] = heartbeat.is_deadlocked
 
     @property
     def blocked_run(self) -> str:
-        """The job's parent run if runs keep the job from starting on every node, otherwise ""."""
+        """The name of the job's parent run, if runs block the job on every node, or else "".
+
+        A run is a job that executes a whole program. The parent run is the one that submitted this
+        job.
+        """
         spec = self._draft.spec
         is_blocked = self._warnings and self._is_true_of_all_nodes(self._waits_for_runs)
         return spec.parent_run if spec and is_blocked and not self._draft.ended else ""
 
     def find_deadlock(self) -> str:
-        """Return an error message if the job waits for runs that cannot end, or else ""."""
+        """Return an error message if the job waits for programs (runs) that cannot end, or ""."""
         if not self.blocked_run or not self._is_true_of_all_nodes(self._is_deadlocked):
             return ""
         nodes = self._list_fitting_nodes()[:NODES_SHOWN_MAX]
@@ -69,7 +73,7 @@ class Starvation:
         )
 
     def _list_fitting_nodes(self) -> list[str]:
-        """Return the nodes that fit any stage that has tasks waiting."""
+        """Return the nodes that have the resources for some stage with waiting tasks."""
         stages = zip(self._placement.stages, self._draft.idle, strict=False)
         return list(dict.fromkeys(node for fit, idle in stages if idle for node in fit.nodes))
 
@@ -78,7 +82,10 @@ class Starvation:
         return bool(nodes) and all(map(reports.get, nodes))
 
     def check(self, eligible_nodes: Collection[str], now: float) -> tuple[str, ...]:
-        """Return the warning if the job has waited too long. Call this in every turn."""
+        """Return a warning if the job has waited too long for a slot.
+
+        Call this in every scheduling step.
+        """
         draft = self._draft
         limit_s = RUN_STARVED_S if draft.spec and draft.spec.run else STARVED_S
         if draft.attempts or not any(len(idle) > len(idle.delayed) for idle in draft.idle):

@@ -14,7 +14,7 @@ from peerdisco.spec.wire_versions import Feature, supports
 
 
 def can_bundle_outputs(state: JobState, stage: int) -> bool:
-    """Return True if the next stage could read this stage's outputs as bundles."""
+    """Return True if the next stage could read this stage's outputs grouped by node (bundles)."""
     assert state.spec is not None
     is_last = stage + 1 == len(state.spec.stages)
     if is_last or state.is_final(stage) or not supports(state.wire, Feature.BUNDLES):
@@ -23,7 +23,10 @@ def can_bundle_outputs(state: JobState, stage: int) -> bool:
 
 
 def prepare_bundles(state: JobState) -> bool:
-    """Do one step of building the bundles for idle tasks, and return True if more steps remain."""
+    """Do one step of grouping shuffle outputs by node for the tasks that are waiting to start.
+
+    Returns True if more steps remain.
+    """
     return any(
         _build_step(state, stage)
         for stage, idle in enumerate(state.idle)
@@ -32,7 +35,10 @@ def prepare_bundles(state: JobState) -> bool:
 
 
 def get_bundles(state: JobState, stage: int) -> Bundles:
-    """Return the up-to-date bundles that a stage reads, building them first if necessary."""
+    """Return the current bundles (per-node groups of shuffle outputs) that a stage reads.
+
+    They are built first if necessary.
+    """
     while _build_step(state, stage):
         pass
     bundles, finished_since = state.cached.bundles[stage]
@@ -43,7 +49,10 @@ def get_bundles(state: JobState, stage: int) -> Bundles:
 
 
 def describe_bundled_inputs(state: JobState, key: TaskKey) -> Bundled | None:
-    """Return the bundled inputs of a ready task, or None if the task does not read bundles."""
+    """Describe a ready task's inputs as bundles (per-node groups of shuffle outputs).
+
+    Returns None if the task does not read bundles.
+    """
     stage = key[0]
     task = state.task(key)
     if not state.reads_bundles(stage) or task.is_scan:
@@ -58,7 +67,7 @@ def describe_bundled_inputs(state: JobState, key: TaskKey) -> Bundled | None:
 
 
 def _build_step(state: JobState, stage: int) -> bool:
-    """Do one step of building a stage's bundles, and return True if more steps remain."""
+    """Do one step of grouping a stage's shuffle inputs by node. Return True if more remain."""
     if stage not in state.cached.bundles:
         state.cached.bundles[stage] = (Bundles(state.stages[stage - 1], state.stages[stage]), {})
     bundles, _ = state.cached.bundles[stage]

@@ -48,7 +48,9 @@ def _make_key(task: JobTask, opened_version: int) -> BundleKey:
 def group_by_holder(
     stage: StageState, groups: dict[BundleKey, list[Producer]], opened_version: int = 0
 ) -> Iterator[None]:
-    """Add the tasks that have outputs to `groups`, in the stage's order.
+    """Group a stage's tasks by the node that stores their outputs, adding them to `groups`.
+
+    Tasks keep the stage's order. Tasks without outputs are skipped.
 
     `opened_version` is the job's version when the next stage was opened. This generator yields at
     intervals, so that the caller can let the event loop run.
@@ -63,7 +65,7 @@ def group_by_holder(
 
 
 def list_members(producers: list[Producer]) -> tuple[Member, ...]:
-    """Convert tasks to the `Member` records with which their node locates their outputs."""
+    """Convert tasks to `Member` records, which a node uses to find the tasks' output files."""
     return tuple(
         Member.of(position, number, task.outputs[0].url, task.digest)
         for position, number, task in producers
@@ -71,9 +73,9 @@ def list_members(producers: list[Producer]) -> tuple[Member, ...]:
 
 
 class Bundles:
-    """The bundles through which `stage` reads the outputs of the `previous` stage.
+    """The shuffle outputs of the `previous` stage, grouped by node for `stage` to read.
 
-    Call `build` until it returns False before using anything else.
+    Each group is called a bundle. Call `build` until it returns False before using anything else.
 
     Attributes:
         encoded: The encoded list of bundles, as it is sent in an `Assignment`.
@@ -93,7 +95,7 @@ class Bundles:
         self._steps = self._build_in_steps(replace(previous, tasks=self._tasks))
 
     def build(self) -> bool:
-        """Do one step of building the bundles, and return True if more steps remain."""
+        """Do one step of grouping the outputs by node, and return True if more steps remain."""
         return next(self._steps, False) is None
 
     def _build_in_steps(self, previous: StageState) -> Iterator[None]:
@@ -109,7 +111,7 @@ class Bundles:
         self._encode()
 
     def update(self, previous: StageState, finished: Collection[int]) -> None:
-        """Update the bundles that lose or gain outputs because the `finished` tasks ran again."""
+        """Update the per-node groups of outputs after the `finished` tasks have run again."""
         # Remove the finished tasks from their old and new bundles, then insert their new outputs.
         changed: dict[BundleKey, list[Producer]] = {}
         for number in finished:
@@ -130,7 +132,7 @@ class Bundles:
         self._encode()
 
     def _set_bundle(self, key: BundleKey, producers: list[Producer]) -> None:
-        """Replace the bundle under `key`, or remove it if `producers` is empty."""
+        """Replace the group of outputs under `key`, or remove it if `producers` is empty."""
         old_id = self._ids.pop(key, "")
         self._producers.pop(old_id, None)
         if not producers:
@@ -147,11 +149,17 @@ class Bundles:
         self.encoded = encode(bundles)
 
     def contents(self, bundle_id: str) -> BundleContents:
-        """Return the contents of a bundle. They are empty if the id is unknown."""
+        """Return the list of outputs in a bundle (one node's shuffle outputs).
+
+        The list is empty if the id is unknown.
+        """
         return BundleContents(list_members(self._producers.get(bundle_id, [])), self._first_labels)
 
     def list_unchanged(self, bundle_id: str, tasks: Sequence[JobTask]) -> list[int]:
-        """Return the numbers of a bundle's tasks that have been neither rerun nor lost.
+        """Return the numbers of the tasks whose outputs in a bundle are still valid.
+
+        A bundle is one node's shuffle outputs. A task's outputs are valid unless it was rerun or
+        they were lost.
 
         `tasks` contains the current state of the previous stage's tasks.
         """

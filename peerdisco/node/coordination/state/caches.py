@@ -11,16 +11,18 @@ from peerdisco.spec.contributions import Gathered
 
 @dataclass(slots=True)
 class Caches:
-    """The cached values of one `JobState`. A new draft starts with empty caches.
+    """Cached values that are derived from one `JobState`. A copy of the state starts without them.
 
     Attributes:
         totals: For each stage, the statistics of its finished tasks.
-        tasks_by_group: For each concurrent stage, its task numbers by (label, node).
-        bundles: For each stage, the bundles that it reads, and the producers that have finished
-            since the bundles were last updated.
-        writers: For each (stage, key), the tasks that stored a side result with that key, in order
-            (`side_results.py`). None until the first lookup.
-        contributions: The contributions that each stage receives (`contributions.py`).
+        tasks_by_group: For each stage that overlaps with the previous stage, its task numbers by
+            (label, node).
+        bundles: For each stage, its shuffle inputs grouped by node. The entry also lists the
+            earlier tasks that have finished since the last update.
+        writers: For each (stage, key), the tasks that stored a value under that key with `put`, in
+            order (`side_results.py`). None until the first lookup.
+        contributions: For each stage, the named values that earlier stages pass to it
+            (`contributions.py`).
         common_inputs: For each stage, hashes of the inputs that its tasks share (`task_keys.py`).
         equal_tasks: For each stage, a numbering of the tasks with equal inputs (`task_keys.py`).
     """
@@ -34,13 +36,13 @@ class Caches:
     equal_tasks: dict[int, tuple[dict[bytes, int], list[int]]] = field(default_factory=dict)
 
     def add_writer(self, stage: int, number: int, task: JobTask) -> None:
-        """Add the keys of a task's side results to `writers`, if that index has been built."""
+        """Add the keys that a task has stored with `put` to the `writers` index, if it exists."""
         if self.writers is not None and task.side_results:
             for key in task.side_results.keys:
                 self.writers.setdefault((stage, key), {})[number] = None
 
     def invalidate_inputs_after(self, stage: int) -> None:
-        """Clear the common inputs and the contributions of all stages after `stage`."""
+        """Clear the cached input hashes and passed-on values of all stages after `stage`."""
         self.common_inputs = {
             number: hashes for number, hashes in self.common_inputs.items() if number <= stage
         }

@@ -20,7 +20,10 @@ from peerdisco.spec.stage_inputs import decided, scanned_by
 
 
 def collect_contributions(state: JobState, stage: int) -> dict[str, Gathered]:
-    """Return the contributions of all stages before `stage`, by name."""
+    """Return the contributions (named values for later stages) of all stages before `stage`.
+
+    The result is keyed by name.
+    """
     if not state.with_side_results:
         return {}
     if stage not in state.cached.contributions:
@@ -38,14 +41,17 @@ def collect_contributions(state: JobState, stage: int) -> dict[str, Gathered]:
 
 
 def describe_contributions(state: JobState, stage: int) -> tuple[Contributed, ...]:
-    """Return the information about contributions to include in a stage's next assignment."""
+    """Describe the named values that earlier stages pass to `stage`, for its next assignment."""
     if not state.with_side_results:
         return ()
     return told(collect_contributions(state, stage), state.totals(stage).contributed)
 
 
 def list_scan_groups(state: JobState, stage: int) -> list[InputGroup]:
-    """Return the input groups of a stage's scan tasks. The previous stage must be complete."""
+    """Return the input groups for those tasks of a stage that read the job's inputs directly.
+
+    The previous stage must be complete.
+    """
     inputs = state.inputs or ()
     numbers = scanned_by(state.stage_specs, stage, inputs, partial(collect_contributions, state))
     return [
@@ -55,7 +61,10 @@ def list_scan_groups(state: JobState, stage: int) -> list[InputGroup]:
 
 
 def describe_decisions(state: JobState, stage: int) -> tuple[str, ...]:
-    """Return descriptions of an open stage's decisions, or nothing if they are not made yet."""
+    """Describe the planning decisions that were made from a stage's output sizes.
+
+    The stage must have begun. The result is empty if the decisions are not made yet.
+    """
     has_current_successor = (
         stage + 1 < len(state.stages) and not state.stages[stage + 1].is_outdated
     )

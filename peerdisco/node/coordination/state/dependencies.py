@@ -21,7 +21,7 @@ from peerdisco.spec.stage_inputs import read_later
 
 
 def find_next_stage(state: JobState) -> int | None:
-    """Return the number of the stage that can be opened now, or None."""
+    """Return the number of the stage whose tasks can be created now, or None."""
     if state.spec is None or state.inputs is None or len(state.stages) == len(state.spec.stages):
         return None
     number = len(state.stages)
@@ -37,14 +37,17 @@ def find_next_stage(state: JobState) -> int | None:
 
 
 def can_grow_first_stage(state: JobState) -> bool:
-    """Return True if the first stage can gain a task per input while inputs are being listed."""
+    """Return True if the first stage's tasks can be created while inputs are still being listed.
+
+    Each new input then becomes one task.
+    """
     is_split = state.grouping(0) is Grouping.SPLIT and not state.sampling.is_active
     is_regrouped = read_later(state.stage_specs) or state.file_groups
     return is_split and isinstance(state.inputs, InputList) and not is_regrouped
 
 
 def is_task_ready(state: JobState, key: TaskKey) -> bool:
-    """Return True if all tasks whose outputs this task reads are done."""
+    """Return True if all tasks that produce this task's inputs are done."""
     stage = key[0]
     if state.has_all_inputs(stage):
         return True
@@ -63,7 +66,7 @@ def is_stage_blocked(state: JobState, stage: int) -> bool:
 
 
 def can_gain_inputs(state: JobState, stage: int) -> bool:
-    """Return True if a concurrent stage's existing tasks may still receive more inputs."""
+    """Return True if a stage started early, and its existing tasks may receive more inputs."""
     is_growing = state.is_concurrent(stage) and state.stages[stage].is_growing
     return is_growing and state.grouping(stage) is not Grouping.SPLIT
 
@@ -92,9 +95,10 @@ def can_start_early(state: JobState, stage: int) -> bool:
 
 
 def order_stages_by_urgency(state: JobState) -> list[int]:
-    """Return the numbers of the open stages, in the order in which they receive slots.
+    """Return the numbers of the stages that have begun, in the order in which they receive slots.
 
-    Concurrent stages come first, so that they overlap with the stages before them.
+    Stages that may start before their inputs are complete come first, so that they overlap with the
+    stages before them.
     """
     stages = range(len(state.stages))
     concurrent = [number for number in reversed(stages) if state.is_concurrent(number)]

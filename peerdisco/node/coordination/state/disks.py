@@ -25,7 +25,10 @@ DELETING_S = 10.0
 
 
 class DiskSpace:
-    """One coordinator's view of disk space. It is not replicated, so releases may be repeated."""
+    """Tracks free disk space on a job's nodes, and chooses intermediate outputs to delete.
+
+    This state is not replicated, so a new coordinator may order the same deletion again.
+    """
 
     def __init__(self, draft: JobState, config: SizeConfig) -> None:
         self._draft = draft
@@ -61,7 +64,7 @@ class DiskSpace:
             self._was_full |= says_no_space(outcome.error.message)
 
     def protect_stage(self, stage: int) -> None:
-        """Protect a stage's outputs from release, since a reader outside the job wants them."""
+        """Protect a stage's outputs from early deletion, because a reader outside the job asked."""
         if 0 <= stage < len(self._draft.stages):
             self._protected_stages[stage] = None
 
@@ -69,7 +72,8 @@ class DiskSpace:
         """Return the total free space of `nodes`, or None if it is unknown.
 
         Nodes that have not reported are assumed to have the average of the others. Reports are not
-        trusted shortly after a release, because the nodes may still be deleting.
+        trusted shortly after outputs were chosen for deletion, because the nodes may still be
+        deleting.
         """
         reported = [self._usable_bytes[node] for node in nodes if node in self._usable_bytes]
         if not reported or now < self._released_at + DELETING_S:
@@ -79,7 +83,10 @@ class DiskSpace:
     def plan_release(
         self, nodes: Collection[str], replicas: int, now: float, wall: float
     ) -> OutputsReleased | None:
-        """Return an event that releases the next outputs, or None if none need to be released."""
+        """Return an event that frees disk space by giving up some intermediate outputs.
+
+        Returns None if no outputs need to be deleted.
+        """
         draft = self._draft
         # The first incomplete stage needs the outputs of the stage before it, even if it is only
         # recomputing lost outputs. Only stages before those two can be released.
@@ -103,7 +110,7 @@ class DiskSpace:
         return self._releases[stage]
 
     def _is_releasable(self, stage: int) -> bool:
-        """Return True if a stage has outputs that are worth releasing and that no reader wants."""
+        """Return True if a stage's outputs are large enough to delete, and no reader wants them."""
         size = self._draft.totals(stage).bytes_out
         release = self._releases.get(stage)
         if release is not None and release.stop >= len(self._draft.stages[stage].tasks):

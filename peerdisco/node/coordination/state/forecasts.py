@@ -29,7 +29,7 @@ SAMPLED_RECORDS_MIN = 100_000
 
 @dataclass(frozen=True, slots=True)
 class SizeConfig:
-    """From which sizes on a job is warned.
+    """The data sizes above which a job receives a warning.
 
     Attributes:
         task_bytes: A job warns if its only reduce task, or a single key, will receive more than
@@ -62,9 +62,9 @@ def estimate_remaining_bytes(state: JobState, stage: int, replicas: int) -> int:
 
 
 class Forecasts:
-    """Produces one job's forecasts.
+    """Produces warnings that one job is likely to be too large for a task or for the disks.
 
-    The text before a forecast's first colon is its subject, and each subject is only reported once.
+    The text before a warning's first colon is its subject. Each subject is reported only once.
     """
 
     def __init__(self, draft: JobState, config: SizeConfig) -> None:

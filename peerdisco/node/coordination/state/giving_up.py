@@ -32,11 +32,11 @@ Elapsed time alone is not enough, because a busy node may rarely start one of th
 
 
 class NodeFaults:
-    """Tracks an unbroken run of attempts that failed because of their nodes.
+    """Tracks consecutive attempts that failed because of a problem with their nodes.
 
-    The per-task limit would take hours to end a large job, because its tasks take turns and a
-    failing node requests few of them. This state is not replicated, so a new coordinator starts
-    counting again.
+    The retry limit of each task would take hours to end a large job, because failures are spread
+    over its tasks and a failing node requests few tasks. This state is not replicated, so a new
+    coordinator starts counting again.
 
     Attributes:
         stage: The stage of the most recent attempt.
@@ -50,7 +50,7 @@ class NodeFaults:
         self.stage = 0
 
     def on_attempt_ended(self, node: str, outcome: Outcome, now: float, stage: int = 0) -> None:
-        """Extend the run of node faults, or end it if the attempt had any other outcome."""
+        """Count an attempt that failed because of its node. Any other outcome resets the count."""
         if outcome == RETURNED:  # The attempt never started.
             return
         self.stage = stage
@@ -88,7 +88,7 @@ class NodeFaults:
 
 
 def is_fault_of_node(error: TaskError) -> bool:
-    """Return True if the node would have failed any other task of the job in the same way."""
+    """Return True if an error is caused by the node, and would affect any task of the job there."""
     return error.kind is ErrorKind.NODE and not (error.is_transient or error.out_of_memory)
 
 

@@ -42,7 +42,8 @@ class InputGroup:
     Attributes:
         label: The label that the inputs share, or 0 if the grouping ignores labels.
         node: The node that the inputs share, or empty if the grouping ignores nodes.
-        sources: The (producer, label) of each part. It is empty if the previous stage is bundled.
+        sources: The (producer, label) of each input. It is empty if the previous stage's outputs
+            are grouped by node (`bundles.py`).
         last_label: The last label, if the group covers a range of labels that starts at `label`.
         scanned, scanned_count, share: See `JobTask`.
     """
@@ -74,9 +75,9 @@ def group(
 
     Args:
         grouping: The stage's grouping.
-        parts: All outputs of the stage before.
-        predecessors: How many tasks the stage before had; the job's inputs count as one. It
-            matters only to `group_all`, which runs even without any part.
+        parts: All outputs of the previous stage.
+        predecessors: The number of tasks in the previous stage. The job's inputs count as one task.
+            Only `group_all` uses this, because it creates a task even if there are no outputs.
     """
     match grouping:
         case Grouping.SPLIT:
@@ -107,7 +108,10 @@ def group_inputs(
 
 
 def group_bundles(spec: StageSpec, previous: StageState, *, auto: bool) -> list[InputGroup]:
-    """Return the input groups of a stage that reads bundles. `auto` merges adjacent labels."""
+    """Return the input groups of a stage that reads shuffle outputs grouped by node (bundles).
+
+    With `auto`, adjacent partitions (labels) are merged into one group.
+    """
     if spec.grouping is Grouping.GROUP_ALL:
         return group_all((), predecessors=sum(not task.is_void for task in previous.tasks))
     if auto:
@@ -125,11 +129,11 @@ def add_to_tasks(
     tasks: list[JobTask],
     tasks_by_group: dict[tuple[int, str], int],
 ) -> list[int]:
-    """Group the parts of one more producer into the tasks of a concurrent stage.
+    """Distribute a finished task's outputs to the tasks of the next stage, which started early.
 
     Args:
         grouping: The stage's grouping.
-        parts: All outputs of the producer.
+        parts: All outputs of the finished task.
         tasks: The stage's tasks. New tasks are appended to this list.
         tasks_by_group: The task numbers by (label, node). New tasks are added to this index.
 
@@ -152,27 +156,30 @@ def add_to_tasks(
 
 
 def split(parts: Sequence[TaskOutput]) -> list[InputGroup]:
-    """Return one group for each part, in the order of the parts."""
+    """Return a separate input group for each of the outputs in `parts`, in the same order."""
     return [InputGroup(part.label, part.node, ((part.producer, part.label),)) for part in parts]
 
 
 def group_label(parts: Sequence[TaskOutput]) -> list[InputGroup]:
-    """Return one group for each label, sorted by label."""
+    """Group outputs by label (partition number), and return the groups sorted by label."""
     return _gather(parts, lambda part: (part.label, ""))
 
 
 def group_node(parts: Sequence[TaskOutput]) -> list[InputGroup]:
-    """Return one group with the label 0 for each node, sorted by node."""
+    """Group outputs by node, and return the groups sorted by node. Each group has the label 0."""
     return _gather(parts, lambda part: (0, part.node))
 
 
 def group_node_label(parts: Sequence[TaskOutput]) -> list[InputGroup]:
-    """Return one group for each combination of label and node, sorted by label and then node."""
+    """Group outputs by label (partition number) and node, and sort the groups in that order."""
     return _gather(parts, lambda part: (part.label, part.node))
 
 
 def group_all(parts: Sequence[TaskOutput], *, predecessors: int) -> list[InputGroup]:
-    """Return a single, possibly empty group of all parts, or none if `predecessors` is 0."""
+    """Put all outputs in one group, which may be empty.
+
+    If `predecessors`, the number of tasks in the previous stage, is 0, return no group.
+    """
     if predecessors == 0:
         return []
     return [InputGroup(0, "", tuple((part.producer, part.label) for part in parts))]

@@ -45,7 +45,8 @@ class JobHistory:
     """The bounded lists of a job's events, printed lines, warnings and errors.
 
     Attributes:
-        is_muted: True if nothing is recorded. Drafts are muted, because users never see them.
+        is_muted: True if nothing is recorded. The coordinator's uncommitted copy of the state is
+            muted, because users never see it.
         warnings: The warnings for the user, without duplicates.
         events_total: The number of events so far, including omitted ones.
         column_orders: For each table, the first column order that a task reported.
@@ -101,7 +102,7 @@ class JobHistory:
                 self.errors = with_group(self.errors, placed(group, stage, node, at))
 
     def withdraw_event(self) -> None:
-        """Remove the last event, which no client has seen."""
+        """Remove the last event. No client may have seen that event yet."""
         if not self.is_muted:
             self.events.pop()
             self.events_total -= 1
@@ -130,12 +131,18 @@ class JobHistory:
                 self._append_warning(at, node, message)
 
     def add_forecast(self, at: float, text: str) -> None:
-        """Record a forecast. Forecasts are rare, so this works even if the warnings are full."""
+        """Record a warning that the job is likely to be too large.
+
+        Such warnings are rare, so they are recorded even if the list of warnings is full.
+        """
         if not self.is_muted:
             self._append_warning(at, "", FORECAST + text)
 
     def add_check(self, event: NodeChecked) -> None:
-        """Record the result of a node's check. A warning is kept even if the warnings are full."""
+        """Record the result of checking a node's libraries or environment.
+
+        A warning is recorded even if the list of warnings is full.
+        """
         if not event.is_warning:
             self.add_event(event.at, event.node, event.text)
             self._record_build(event)
@@ -196,7 +203,7 @@ def select_urgent(events: Sequence[Event], *, is_active: bool) -> tuple[str, ...
 
 
 def _find_starved_jobs(text: str) -> list[str]:
-    """Return the names of the jobs that, according to a warning in `text`, cannot get a slot."""
+    """Parse a warning about jobs that cannot get a slot, and return the names of those jobs."""
     return re.findall(rf"job (\S+)(?:: WARNING: the job|, which) {NO_SLOT}", text)
 
 
@@ -214,14 +221,17 @@ def find_preparation_message(job: JobStatus) -> str:
 
 
 def select_forecasts(events: Iterable[Event]) -> tuple[str, ...]:
-    """Return the messages of the forecasts among `events`."""
+    """Return the warnings among `events` that predict that the job is too large, as strings."""
     return tuple(
         event.message for event in events if not event.node and event.message.startswith(FORECAST)
     )
 
 
 def number_events(status: JobStatus) -> list[tuple[int, Event]]:
-    """Return (number, event) for each event, inferring numbers that the first release omitted."""
+    """Return (number, event) for each event in a job's status.
+
+    The first release did not store event numbers, so they are inferred for its jobs.
+    """
     pairs = []
     number = status.events_total + 1
     for event in reversed(status.events):

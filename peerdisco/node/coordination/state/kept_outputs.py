@@ -75,12 +75,15 @@ class OutputAddress(NamedTuple):
 
 
 def explain_end(error: TaskError | None) -> str:
-    """Return the explanation for readers of why an ended job does not recompute its outputs."""
+    """Return a message that explains why an ended job no longer recomputes lost outputs."""
     return f"it has failed: {error.message}" if error else "it has ended"
 
 
 def addresses_of(job: str, stage: int, outputs: Iterable[KeptOutput]) -> Iterator[OutputAddress]:
-    """Yield the address of each output. Without digests, the files of a label share one address."""
+    """Yield an `OutputAddress` (the fields of a `job://` URL) for each output.
+
+    If outputs have no digest, a task's files with the same label share one address.
+    """
     files = Counter[tuple[int, int]]()
     for kept in outputs:
         label = kept.output.label
@@ -114,5 +117,5 @@ def output_address(url: str) -> OutputAddress:
 
 
 def node_of(url: str) -> str:
-    """Return the node id in a `job://` URL or a segment URL. Raises ValueError."""
+    """Return the node id in a `job://` URL or an intermediate output's URL. Raises ValueError."""
     return urlsplit(url).netloc.rpartition("@")[2]

@@ -44,10 +44,10 @@ class JobSubmitted(Message, frozen=True, array_like=True, tag="submitted"):
     """The cluster accepted the job.
 
     Attributes:
-        pack: The id of the job pack, which contains the job's functions.
+        pack: The id of the serialized job, which contains the job's functions.
         at: The coordinator's wall time.
-        wire: The wire version that the job uses. Only `JobRestarted` changes it.
-        logged_pack: The job pack itself, or empty if it is stored as a blob.
+        wire: The protocol version that the job uses. Only `JobRestarted` changes it.
+        logged_pack: The serialized job itself, or empty if it is stored as a blob.
     """
 
     spec: JobSpec
@@ -58,7 +58,7 @@ class JobSubmitted(Message, frozen=True, array_like=True, tag="submitted"):
 
 
 class InputsResolved(Message, frozen=True, array_like=True, tag="inputs"):
-    """The complete list of the job's inputs, with tags expanded. Only wire version 1 uses this.
+    """The complete list of a job's inputs, with tags expanded. Only protocol version 1 uses it.
 
     Attributes:
         inputs: The inputs. If the first stage's grouping is `split`, each becomes one task.
@@ -73,7 +73,7 @@ class InputsResolved(Message, frozen=True, array_like=True, tag="inputs"):
 class InputsListed(Message, frozen=True, array_like=True, tag="listed"):
     """The next part of the job's input list, with tags expanded.
 
-    This replaces `InputsResolved` in wire version 2 and later.
+    This replaces `InputsResolved` in protocol version 2 and later.
 
     Attributes:
         data: The encoded inputs (`input_list.py`).
@@ -92,7 +92,10 @@ class InputsListed(Message, frozen=True, array_like=True, tag="listed"):
 
 
 class ItemsAdded(Message, frozen=True, array_like=True, tag="items"):
-    """Items were appended to an open job, numbered from `first`. `is_last` closes the job."""
+    """Items (arguments of calls) were appended to a job, numbered from `first`.
+
+    If `is_last` is set, the job accepts no further items.
+    """
 
     first: int
     blocks: tuple[Block, ...]
@@ -108,7 +111,9 @@ class StageOpened(Message, frozen=True, array_like=True, tag="opened"):
 
 
 class RangesFixed(Message, frozen=True, array_like=True, tag="ranges"):
-    """Key sampling is finished, and the job starts its real run (`peerdisco/spec/sampling.py`).
+    """The key ranges for a sorted job are chosen, so key sampling ends and the real work starts.
+
+    See `peerdisco/spec/sampling.py`.
 
     Attributes:
         url: The URL of the blob with the key ranges, or empty if the sample was too small.
@@ -126,7 +131,7 @@ class StageRepeated(Message, frozen=True, array_like=True, tag="repeated"):
 
 
 class CacheOpened(Message, frozen=True, array_like=True, tag="cache"):
-    """The job opened its cache. `changes` lists what differs from the last job of its name."""
+    """The job opened its cache. `changes` lists what differs from the last job with this name."""
 
     changes: tuple[str, ...]
     at: float
@@ -195,10 +200,11 @@ class OutputsLost(Message, frozen=True, array_like=True, tag="outputs_lost"):
 
 
 class OutputsReleased(Message, frozen=True, array_like=True, tag="released"):
-    """To free disk space, the outputs of the tasks in `range(start, stop)` are treated as lost.
+    """Some intermediate outputs of a stage are given up in order to free disk space.
 
-    Once the stage's last task is released, nodes may delete everything that the stage's attempts
-    with numbers up to `attempts` have written.
+    The outputs of the tasks in `range(start, stop)` are treated as lost. Once that range includes
+    the stage's last task, nodes may delete the files. They delete everything written by the stage's
+    attempts with numbers up to `attempts`.
     """
 
     stage: int
@@ -224,7 +230,7 @@ class CallsCounted(Message, frozen=True, array_like=True, tag="calls"):
 
 
 class OutputsSummed(Message, frozen=True, array_like=True, tag="summed"):
-    """The nodes reported how much a large stage has written under each label.
+    """The nodes reported how much a large stage has written to each partition (label).
 
     Attributes:
         changes: The stage's `changes` counter when the nodes were asked. If the counter has
@@ -238,7 +244,7 @@ class OutputsSummed(Message, frozen=True, array_like=True, tag="summed"):
 
 
 class NodeLost(Message, frozen=True, array_like=True, tag="node_lost"):
-    """A node is dead, so its running attempts and the intermediate outputs on it are lost."""
+    """A node is dead, so its running attempts and its intermediate outputs are lost."""
 
     node: str
     at: float
@@ -267,9 +273,10 @@ class NodeChecked(Message, frozen=True, array_like=True, tag="node_checked"):
 
 
 class JobRestarted(Message, frozen=True, array_like=True, tag="restarted"):
-    """No node of the job's release is left, so the job restarts with the wire version `wire`.
+    """The job restarts on a newer release, because no node of its own release is left.
 
-    Voters of older releases never decode this event or any later one. See `JobLogEntry`.
+    `wire` is the job's new protocol version. Voters of older releases never decode this event or
+    any later one. See `JobLogEntry`.
     """
 
     wire: int
@@ -277,10 +284,10 @@ class JobRestarted(Message, frozen=True, array_like=True, tag="restarted"):
 
 
 class ResultsWithheld(Message, frozen=True, array_like=True, tag="withheld"):
-    """The job ended as ready, but its results cannot be stored and no client has seen it ready.
+    """The job has succeeded, but is still shown as active because its results cannot be stored.
 
-    This reopens the job's outcome. Another `JobEnded` follows when the results are stored, or when
-    the job is killed or fails.
+    This is only recorded if no client has seen the job as ready. Another `JobEnded` follows when
+    the results are stored, or when the job is killed or fails.
     """
 
     why: str
@@ -333,12 +340,14 @@ class EventBatch(Message, frozen=True, array_like=True):
 
 
 class JobLogEntry(EventBatch, frozen=True, array_like=True):
-    """The form in which voters decode a log entry, with extra fields for restarted jobs.
+    """A decoded entry of a job's Raft log.
+
+    It has extra fields for jobs that have restarted on a newer release.
 
     Attributes:
-        events: The events to apply. After a restart, only voters that do not support `wire` apply
-            them, and they say that the job died.
-        wire: The wire version that is needed to decode `newer`.
+        events: The events to apply. After a restart, these events only say that the job has died.
+            They are meant for voters that do not support `wire`.
+        wire: The protocol version that is needed to decode `newer`.
         newer: After a restart, the real `EventBatch` in encoded form.
     """
 

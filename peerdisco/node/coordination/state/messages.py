@@ -70,8 +70,10 @@ class StageStatus(Message, frozen=True, array_like=True, gc=False):
             continues without their inputs.
         counters: The counter totals of the finished tasks, including peerdisco's own counters.
         timing: The total timing of the finished tasks that were not reused.
-        decided: Descriptions of the decisions that were made when the stage completed.
-        is_repeated: True if the stage is in its second round, because of schema updates.
+        decided: Descriptions of the planning decisions that were made from the completed stage's
+            output sizes.
+        is_repeated: True if the stage is running a second time, because its tasks reported schema
+            updates.
     """
 
     name: str
@@ -173,22 +175,23 @@ class JobStatus(Message, frozen=True, array_like=True):
         running: The first hundred running attempts.
         inputs: The number of inputs, after tags were expanded.
         side_results: What tasks stored with `put`, in the order in which the tasks succeeded.
-        pack: The id of the job pack, or empty until the job has been received.
+        pack: The id of the serialized job, or empty until the job has been received.
         saved: True if the results are saved under a tag.
         sources: The origin of each result, if the job uses an external worker.
-        sampling: The stages of the key sampling run, while that is in progress.
+        sampling: The stages that sample keys for a total sort, while sampling is in progress.
         ranges: The URL of the blob with the job's key ranges, once sampling has finished.
-        items: The number of items, or -1 if this is not a job over items.
+        items: The number of items (calls) in a map job, or -1 for other jobs.
         lacks: A warning for each stage whose tasks no node can currently accept.
-        wire: The job's wire version. Releases before wire version 3 report 0.
+        wire: The job's protocol version. Releases before version 3 of the protocol report 0.
         resumable_until: The wall time until which another job can resume this one, or 0.
         resumes: The name of the job that this one resumes.
         cache_changes: What differs from the last job of this name, or None without a cache.
         function: The name of a map's function, for display.
         commands_failed: The number of shell command items that exited with a nonzero code.
-        findings: The schema updates from the first rounds of the stages that were repeated.
+        findings: The schema updates that caused stages to run a second time.
         calls: The limits and the call counts of each function that has call limits.
-        run_need: The resources that the program reserves, if the job is a run.
+        run_need: The resources that the job reserves, if it is a run (a job that executes a whole
+            program).
         appends: True if the job appends rows to a table.
     """
 
@@ -233,7 +236,9 @@ class JobStatus(Message, frozen=True, array_like=True):
 
 
 class DoneBatch(Message, frozen=True, array_like=True, gc=False):
-    """A finished batch of items with the URL of their results, or a single item that crashed.
+    """A finished batch of items (calls of a map), with the URL of their results.
+
+    It may instead describe a single item that crashed.
 
     Attributes:
         work_s: The time spent processing the items, excluding loading.
@@ -255,7 +260,7 @@ class DoneBatches(Message, frozen=True, array_like=True):
     """One page of a job's finished batches, in the order in which they finished.
 
     Attributes:
-        items: The job's number of items, or -1 if it is not a job over items.
+        items: The number of items (calls) in the job, or -1 if the job is not a map over items.
         has_more: True if more finished batches follow this page.
         warnings: The warnings that clients always show.
         said: The requested warnings and printed lines; see `captured_output.py`.
@@ -289,11 +294,11 @@ class ArchivedJob(Message, frozen=True, array_like=True):
 
     Attributes:
         spec: The job's specification, or None if the coordinator never received it.
-        pack: The id of the job pack.
+        pack: The id of the serialized job.
         tasks: The encoded `TaskArchive`, if it is small.
         tasks_blob: The blob that contains the `TaskArchive`, if it is large.
-        logged_pack: The job pack itself, or empty if it is stored as a blob.
-        done: The finished batches of a job over items, even if the job failed or was killed.
+        logged_pack: The serialized job itself, or empty if it is stored as a blob.
+        done: The finished batches of items of a map job, even if the job failed or was killed.
         errors: The errors of attempts and items, or None if an earlier release archived the job.
     """
 
@@ -316,26 +321,33 @@ class RecordState(enum.StrEnum):
 
 
 class Keeper(Message, frozen=True, array_like=True):
-    """A tag whose entries refer to segments of a job, and the wall time at which they expire."""
+    """A tag that refers to a job's intermediate outputs, so that they are kept after the job ends.
+
+    It includes the wall time at which the tag's references expire.
+    """
 
     tag: str
     until: float
 
 
 class JobRecord(Message, frozen=True, array_like=True):
-    """The value of the register `job/<name>`, which is created once when the job is submitted.
+    """The replicated entry `job/<name>`, which maps a job's name to its Raft group.
+
+    It is created once, when the job is submitted.
 
     Attributes:
         voters: The members of the job's Raft group, starting with its first leader.
-        digest: The SHA-256 of the job pack. It distinguishes a retried submission from a different
-            job with the same name.
+        digest: The SHA-256 of the serialized job. It distinguishes a retried submission from a
+            different job with the same name.
         left_out: Former voters. Only these nodes can have deleted their copy of the group.
-        wire: The job's wire version, which all its voters support.
+        wire: The job's protocol version, which all its voters support.
         owner: The user who submitted the job. Listings use this when the voters are down.
         submitted: The wall time of the submission, or 0 if an earlier release created the record.
-        keepers: The tags that keep the job's segments alive after it ends (`finished_work.py`).
-        needed_by_run: The run that would reattach to this job after a restart, if any.
-        is_purge_due: True if the job should be purged when that run ends.
+        keepers: The tags that keep the job's intermediate outputs after it ends
+            (`finished_work.py`).
+        needed_by_run: The run (whole-program job) that submitted this job and would reattach to it
+            after a restart, if any.
+        is_purge_due: True if the job should be purged when `needed_by_run` ends.
     """
 
     state: RecordState
@@ -387,10 +399,10 @@ class Form(Message, frozen=True, array_like=True):
         campaign: True if the node should start an election immediately.
         recoveries: The number of forced recoveries of the group. The node deletes a copy of the
             group that predates the latest recovery.
-        floor: The sender's `known_commit`. It prevents a node that had deleted its copy of the
-            group from undoing committed entries.
-        wire: The job's wire version.
-        candidate: A node that is joining at the same time, for which new voters vote.
+        floor: The highest log index that the sender knows to be committed. It prevents a node that
+            had deleted its copy of the group from undoing committed entries.
+        wire: The job's protocol version.
+        candidate: The node that new voters should vote for. It joins the group at the same time.
     """
 
     job: str
@@ -417,7 +429,8 @@ class Kill(JobRequest, frozen=True, array_like=True):
 class Over(JobRequest, frozen=True, array_like=True):
     """Announces that a job was archived or purged.
 
-    If `may_keep` is set, the receiver must check the job record before it deletes segments.
+    If `may_keep` is set, the receiver must check the job record before it deletes intermediate
+    outputs, because other jobs may still need them.
     """
 
     may_keep: bool = False
@@ -441,21 +454,21 @@ class Start(JobRequest, frozen=True, array_like=True):
 
 
 class StatusRequest(JobRequest, frozen=True, array_like=True):
-    """Asks for a status newer than `since`, waiting up to `timeout_s` for one."""
+    """Asks for a job status with a version above `since`, waiting up to `timeout_s` for one."""
 
     since: int = -1
     timeout_s: float = 0.0
 
 
 class CallsAsked(JobRequest, frozen=True, array_like=True):
-    """Carries an attempt's request to the coordinator's service for calls with limits."""
+    """Carries an attempt's request to call a function with call limits to the coordinator."""
 
     attempt: int
     request: CallRequest
 
 
 class AddItems(JobRequest, frozen=True, array_like=True):
-    """Appends items to an open job, and closes the job if `close` is set.
+    """Appends items (arguments of calls) to a job. With `close`, they are the job's last items.
 
     The request is ignored unless `first` is the next item number, so it is safe to repeat.
     """
@@ -466,12 +479,15 @@ class AddItems(JobRequest, frozen=True, array_like=True):
 
 
 class DoneRequest(JobRequest, frozen=True, array_like=True):
-    """Asks for the finished batches after the first `after`, waiting up to `timeout_s` for one.
+    """Asks for a job's finished batches of items, skipping the first `after` batches.
+
+    If there are no new batches, the request waits up to `timeout_s`.
 
     Attributes:
-        said_after: Also asks for the warnings from calls whose event number is greater than this.
-            -1 asks for none.
-        with_lines: Also asks for the lines that calls have printed. A new line ends the wait.
+        said_after: Requests the calls' warnings with an event number greater than this. -1 requests
+            no warnings.
+        with_lines: Whether to request the lines that calls have printed. A newly printed line then
+            ends the wait.
     """
 
     after: int = 0
@@ -500,8 +516,8 @@ class Readiness(Message, frozen=True, array_like=True):
 
     Attributes:
         text: The progress of building the environment, or the reason why that failed.
-        missing: The modules that the node lacks. If the state is UNABLE, the job needs them.
-            Otherwise, only its items do.
+        missing: The modules that the node lacks. If the state is UNABLE, the whole job needs them.
+            Otherwise, only individual items (calls) need them.
         versions: The node's version of each module whose version differs from the client's.
         installer: The command that installs libraries on the node, if it lacks required ones.
     """
@@ -519,7 +535,7 @@ class Offer(Message, frozen=True, array_like=True):
     Attributes:
         voters: The nodes to try if the leader does not respond.
         submitted: The wall time of the submission, by which the `first-come` policy orders jobs.
-        wire: The job's wire version. Coordinators before wire version 3 omit it.
+        wire: The job's protocol version. Coordinators before version 3 of the protocol omit it.
         is_nested: True if the job was submitted by a task of another job.
         requirements: The job's requirements. They are sent until the node reports its readiness.
     """
@@ -535,11 +551,13 @@ class Offer(Message, frozen=True, array_like=True):
 
 
 class InputsRequest(JobRequest, frozen=True, array_like=True):
-    """Asks for new inputs for an attempt of a concurrent stage that has read all it was given.
+    """Asks for more inputs for an attempt that started before all its inputs existed.
+
+    The attempt sends this once it has read all inputs that it has received.
 
     Attributes:
         missing: The tasks of the previous stage whose outputs the attempt has not received yet.
-        attempt: The attempt's number. Nodes before wire version 3 send 0.
+        attempt: The attempt's number. Nodes before protocol version 3 send 0.
     """
 
     stage: int
@@ -549,14 +567,17 @@ class InputsRequest(JobRequest, frozen=True, array_like=True):
 
 
 class BundleRequest(JobRequest, frozen=True, array_like=True):
-    """Asks which outputs belong to a bundle that the sender holds and that `stage` reads."""
+    """Asks for the list of outputs in a bundle (one node's shuffle outputs).
+
+    The sender stores the bundle, and the tasks of `stage` read it.
+    """
 
     stage: int
     bundle: str
 
 
 class SideResultsRequest(JobRequest, frozen=True, array_like=True):
-    """Asks for the blobs that hold a side result, on behalf of a task of `stage`.
+    """Asks for the blobs that contain a value stored with `put`, on behalf of a task of `stage`.
 
     `key` is either a key, or a prefix followed by `ANY`.
     """
@@ -566,7 +587,10 @@ class SideResultsRequest(JobRequest, frozen=True, array_like=True):
 
 
 class SideResultUrls(Message, frozen=True, array_like=True):
-    """The URLs of side result blobs. If several contain the same key, the last one wins."""
+    """The URLs of blobs that contain values which tasks stored with `put`.
+
+    If several blobs contain the same key, the last blob wins.
+    """
 
     urls: tuple[str, ...]
 
@@ -598,13 +622,13 @@ class Heartbeat(JobRequest, frozen=True, array_like=True):
     """A node's report on its attempts of one job, and its request for more tasks.
 
     Attributes:
-        session: An id for the current run of the node's daemon.
+        session: An id that changes whenever the node's daemon restarts.
         number: A sequence number within the session. The coordinator ignores older heartbeats.
         slots: The number of assignments that the node can accept now.
         running: All attempts of the job that are running on the node. An assigned attempt that is
             neither here nor in `reports` is considered lost.
         reports: The outcomes that the coordinator has not acknowledged yet.
-        wire: The highest wire version that the node supports.
+        wire: The highest protocol version that the node supports.
         printed: The printed lines that the coordinator has not acknowledged yet.
         width: The number of short assignments that the node accepts for each free slot.
         usable_bytes: How much more the node can store before its disk is low, or -1 if unknown.
@@ -613,8 +637,10 @@ class Heartbeat(JobRequest, frozen=True, array_like=True):
         holders: A message for users about what occupies the node's slots, if the job may not fit.
         live: The progress of the running attempts whose workers have reported any.
         others: The number of attempts of other jobs that are running on the node.
-        waits_for_runs: True if the job's tasks cannot fit on the node until a run ends.
-        is_deadlocked: True if the job's tasks cannot fit beside runs whose own jobs cannot start.
+        waits_for_runs: True if the job's tasks cannot fit on the node until a run (a job that
+            executes a whole program) ends.
+        is_deadlocked: True if runs occupy the resources that the job's tasks need, and those runs
+            cannot end because their own jobs cannot start.
     """
 
     session: str
@@ -639,18 +665,20 @@ class HeartbeatResponse(Message, frozen=True, array_like=True):
     """The coordinator's response to a heartbeat.
 
     Attributes:
-        assignments: New attempts. They are committed, unless the job runs ahead of its log
-            (`scheduling/commit_batcher.py`).
+        assignments: New attempts. They are already committed, except in a new job that runs before
+            its first commit (`scheduling/commit_batcher.py`).
         unwanted: The node's attempts that it should stop, because they are no longer needed.
         over: True if the job has ended and the node can delete its data.
         keep: True if the reports and lines are not committed yet, so the node must send them again.
-        released: Pairs of a stage and the last attempt number whose outputs the node can delete.
+        released: The outputs that the node can delete, as (stage, attempt number) pairs. Each pair
+            covers the stage's attempts up to that number.
         complete: The stages that have no more tasks, so that their persistent processes can exit.
         needs: The resources that the node's next tasks could need, or None if the job requests
             none.
         requirements: The job's requirements. They are sent until the node reports its readiness.
         has_ended: True if no more tasks will run, but the node must keep the job's outputs.
-        blocked_run: The job's run, if runs have kept the job off all nodes for a minute.
+        blocked_run: The run (whole-program job) that submitted this job. It is set only if runs
+            have kept the job from starting on any node for a minute.
     """
 
     assignments: tuple[Assignment, ...] = ()
@@ -666,7 +694,9 @@ class HeartbeatResponse(Message, frozen=True, array_like=True):
 
 
 class ListedJob(Message, frozen=True, array_like=True, gc=False):
-    """One row of a job listing. If the job's voters are down, only its record's fields are set.
+    """One row of a job listing.
+
+    If the job's voters are down, only the fields that come from its `JobRecord` are set.
 
     Attributes:
         reason: The beginning of the job's error message.

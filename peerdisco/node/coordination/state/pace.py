@@ -52,7 +52,7 @@ def estimate_end(state: JobState, number: int) -> Estimate | None:
 def _count_tasks_left(state: JobState, number: int) -> float | None:
     """Return the number of unfinished tasks, or None if that is not known yet.
 
-    For a job over items, the remaining items are counted as batches of the mean size so far.
+    For a map over items, the remaining items are divided by the mean batch size so far.
     """
     stage = state.stages[number]
     if state.items is None:

@@ -37,7 +37,11 @@ SHARES_MAX = 16
 def plan_label_ranges(
     sums: Sums, map_tasks: int, spec: StageSpec
 ) -> Iterator[tuple[int, int, tuple[int, int]]]:
-    """Yield (first label, last label, share) for each task of the stage that `spec` describes."""
+    """Divide the previous stage's partitions (labels) among the tasks of the stage `spec`.
+
+    Yields (first label, last label, share) for each task. `share` identifies the task's part if
+    several tasks divide the same labels.
+    """
     weights = _weigh_labels(sums)
     target = max(SMALLEST_SHARE, min(1.0, sum(weights) / max(1, map_tasks)))
     ranges = list(_split_by_target(weights, target))
@@ -60,7 +64,7 @@ def plan_label_ranges(
 
 
 def _weigh_labels(sums: Sums) -> list[float]:
-    """Return the size of each label, as a fraction of a task's normal target size."""
+    """Return the size of each partition (label), as a fraction of a task's normal input size."""
     return [
         max(size / TASK_BYTES, records / TASK_RECORDS)
         for size, records in zip(sums.sizes, sums.records, strict=True)
@@ -108,9 +112,10 @@ def _split_evenly(weights: Sequence[float], count: int) -> Iterator[range]:
 
 
 def _compute_weight_cap(weights: Sequence[float], count: int) -> float:
-    """Return the mean weight of `count` ranges, leaving out the labels that fill a range alone.
+    """Return the mean weight of `count` ranges of partitions, ignoring oversized partitions.
 
-    Without this cap, one huge label would raise the target size of all other ranges.
+    A partition is oversized if it fills a range alone. Without this rule, one huge partition would
+    raise the target size of all other ranges.
     """
     weight_left = sum(weights)
     ranges_left = count

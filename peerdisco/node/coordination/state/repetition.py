@@ -16,12 +16,19 @@ from peerdisco.spec.findings import Findings, joined
 
 
 def must_start_over(stage: StageState) -> bool:
-    """Return True if a stage is outdated, and its findings rule out an ordinary revision."""
+    """Return True if a stage must be repeated from scratch because its inputs have changed.
+
+    This applies to stages with schema updates, since those may no longer be correct. Rerunning only
+    the affected tasks would not be enough.
+    """
     return stage.is_outdated and (stage.has_findings or bool(stage.findings))
 
 
 def find_stage_to_repeat(state: JobState) -> int | None:
-    """Return the stage for which a `StageRepeated` event is due, or None."""
+    """Return the stage that must now run again because of schema updates, or None.
+
+    The caller records a `StageRepeated` event for it.
+    """
     for number, stage in enumerate(state.stages):
         if must_start_over(stage) and state.has_all_inputs(number):
             return number

@@ -43,7 +43,7 @@ def list_results(state: JobState) -> tuple[tuple[str, ...], ...]:
 
 
 def compute_logged_bytes_max(state: JobState, stage: int) -> int:
-    """Return how many bytes of results each task of a stage may send through the log."""
+    """Return how many bytes of results each task of a stage may store directly in the Raft log."""
     # The commit stage reads these results at once, so they must already be blobs.
     if state.commit.is_directly_after(stage):
         return 0
@@ -90,7 +90,7 @@ def list_kept_outputs(state: JobState, stage: int, tasks: Sequence[int]) -> Kept
     """Return the currently readable outputs of the given tasks of a stage.
 
     If `tasks` is empty, this lists one consistent version of the whole stage. That list includes
-    lost outputs which the job will recompute when they are read.
+    lost outputs, because the job recomputes them on demand.
     """
     reason = _explain_no_recomputation(state, stage)
     # The outputs of a sampling run, or of a round that found schema updates, will be discarded.
@@ -121,7 +121,10 @@ def _precedes_ready_results(state: JobState, stage: int) -> bool:
 
 
 def _explain_no_recomputation(state: JobState, stage: int) -> str:
-    """Return the reason if ready results or the job's end rule out a recomputation, or ""."""
+    """Return the reason why a stage's lost outputs are not recomputed, or "" if there is none.
+
+    The reason is either that the job has ended, or that its results are already ready.
+    """
     if _precedes_ready_results(state, stage):
         return "that could change its results, which are ready"
     return explain_end(state.error) if state.ended else ""

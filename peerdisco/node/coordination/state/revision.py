@@ -46,13 +46,13 @@ VOID = {
 
 @dataclass(frozen=True, slots=True)
 class Revision:
-    """The changes that a revision makes to a stage.
+    """The changes that a stage needs after rerun tasks before it produced different outputs.
 
     Attributes:
         outdated: The tasks that must run again, each with its new input group.
         void: The tasks whose input group no longer exists.
         added: The input groups that need new tasks, in the order of their future task numbers.
-        order: The numbers of all tasks that are not void, in the order of their groups.
+        order: The numbers of all tasks except those in `void`, in the order of their input groups.
     """
 
     outdated: dict[int, InputGroup] = field(default_factory=dict)
@@ -71,7 +71,8 @@ def plan_revision(
 ) -> Revision:
     """Return the changes that make `stage` read exactly the current outputs of `previous`.
 
-    `scans` contains the input groups of the stage's scan tasks. `auto` merges adjacent labels.
+    `scans` contains the input groups of the tasks that read the job's inputs directly. With `auto`,
+    adjacent partitions (labels) are merged into one group.
     """
     assert previous.complete
     grouping = spec.grouping
@@ -133,7 +134,10 @@ def _is_outdated(
 
 
 def mark_discarded(attempt: TaskAttempt) -> TaskAttempt:
-    """Return an attempt's history record, with a success changed to STOPPED after a revision."""
+    """Return an attempt's history record, with a success changed to STOPPED.
+
+    Use this when the attempt's outputs are discarded because its inputs have changed.
+    """
     if attempt.state is not AttemptState.DONE:
         return attempt
     return msgspec.structs.replace(attempt, state=AttemptState.STOPPED, reason=INPUTS_CHANGED)

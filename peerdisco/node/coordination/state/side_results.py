@@ -18,9 +18,9 @@ from peerdisco.spec.contributions import MARK
 
 
 def list_side_results(state: JobState, *, with_outdated: bool = False) -> tuple[SideResults, ...]:
-    """Return the side results in the order in which they were first stored, stage by stage.
+    """Return the values that tasks stored with `put`, by stage and in order of first storage.
 
-    A task that is rerun with the same side results keeps its position, so that failures do not
+    A task that runs again and stores the same values keeps its position. Failures therefore do not
     change which value of a key is the last.
     """
     if state.sampling.is_active:
@@ -34,7 +34,7 @@ def list_side_results(state: JobState, *, with_outdated: bool = False) -> tuple[
 
 
 def look_up(state: JobState, stage: int, request: str) -> tuple[str, ...]:
-    """Return the URLs of the blobs that answer a `get` by a task of `stage`.
+    """Return the URLs of the blobs in which a task of `stage` finds a value stored with `put`.
 
     The rules are those of `select_urls`, but a single key is looked up in an index, so that the
     cost does not grow with the job.
@@ -62,7 +62,9 @@ def look_up(state: JobState, stage: int, request: str) -> tuple[str, ...]:
 
 
 def select_urls(side_results: Sequence[SideResults], stage: int, request: str) -> tuple[str, ...]:
-    """Return the URLs of the blobs with the latest value of a key, or of each key with a prefix.
+    """Return the URLs of the blobs with the latest values that tasks have stored with `put`.
+
+    The request names either one key or a prefix of keys.
 
     A key is looked up in `stage` and earlier stages, and a prefix only in earlier stages. A task
     that runs again therefore never sees what later stages have stored in the meantime.
@@ -82,7 +84,7 @@ def select_urls(side_results: Sequence[SideResults], stage: int, request: str) -
 
 
 def _sort_writers(state: JobState) -> list[TaskKey]:
-    """Return the tasks that have side results, by stage and then by when they stored them."""
+    """Return the tasks that stored values with `put`, ordered by stage and then by time."""
 
     def rank(key: TaskKey) -> tuple[int, int]:
         task = state.task(key)

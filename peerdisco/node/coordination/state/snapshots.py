@@ -22,7 +22,7 @@ from peerdisco_common.codec import array_head, decode, encode
 
 
 class JobSnapshot(msgspec.Struct, frozen=True, array_like=True):
-    """The fields of a `JobState` that cannot be derived, as they are stored on disk.
+    """The on-disk form of a `JobState`. It omits the fields that can be derived from others.
 
     Add new fields at the end, with a default, so that older snapshots can still be read. Each field
     is copied from the `JobState` attribute of the same name, unless `NESTED_FIELDS` lists it.

@@ -65,9 +65,9 @@ class JobState:
 
     Attributes:
         spec: The job's specification, or None before `JobSubmitted`.
-        logged_pack: The job pack itself, or empty if it is stored as a blob.
-        wire: The job's wire version.
-        inputs: The job's inputs, or None while none are known. For a job over items, each input is
+        logged_pack: The serialized job itself, or empty if it is stored as a blob.
+        wire: The job's protocol version.
+        inputs: The job's inputs, or None while none are known. For a map over items, each input is
             a batch of items.
         lacks_inputs: True while the input list is incomplete.
         stages: The stages that have been opened so far.
@@ -77,7 +77,8 @@ class JobState:
         phase: The job's phase, which is ACTIVE until `JobEnded`.
         fatal_error: The reason why the job can no longer succeed. When the coordinator sees it, it
             commits `JobEnded`.
-        logged_results: Small results that travelled in the log, and must be stored as blobs.
+        logged_results: Small results that were written to the Raft log, and must still be stored as
+            blobs.
         is_withheld: True if the job has ended but is still shown as active (`ResultsWithheld`).
         version: The number of events applied while the job was active. It serves as a logical
             clock.
@@ -87,7 +88,7 @@ class JobState:
         idle: For each stage, the tasks that are neither done nor running.
         attempts_on: For each node, the numbers of the attempts that run there.
         segments_on: The nodes that may hold segments (intermediate outputs) of the job.
-        with_side_results: The tasks that have stored side results.
+        with_side_results: The tasks that have stored values with `put`.
         blocks: A cache of encoded tasks, which speeds up snapshots.
     """
 
@@ -151,7 +152,10 @@ class JobState:
 
     @property
     def is_draft(self) -> bool:
-        """True for a draft, which skips the bookkeeping that only users and snapshots need."""
+        """True if this is a coordinator's working copy, which may include uncommitted events.
+
+        Such a copy skips the bookkeeping that only users and snapshots need.
+        """
         return self.history.is_muted
 
     @property
@@ -165,7 +169,7 @@ class JobState:
 
     @property
     def complete(self) -> bool:
-        """True if all stages are open and the last stage is complete."""
+        """True if all stages have begun and the last stage is complete."""
         if self.spec is None or self.inputs is None or len(self.stages) < len(self.spec.stages):
             return False
         if self.sampling.is_active:
@@ -174,7 +178,7 @@ class JobState:
 
     @property
     def stage_specs(self) -> tuple[StageSpec, ...]:
-        """The specifications of all stages, including those that are not open yet."""
+        """The specifications of all stages, including those that have not begun yet."""
         return self.spec.stages if self.spec is not None else ()
 
     @property
@@ -183,7 +187,7 @@ class JobState:
 
     @property
     def partitions(self) -> int:
-        """The number of labels that the first stage may write."""
+        """The number of partitions (labels) to which the first stage may write."""
         assert self.spec is not None
         if not self.has_auto_partitions:
             return self.spec.partitions
@@ -201,7 +205,7 @@ class JobState:
 
     @property
     def placed_spec(self) -> JobSpec:
-        """The specification for placing tasks, including automatic memory reservations."""
+        """The job's specification with automatic memory reservations added, for choosing nodes."""
         assert self.spec is not None
         return self.reservations.apply_to(self.spec)
 
@@ -237,11 +241,11 @@ class JobState:
         return self.spec.file_groups if supports(self.wire, Feature.FEWER_TASKS) else ()
 
     def reads_bundles(self, stage: int) -> bool:
-        """Return True if `stage` is open, and receives its inputs as bundles (`bundles.py`)."""
+        """Return True if `stage` has begun, and reads shuffle outputs grouped by node (bundles)."""
         return 0 < stage < len(self.stages) and self.stages[stage - 1].is_bundled
 
     def is_final(self, stage: int) -> bool:
-        """Return True if a stage's outputs are stored as replicated blobs, not as segments."""
+        """Return True if a stage's outputs are stored as replicated blobs, not as local files."""
         assert self.spec is not None
         is_last = stage == len(self.spec.stages) - 1 or self.commit.is_directly_after(stage)
         return is_last and not (self.temporary.is_wanted or self.sampling.is_active)
@@ -261,7 +265,7 @@ class JobState:
         return self.attempts.get(number) or self.lost_attempts.get(number)
 
     def holders(self) -> list[str]:
-        """Return the nodes that run attempts of the job or may hold its segments."""
+        """Return the nodes that run attempts of the job or may store its intermediate outputs."""
         return list({**self.attempts_on, **self.segments_on})
 
     def is_concurrent(self, stage: int) -> bool:
@@ -291,7 +295,7 @@ class JobState:
         return replace(error, stage=self.stage_name(attempt.stage), task=attempt.task)
 
     def draft(self) -> Self:
-        """Return an independent copy of the state, which records no event history."""
+        """Return an independent working copy of the state. The copy records no event history."""
         draft = type(self)()
         for name, value in vars(self).items():
             if name not in ("history", "cached"):

@@ -16,7 +16,10 @@ BLOCK_TASKS = 100
 
 
 class TaskBlocks:
-    """Encoded blocks of tasks by (stage, block number). None marks a block that has changed."""
+    """A cache of a job's encoded tasks, in blocks, which speeds up snapshots.
+
+    The key is (stage, block number). None marks a block whose tasks have changed.
+    """
 
     def __init__(self) -> None:
         self._blocks: dict[tuple[int, int], bytes | None] = {}
@@ -34,12 +37,12 @@ class TaskBlocks:
         self._blocks[stage, task // BLOCK_TASKS] = None
 
     def on_tasks_added(self, stage: int, first_task: int) -> None:
-        """Invalidate the block that new tasks extend, starting with the task `first_task`."""
+        """Invalidate the cached block to which new tasks, from `first_task` on, are appended."""
         if (stage, first_task // BLOCK_TASKS) in self._blocks:
             self.invalidate(stage, first_task)
 
     def on_task_finished(self, stage: int, task: int, tasks: Sequence[JobTask]) -> None:
-        """Encode the block of a finished task, if all its tasks are done now."""
+        """Encode and cache the block that contains a finished task, if the whole block is done."""
         block = task // BLOCK_TASKS
         start = block * BLOCK_TASKS
         # Tasks finish roughly in order, so checking from the end finds an unfinished one soonest.

@@ -18,7 +18,10 @@ from peerdisco.node.coordination.state.tasks import READING_ALL, JobTask, TaskKe
 
 
 def list_inputs(state: JobState, key: TaskKey) -> tuple[Input, ...]:
-    """Return the inputs of a ready task. If they are bundled, the result is empty."""
+    """Return the inputs of a task that is ready to start.
+
+    The result is empty if the task reads shuffle outputs grouped by node (`bundles.py`).
+    """
     assert is_task_ready(state, key), "a task with only part of its inputs would lose records"
     stage = key[0]
     if state.reads_job_inputs(key):
@@ -35,7 +38,7 @@ def list_inputs(state: JobState, key: TaskKey) -> tuple[Input, ...]:
 
 
 def list_initial_inputs(state: JobState, key: TaskKey) -> MoreInputs:
-    """Return the inputs that a new attempt starts with, and the producers it must wait for."""
+    """Return the inputs that a new attempt starts with, and the earlier tasks it must wait for."""
     if is_task_ready(state, key):
         return MoreInputs(list_inputs(state, key))
     all_producers = range(len(state.stages[key[0] - 1].tasks))
@@ -69,7 +72,7 @@ def count_unfinished_producers(state: JobState, stage: int) -> int:
 def is_only_reader(state: JobState, key: TaskKey) -> bool:
     """Return True if a task receives all the data that is shuffled to its stage.
 
-    This can only change when the outputs of earlier stages change, and then the task is rerun.
+    This can only change when the outputs of earlier stages change, in which case the task is rerun.
     """
     stage = key[0]
     is_shuffled = state.grouping(stage) is Grouping.GROUP_LABEL
@@ -78,7 +81,10 @@ def is_only_reader(state: JobState, key: TaskKey) -> bool:
 
 
 def _collect_finished(state: JobState, key: TaskKey, numbers: Sequence[int]) -> MoreInputs:
-    """Return the outputs of the finished producers in `numbers`, and list the rest as missing."""
+    """Return a task's inputs from the previous stage's tasks in `numbers`.
+
+    The tasks in `numbers` that have not finished are listed as missing.
+    """
     producers = state.stages[key[0] - 1].tasks
     finished = dict.fromkeys(number for number in numbers if producers[number].done)
     missing = tuple(number for number in numbers if number not in finished)
@@ -86,7 +92,7 @@ def _collect_finished(state: JobState, key: TaskKey, numbers: Sequence[int]) -> 
 
 
 def _convert_outputs(state: JobState, key: TaskKey, numbers: Collection[int]) -> tuple[Input, ...]:
-    """Return the outputs that a task reads from the producers in `numbers`, as inputs."""
+    """Return the inputs that a task receives from the previous stage's tasks in `numbers`."""
     stage = key[0]
     producers = state.stages[stage - 1].tasks
     sources = _list_sources(state.task(key), state.grouping(stage), producers, numbers)
@@ -113,7 +119,7 @@ def _list_sources(
 
 
 def _convert_label(producer: JobTask, number: int, label: int) -> list[Input]:
-    """Return a producer's outputs under one label, as inputs for the next stage."""
+    """Return a task's outputs in one partition (label), as inputs for the next stage."""
     outputs = producer.outputs
     position = bisect_left(outputs, label, key=lambda output: output.label)
     inputs = []

@@ -77,7 +77,10 @@ def _iterate_finished(state: JobState, stage: int) -> Iterator[StoredTask]:
 
 
 def _has_own_inputs(state: JobState, key: TaskKey) -> bool:
-    """Return True if a task has its own list of inputs, instead of reading from all producers."""
+    """Return True if a task has its own list of inputs.
+
+    Otherwise, it reads from all tasks of the previous stage.
+    """
     return state.reads_job_inputs(key) or state.grouping(key[0]) not in READING_ALL
 
 
@@ -122,10 +125,11 @@ def _identify_input(job_input: Input) -> object:
 
 
 def _hash_common_inputs(state: JobState, stage: int) -> tuple[bytes, bytes]:
-    """Return hashes of the inputs that a stage's tasks share: (for scan tasks, for the others).
+    """Return two hashes of the inputs that all tasks of a stage share.
 
-    Both cover schema updates and earlier side results. The second also covers all outputs of the
-    previous stage, if the grouping reads from all of them.
+    The first is for tasks that read the job's inputs directly, and the second is for the other
+    tasks. Both cover schema updates, and the values that earlier stages stored with `put`. The
+    second also covers all outputs of the previous stage, if the grouping reads from all of them.
     """
     if stage in state.cached.common_inputs:
         return state.cached.common_inputs[stage]
@@ -149,7 +153,8 @@ def _hash_common_inputs(state: JobState, stage: int) -> tuple[bytes, bytes]:
 def _iterate_parameter_versions(state: JobState, stage: int) -> Iterator[str]:
     """Yield the versions of the schema updates and contributions that a stage's tasks receive.
 
-    Unlike other side results, equal contributions are all counted.
+    A contribution is a named value that tasks pass to later stages. Equal contributions are all
+    counted, unlike other values stored with `put`.
     """
     if findings := collect_findings(state, stage):
         yield blake3(encode(findings)).hexdigest()

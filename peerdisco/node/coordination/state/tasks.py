@@ -102,10 +102,10 @@ class Attempt(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class JobTask(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The replicated state of one task. If `done` is set, consumers read exactly `outputs`.
+    """The replicated state of one task. Once `done` is set, later tasks read exactly `outputs`.
 
     Attributes:
-        label: The label of the task's input group.
+        label: The label (partition number) of the task's input group.
         node: The node of the task's input group, or empty if the grouping ignores nodes.
         sources: The (producer, label) pairs that the task reads. A producer is a task of the
             previous stage or an input of the job. The `READING_ALL` groupings do not use this.
@@ -118,30 +118,35 @@ class JobTask(msgspec.Struct, frozen=True, array_like=True, gc=False):
         finished_version: The job's version when the task last succeeded.
         failures: The number of failed attempts, by kind of error.
         failed_on: The nodes on which the task failed, in order.
-        user_errors: The messages of exceptions from user code. Only wire version 1 records them.
+        user_errors: The messages of exceptions from user code. Only protocol version 1 records
+            them.
         losses: The number of lost attempts.
         starved: The number of attempts that could not read their inputs.
         out_of_memory: The node's id and name for each attempt that ran out of memory.
         side_results: The values that the task's functions stored with `put`.
-        passed_on: True if the outputs were distributed to the tasks of a concurrent next stage.
+        passed_on: True if the outputs were distributed to the tasks of a next stage that started
+            early.
         attempts: The number of attempts so far.
         past: The most recent ended attempts, for display.
         bytes_in: The size of the task's inputs.
-        digest: The version of the outputs that the next stage knows. It is kept while the task runs
-            again, to detect a change. It is empty before the first success, for results that are
-            blobs, and below wire version 3.
-        is_changed: True if the outputs have changed since the next stage was last revised.
+        digest: A hash that identifies the version of the outputs that the next stage uses. It is
+            kept while the task runs again, to detect a change. It is empty before the first
+            success, for results that are blobs, and below protocol version 3.
+        is_changed: True if the outputs have changed since the next stage's inputs were last
+            regrouped.
         is_outdated: True if the inputs have changed since the task last succeeded.
-        is_void: True if a revision removed the task's input group. It is done and has no outputs.
-        put_version: The job's version when the task first stored its current side results.
+        is_void: True if the task's input group disappeared when the stage was regrouped. Such a
+            task is done and has no outputs.
+        put_version: The job's version when the task first stored its current `side_results`.
         last_label: The last label, if the task reads a range of labels that starts at `label`.
         stamp, made_by, findings: Copied from the winning attempt's `Finished` outcome.
         counters: The winning attempt's counters, packed using the stage's `counter_names`.
-        lost_bytes: The size of the outputs that the task had when it was reopened.
+        lost_bytes: The size of the lost outputs that the task is running again to replace.
         scanned: The number of the first job input that a scan task reads. A scan task reads job
             inputs although it may be in a later stage, and has no `sources`.
         scanned_count: The number of consecutive inputs that a scan task reads.
-        share: (index, count) among the tasks that split the same skewed labels.
+        share: The task's index and the number of tasks, if several tasks divide the same oversized
+            partitions.
         is_skipped: True if the task failed permanently, and the job continues without its input.
     """
 
@@ -190,22 +195,26 @@ class JobTask(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
     @property
     def input_numbers(self) -> list[int]:
-        """The numbers of the job's inputs that a scan task or a task of the first stage reads."""
+        """The numbers of the job inputs that this task reads directly.
+
+        This applies to tasks of the first stage, and to later tasks that have `scanned` set.
+        """
         if self.scanned is None:
             return [number for number, _ in self.sources]
         return list(range(self.scanned, self.scanned + self.scanned_count))
 
     @property
     def labels(self) -> Iterable[int]:
-        """The distinct labels of the task's outputs. Do not use this if its stage is bundled.
+        """The distinct labels (partition numbers) of the task's outputs.
 
-        An external worker may write several outputs with the same label.
+        An external worker may write several outputs with the same label. Do not use this if the
+        task's stage has `is_bundled` set.
         """
         return dict.fromkeys(output.label for output in self.outputs)
 
     @property
     def label_range(self) -> tuple[int, int]:
-        """The first and last label that the task reads, if its stage groups by label."""
+        """The first and last label (partition) that the task reads, if it is grouped by label."""
         last = self.label if self.last_label is None else self.last_label
         return self.label, last
 
@@ -234,27 +243,36 @@ class JobTask(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class StageState(msgspec.Struct, array_like=True):
-    """The replicated state of a stage that has been opened.
+    """The replicated state of a stage whose tasks have been created.
 
     Attributes:
-        tasks: The stage's tasks. More may be appended while `is_growing`, or by a revision.
+        tasks: The stage's tasks. More may be appended while `is_growing` is set, or when the
+            stage's inputs are regrouped.
         opened_at: The wall time at which the stage was opened.
         done: The number of tasks that are done.
         failed: The number of failed attempts.
         is_growing: True if the stage may gain tasks or inputs. Either the job's inputs are still
-            being listed, or the stage is concurrent and the previous stage is incomplete.
-        is_outdated: True if a task of an earlier stage has produced different outputs. No task
-            starts until the previous stage is complete and this one is revised (`revision.py`).
-        runs_again: True if the revision must rerun all tasks, because a side result has changed.
-        order: After a revision, the task numbers in the order of their input groups.
+            being listed, or the stage has started before the previous stage is complete.
+        is_outdated: True if a rerun task of an earlier stage has produced different outputs. No
+            task starts until the previous stage is complete and this stage's inputs are regrouped
+            (`revision.py`).
+        runs_again: True if all tasks must run again after regrouping, because a value stored with
+            `put` has changed.
+        order: The task numbers in the order of their input groups, once the stage has been
+            regrouped.
         released: Outputs of attempts up to this number may be deleted (`disks.py`).
-        opened_version: The job's version when the stage was opened. Only bundles use it.
-        is_bundled: True if the next stage reads this stage's outputs as bundles (`bundles.py`).
-        lacks_sums: True if the next stage needs `sums`, and they are missing or stale.
-        changes: How often a task has produced new outputs since the stage became bundled.
-        has_findings: True if a task reported schema updates, so that this round will be discarded.
-        put_version: The job's version when the side results of the stage's tasks last changed.
-        findings: In a second round, the schema updates from the first round (`repetition.py`).
+        opened_version: The job's version when the stage began. Only `bundles.py` uses it.
+        is_bundled: True if the next stage reads this stage's outputs as bundles, which group the
+            outputs by node (`bundles.py`).
+        lacks_sums: True if the next stage needs the output sizes in `sums`, and they are missing or
+            stale.
+        changes: How often a task has produced new outputs since `is_bundled` was set.
+        has_findings: True if a task reported schema updates, so that the stage's work will be
+            discarded and repeated.
+        put_version: The job's version at the last change to the values that the stage's tasks
+            stored with `put`.
+        findings: If the stage is being repeated, the schema updates that caused the repetition
+            (`repetition.py`).
         skipped: The number of tasks with `is_skipped`. It is always 0 for the first stage.
     """
 
@@ -285,7 +303,7 @@ class StageState(msgspec.Struct, array_like=True):
 
     @property
     def is_done(self) -> bool:
-        """True if all tasks are done, and have read the same version of the earlier stages."""
+        """True if all tasks are done, and have all read the same version of earlier outputs."""
         is_open = self.is_growing or self.is_outdated or self.has_findings
         return self.done == len(self.tasks) and not is_open
 
@@ -297,18 +315,22 @@ class StageState(msgspec.Struct, array_like=True):
 
 @dataclass(slots=True)
 class Totals:
-    """Statistics that are summed over the finished and the reopened tasks of a stage.
+    """Statistics that are summed over the tasks of a stage that have succeeded.
+
+    This includes tasks that are running again to replace lost outputs.
 
     Attributes:
-        reopened: The reopened tasks by number, as they were when they were counted.
+        reopened: The tasks that are running again, by number. Each is stored as it was when it was
+            counted.
         measured: The number of successful tasks that actually ran, rather than being reused.
         work_s: The total duration of the measured tasks.
         since: The time at which the first measured task started.
         until: The time at which the last measured task ended.
         counts: The totals of the counters, by their index in the stage's `counter_names`.
         timing: The sum of the measured tasks' timings.
-        contributed: The total size of the contributions, by name.
-        scanned: The part of `records_in` that scan tasks have read.
+        contributed: The total size of the named values that tasks pass to later stages, by name.
+        scanned: The part of `records_in` that tasks have read directly from the job's inputs in
+            scans.
         tally: The counts of bad records by input, or None until they are first needed.
     """
 
@@ -331,7 +353,7 @@ class Totals:
     tally: Tally | None = field(default=None, compare=False)
 
     def count(self, number: int, task: JobTask) -> None:
-        """Add a task's success to the totals. If the task ran before, subtract that run first."""
+        """Add a successful task to the totals, replacing any earlier success of the same task."""
         earlier_run = self.reopened.pop(number, None)
         if earlier_run is not None:
             self._add(earlier_run, sign=-1)
@@ -428,7 +450,10 @@ def has_segments(task: JobTask) -> bool:
 
 
 def has_output(task: JobTask, url: str) -> bool:
-    """Return True if `url` names an output of a task, even one that the log only summarizes."""
+    """Return True if `url` names an output of a task.
+
+    This works even if the Raft log contains only a summary of the task's outputs.
+    """
     directory = url.rpartition("/")[0]
     return any(
         output.url == url or (output.count and output.url.rpartition("/")[0] == directory)

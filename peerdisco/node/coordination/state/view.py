@@ -115,17 +115,20 @@ def build_batch_page(
 
 
 def build_empty_page(spec: JobSpec | None, phase: JobPhase, error: TaskError | None) -> DoneBatches:
-    """Return the empty page for a job that has no items.
+    """Return an empty page of finished batches, for a job that has no items (calls of a map).
 
-    The item count is -1 for an ordinary job. It is 0 if the specification is unknown, because an
-    abandoned or lost job may have been a job over items.
+    The page's item count is -1 for an ordinary job. It is 0 if the specification is unknown,
+    because an abandoned or lost job may have been a map.
     """
     items = 0 if spec is None else -1
     return DoneBatches(items=items, batches=(), has_more=False, phase=phase, error=error)
 
 
 def hide_readiness(status: JobStatus) -> JobStatus:
-    """Return a ready job's status as if it were active, for use until its results are readable."""
+    """Return a successful job's status as if the job were still active.
+
+    Clients see this status until the results are readable.
+    """
     if status.status is not JobPhase.READY:
         return status
     events = status.events[:-1]  # the last one says READY
@@ -235,7 +238,10 @@ def _describe_stage(state: JobState, number: int) -> StageStatus:
 
 
 def _count_waiting(state: JobState, stage: int) -> int:
-    """Return how many idle tasks of a stage only lack a slot. The others are shown as pending."""
+    """Return how many of a stage's idle tasks are waiting only for a free slot.
+
+    The other idle tasks are shown as pending.
+    """
     if state.ended or is_stage_blocked(state, stage):
         return 0
     if state.has_all_inputs(stage):

@@ -20,7 +20,10 @@ KILL_DELAY_S_MAX = 60.0
 
 @dataclass(frozen=True, slots=True)
 class Commit:
-    """Identifies a job's commit stage, which has a single task. `stage` is None without one."""
+    """Identifies a job's commit stage, whose single task publishes the written output files.
+
+    `stage` is None if the job has no commit stage.
+    """
 
     stage: int | None = None
     moves_files: bool = False
@@ -36,7 +39,7 @@ class Commit:
         return self.stage == stage + 1
 
     def has_begun(self, stages: Sequence[StageState]) -> bool:
-        """Return True if the commit stage is open. No earlier task may run again after that."""
+        """Return True if the commit stage has begun. No earlier task may run again after that."""
         return self.stage == len(stages) - 1
 
     def make_tasks(self) -> list[JobTask]:
@@ -59,8 +62,8 @@ class Commit:
 def list_written_blobs(stage: StageState) -> list[Input]:
     """Return the blobs that a complete stage has written, as inputs in result order.
 
-    The inputs name no producer. A task that cannot reach them therefore waits, instead of causing
-    them to be recomputed.
+    The returned inputs do not name the tasks that produced them. A task that cannot read such an
+    input therefore waits, and does not trigger a recomputation.
     """
     return [
         Input((output.url,), output.label, output.size)

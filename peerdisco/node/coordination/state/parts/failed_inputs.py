@@ -48,7 +48,11 @@ class FailedInputs:
     def find_error(
         self, spec: JobSpec, inputs: Sequence[Input], stages: Sequence[StageState]
     ) -> TaskError | None:
-        """Return the job's error if too many inputs failed, overall or in a pool, or None."""
+        """Return the job's error if too many inputs have failed, or else None.
+
+        The limit is checked for all inputs together, and for each separately counted group (pool)
+        of inputs.
+        """
         if self.last_error is None:
             return None
         allowed = spec.options.max_failed_inputs or 0.0
@@ -64,7 +68,10 @@ class FailedInputs:
 def _count_by_pool(
     spec: JobSpec, inputs: Sequence[Input], stages: Sequence[StageState]
 ) -> Iterator[tuple[int, int]]:
-    """Yield (failed, total) for each pool of inputs in the stages that have skipped a task."""
+    """Yield (failed, total) for each separately counted group (pool) of inputs.
+
+    Only the stages that have skipped a task are examined.
+    """
     for stage, stage_spec in zip(stages, spec.stages, strict=False):
         pools = {source.name: source.pool for source in stage_spec.inputs if source.pool}
         if not pools or not any(task.is_skipped for task in stage.tasks):

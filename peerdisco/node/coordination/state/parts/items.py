@@ -39,14 +39,14 @@ OPEN_BYTES_MAX = 8 << 20
 
 
 class Items(msgspec.Struct, array_like=True):
-    """The items of a job, and their results so far.
+    """The items of a map job, and their results so far. An item is the arguments of one call.
 
     Attributes:
-        starts: For each block, the number of its first item.
+        starts: For each submitted block of items, the number of its first item.
         total: The number of items.
         logged_bytes: The approximate size of the blocks in the log.
         done: The finished batches, in the order in which they finished.
-        crashed: The number of items whose result is the error of their task.
+        crashed: The number of items that failed because their whole task failed.
     """
 
     is_open: bool
@@ -70,7 +70,10 @@ class Items(msgspec.Struct, array_like=True):
             self.logged_bytes += len(block.data) + sum(map(len, block.urls))
 
     def extend(self, first: int, blocks: Sequence[Block], *, is_last: bool) -> None:
-        """Append items to an open job. The call is ignored unless `first` is the next number."""
+        """Append items to a job that still accepts them.
+
+        The call is ignored unless `first` is the next item number.
+        """
         if self.is_open and first == self.total:
             self.add(blocks)
             self.is_open = not is_last
@@ -86,7 +89,7 @@ class Items(msgspec.Struct, array_like=True):
         return ItemBatch(first, count, offset, slice_s, self.blocks[number])
 
     def is_reused(self, item: int) -> bool:
-        """Return True if all items in this item's block reuse the results of an earlier map."""
+        """Return True if an item was submitted in a block that reuses an earlier map's results."""
         block = self.blocks[bisect_right(self.starts, item) - 1]
         return block.taken == block.count
 
@@ -111,7 +114,7 @@ class Items(msgspec.Struct, array_like=True):
         self.done.append(batch)
 
     def describe_first_failures(self, errors: Sequence[ErrorGroup]) -> str:
-        """Return a warning if all of the job's first items failed alike, or an empty string."""
+        """Return a warning if the job's first items all failed in the same way, or else ""."""
         if self.done[-1].first >= FIRST_ITEMS:
             return ""
         groups = [group for group in errors if group.failing is Failing.ITEM and group.examples]
@@ -148,7 +151,10 @@ class Items(msgspec.Struct, array_like=True):
 
 
 def can_item_cause(error: TaskError) -> bool:
-    """Return True if one item could have caused this error by a crash, a timeout or its memory."""
+    """Return True if a single item could have caused this task error.
+
+    An item can crash its process, exceed the timeout or use too much memory.
+    """
     return error.out_of_memory or (error.kind is ErrorKind.WORKER_LOST and not error.is_unloadable)
 
 

@@ -16,7 +16,7 @@ from peerdisco_common.units import format_size
 
 @dataclass(slots=True)
 class Reservations:
-    """The bytes that each task of a stage reserves automatically. Reservations never shrink."""
+    """The memory that is reserved automatically for each task of a stage. It never shrinks."""
 
     by_stage: dict[int, int] = field(default_factory=dict)
 
@@ -24,7 +24,7 @@ class Reservations:
         return Reservations(dict(self.by_stage))
 
     def apply_to(self, spec: JobSpec) -> JobSpec:
-        """Return `spec` as it would be if its stages had requested the reserved memory."""
+        """Return `spec` with the automatic memory reservations added to its stages' requests."""
         if not self.by_stage:
             return spec
         stages = (
@@ -34,7 +34,10 @@ class Reservations:
         return replace(spec, stages=tuple(stages))
 
     def grow(self, stage: int, name: str, memory_bytes: int) -> str:
-        """Raise a stage's reservation to `memory_bytes`, and return a warning if it has grown."""
+        """Increase the memory reserved for each task of a stage to `memory_bytes`.
+
+        Returns a warning if the reservation has grown.
+        """
         if memory_bytes <= self.by_stage.get(stage, 0):
             return ""
         self.by_stage[stage] = memory_bytes

@@ -16,14 +16,17 @@ from peerdisco.spec.sampling import keys_per_task
 
 @dataclass(slots=True)
 class Sampling:
-    """Records whether a job needs key ranges, and the URL of their blob once they are known."""
+    """Records whether a job must sample keys to choose the ranges for a total sort.
+
+    Once the ranges are known, it also stores the URL of their blob.
+    """
 
     is_wanted: bool = False
     ranges: str | None = None
 
     @property
     def is_active(self) -> bool:
-        """True during the sampling run, whose tasks produce no results."""
+        """True while the job is sampling keys. Its tasks produce no results during that time."""
         return self.is_wanted and self.ranges is None
 
     def compute_keys_max(self, stages: Sequence[StageState], partitions: int) -> int:
@@ -31,7 +34,10 @@ class Sampling:
         return keys_per_task(partitions, len(stages[0].tasks)) if self.is_active else 0
 
     def find_ranges(self, stages: Sequence[StageState]) -> str | None:
-        """Return the URL for a `RangesFixed` event once sampling is complete, or else None."""
+        """Return the URL of the sort's key ranges once sampling is complete, or else None.
+
+        The caller records the URL in a `RangesFixed` event.
+        """
         if not self.is_active or len(stages) < 2 or not stages[1].complete:
             return None
         return next((task.side_results.url for task in stages[1].tasks if task.side_results), "")
@@ -40,5 +46,5 @@ class Sampling:
         self.ranges = ranges
 
     def start_over(self, reuse: Reuse | None) -> None:
-        """Forget the ranges, unless they come from a job whose tasks are reused."""
+        """Forget the sampled key ranges, unless they come from a job whose tasks are reused."""
         self.ranges = reuse.ranges if reuse else None

@@ -17,8 +17,8 @@ class TemporaryResults:
 
     Attributes:
         ready_at: The wall time at which the results first became ready, or 0 before that.
-        left_behind: Finished tasks as they were when their node was lost, which `absences.py`
-            restores if the node returns. Snapshots omit this, since losing it only causes a
+        left_behind: The state of finished tasks at the time when their node was lost. `absences.py`
+            restores them if the node returns. Snapshots omit this, because losing it only causes a
             restart.
     """
 
@@ -37,13 +37,14 @@ class TemporaryResults:
         self.ready_at = at
 
     def start_over(self) -> None:
-        """Make the job unready, because its results will be recomputed under different URLs."""
+        """Mark the results as not ready, because they will be recomputed under different URLs."""
         self.ready_at = 0.0
 
     def on_holder_lost(self, key: TaskKey, task: JobTask) -> None:
-        """Remember a task whose node is lost, if restarting the job would invalidate its URLs.
+        """Remember a finished task whose node is lost, so that it can be restored later.
 
-        That only concerns tasks without a digest, because URLs with a digest survive a restart.
+        Only tasks without an output digest are remembered. Restarting the job would invalidate
+        their URLs, whereas URLs with a digest survive a restart.
         """
         if self.ready_at and task.available and not task.digest:
             self.left_behind[key] = task

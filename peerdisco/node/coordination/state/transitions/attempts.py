@@ -225,7 +225,7 @@ def _complete_task(
 ) -> None:
     """Mark a task as done, stop its other attempts, and update the stages that follow.
 
-    `changes` contains the new values of further fields of the task.
+    The keyword arguments in `changes` set further fields of the task.
     """
     key = attempt.task_key
     for other in state.task(key).running:
@@ -332,7 +332,7 @@ def _avoid_node(state: JobState, attempt: Attempt) -> None:
 
 
 def _give_up(state: JobState, attempt: Attempt, error: TaskError, at: float) -> None:
-    """Handle a permanent failure: fail the task's item, skip its input, or fail the job."""
+    """Handle a task's permanent failure: fail its one item, skip its input, or fail the job."""
     error = state.locate_error(error, attempt)
     if state.items is not None and can_item_cause(error):
         _fail_item(state, state.items, attempt, error, at)
@@ -398,7 +398,7 @@ def _skip_input(state: JobState, attempt: Attempt, error: TaskError, at: float) 
 
 
 def _on_inputs_lost(state: JobState, attempt: Attempt, outcome: InputsLost, at: float) -> None:
-    """Handle an attempt that could not read its inputs, and rerun their producers if needed."""
+    """Handle an attempt that could not read its inputs, and recompute those inputs if needed."""
     name = state.task_name(attempt.stage, attempt.task)
     # This job cannot recompute its own inputs, so their loss counts as a failure of the task.
     if state.reads_job_inputs(attempt.task_key) and outcome != RECOMPUTING:
@@ -450,7 +450,7 @@ def on_node_lost(state: JobState, event: NodeLost) -> None:
 def _count_loss(
     state: JobState, attempt: Attempt, reason: str, at: float, *, lacked_inputs: bool = False
 ) -> None:
-    """Count an attempt that was lost or lacked its inputs, and give up if that keeps happening."""
+    """Count an attempt that was lost or lacked its inputs. Give up on the task after too many."""
     task = state.task(attempt.task_key)
     if lacked_inputs:
         task = change_task(state, attempt.stage, attempt.task, starved=task.starved + 1)

@@ -140,7 +140,7 @@ def _tally_bad_records(state: JobState, number: int) -> Tally:
 
 
 def offer_temporary_results(state: JobState, at: float) -> None:
-    """Make a job with temporary results ready once it is complete, without ending it."""
+    """Mark a complete job's temporary results as ready to read, without ending the job."""
     if state.temporary.is_awaited and not (state.fatal_error or state.ended) and state.complete:
         state.temporary.become_ready(at)
         state.results = list_results(state)
@@ -182,7 +182,10 @@ def on_ended(state: JobState, event: JobEnded) -> None:
 
 
 def apply_after_end(state: JobState, event: LogEvent) -> None:
-    """Apply an event to an ended job, ignoring all but `ResultsWithheld` and the end after it."""
+    """Apply an event to a job that has already ended.
+
+    All events are ignored, except for `ResultsWithheld` and the `JobEnded` that follows it.
+    """
     if state.is_withheld and isinstance(event, JobEnded):
         state.version += 1
         state.is_withheld = False

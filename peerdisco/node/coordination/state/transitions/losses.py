@@ -29,7 +29,10 @@ def on_outputs_lost(state: JobState, event: OutputsLost) -> None:
 
 
 def on_released(state: JobState, event: OutputsReleased) -> None:
-    """Mark released outputs as unavailable. No task is waiting for them, so none is reopened."""
+    """Mark outputs as unavailable after they were given up to free disk space.
+
+    No task is waiting for these outputs, so nothing is recomputed now.
+    """
     if not 0 <= event.stage < len(state.stages):
         return
     stage = state.stages[event.stage]
@@ -43,7 +46,7 @@ def on_released(state: JobState, event: OutputsReleased) -> None:
 
 
 def lose_outputs_on_node(state: JobState, node: str, at: float) -> None:
-    """Mark the outputs that only `node` held as lost, and rerun the tasks that are still needed."""
+    """Mark the outputs stored only on `node` as lost, and recompute any that are still needed."""
     if node not in state.segments_on:
         return
     del state.segments_on[node]
@@ -56,15 +59,18 @@ def lose_outputs_on_node(state: JobState, node: str, at: float) -> None:
 
 
 def mark_outputs_lost(state: JobState, key: TaskKey) -> None:
-    """Mark a task's outputs as unavailable. Void tasks are exempt, because they must never run."""
+    """Mark a task's outputs as unavailable.
+
+    A task with `is_void` has no inputs any more and must never run, so it is left unchanged.
+    """
     change_task(state, *key, available=state.task(key).is_void)
 
 
 def reopen_lost(state: JobState, at: float, wanted: Sequence[TaskKey] = ()) -> None:
-    """Reopen each finished task whose outputs are lost and still needed.
+    """Schedule each finished task to run again if its outputs are lost and still needed.
 
     An output is needed if an unfinished task of the next stage reads it, if it belongs to the last
-    open stage, or if its task is listed in `wanted` for a reader outside the job.
+    stage that has begun, or if its task is listed in `wanted` for a reader outside the job.
     """
     # A reopened task needs its own inputs again. Going from the last stage to the first lets that
     # propagate through all stages in one pass.
@@ -85,7 +91,10 @@ def reopen_lost(state: JobState, at: float, wanted: Sequence[TaskKey] = ()) -> N
 
 
 def close_reopened(state: JobState) -> None:
-    """Mark the reopened tasks of a ready job as done, because nothing needs their outputs now."""
+    """Mark tasks that are recomputing lost outputs as done, because the job has succeeded.
+
+    Nothing needs their outputs any more.
+    """
     for stage, idle in enumerate(state.idle):
         reopened = [number for number in idle if state.task((stage, number)).is_reopened]
         for number in reopened:

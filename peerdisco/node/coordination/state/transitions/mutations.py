@@ -16,7 +16,7 @@ from peerdisco.spec.timing import Timing
 def change_task(state: JobState, stage: int, number: int, **changes: object) -> JobTask:
     """Replace a task with a modified copy, and return the copy.
 
-    Tasks are never modified in place, because a state shares them with its drafts.
+    Tasks are never modified in place, because a state shares them with its working copies.
     """
     cached = state.cached
     tasks = state.stages[stage].tasks
@@ -72,9 +72,10 @@ def retire_attempt(
 
 
 def extend_past(state: JobState, task: JobTask, record: TaskAttempt) -> tuple[TaskAttempt, ...]:
-    """Return a task's attempt history with `record` appended. A draft keeps no such history.
+    """Return a task's attempt history with `record` appended.
 
-    If the same attempt was recorded as lost earlier, that record is replaced.
+    If the same attempt was recorded as lost earlier, that record is replaced. A coordinator's
+    working copy of the state keeps no attempt history.
     """
     if state.is_draft:
         return task.past

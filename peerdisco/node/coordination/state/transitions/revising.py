@@ -29,7 +29,11 @@ from peerdisco.spec.wire_versions import Feature, supports
 
 
 def on_new_outputs(state: JobState, number: int, task: JobTask) -> None:
-    """Bundle the stage `number` if a task's new outputs call for it, and mark its sums as stale."""
+    """Update the stage `number` after one of its tasks has produced new outputs.
+
+    If the outputs require it, the stage switches to grouping its outputs by node (`bundles.py`).
+    Its recorded output sizes are marked as stale.
+    """
     stage = state.stages[number]
     is_large = len(stage.tasks) > TASKS_LISTED_MAX or any(output.count for output in task.outputs)
     wants_bundles = is_large or state.has_auto_partitions
@@ -42,7 +46,7 @@ def on_new_outputs(state: JobState, number: int, task: JobTask) -> None:
 def outdate_readers(
     state: JobState, key: TaskKey, digest: str, side_results: SideResults | None, at: float
 ) -> None:
-    """Mark all later stages as outdated if a task's outputs or side results have changed.
+    """Mark all later stages as outdated if a task's outputs or `put` values have changed.
 
     Call this before the new `digest` and `side_results` are stored in the task.
     """
@@ -103,9 +107,9 @@ def revise_stage(state: JobState, number: int, at: float) -> None:
 
 
 def _stop_later_attempts(state: JobState, stage: int, at: float) -> None:
-    """Stop the attempts of all stages after `stage`, because its side results are changing.
+    """Stop the attempts of all stages after `stage`, because its `put` values are changing.
 
-    Their `get` calls would otherwise miss the values of the outdated tasks.
+    Their `get` calls would otherwise miss the values of the tasks that must run again.
     """
     if supports(state.wire, Feature.REVISED_PUTS):
         for number, attempt in sorted((state.attempts | state.lost_attempts).items()):
@@ -115,7 +119,7 @@ def _stop_later_attempts(state: JobState, stage: int, at: float) -> None:
 
 
 def _undo_task(state: JobState, key: TaskKey, at: float) -> None:
-    """Discard a task's work, but keep its digest for comparison with the next run."""
+    """Discard a task's work. Keep its output digest, to detect whether a rerun differs."""
     stage, number = key
     for attempt in state.task(key).running:
         retire_attempt(state, attempt, at, AttemptState.STOPPED, INPUTS_CHANGED)
@@ -131,7 +135,7 @@ def _undo_task(state: JobState, key: TaskKey, at: float) -> None:
 
 
 def _make_void(state: JobState, key: TaskKey, at: float) -> None:
-    """Neutralize a task whose input group no longer exists: it is done and has no outputs."""
+    """Mark a task as done without outputs, because its input group no longer exists."""
     stage, number = key
     _undo_task(state, key, at)
     outdate_readers(state, key, NO_OUTPUTS, None, at)

@@ -59,7 +59,7 @@ def _append_stage(state: JobState, stage: StageState) -> None:
 
 
 def _open_concurrent_stage(state: JobState, number: int, at: float) -> None:
-    """Open a stage with tasks for the outputs that the previous stage has produced so far."""
+    """Start a stage early, with tasks for the outputs that the previous stage has so far."""
     previous = state.stages[-1]
     _append_stage(state, StageState(tasks=[], opened_at=at, is_growing=not previous.complete))
     for producer, task in enumerate(previous.tasks):
@@ -69,7 +69,7 @@ def _open_concurrent_stage(state: JobState, number: int, at: float) -> None:
 
 
 def _open_whole_stage(state: JobState, number: int, at: float) -> None:
-    """Open a stage whose inputs all exist, so that all its tasks are known."""
+    """Start a stage whose inputs all exist, and create all its tasks."""
     groups = (*_group_inputs_of_stage(state, number), *list_scan_groups(state, number))
     tasks = [input_group.make_task() for input_group in groups]
     if number == state.commit.stage:
@@ -83,7 +83,7 @@ def _open_whole_stage(state: JobState, number: int, at: float) -> None:
 
 
 def _group_inputs_of_stage(state: JobState, number: int) -> list[InputGroup]:
-    """Group the previous stage's outputs, or the job's inputs, for a stage that is being opened."""
+    """Group the previous stage's outputs, or the job's inputs, into the tasks of a new stage."""
     spec = state.stage_specs[number]
     if number == 0:
         parts = _list_first_stage_parts(state)
@@ -132,7 +132,7 @@ def grow_first_stage(state: JobState, at: float) -> None:
 
 
 def pass_on_outputs(state: JobState, stage: int, number: int) -> None:
-    """If the next stage is concurrent, distribute a finished task's outputs to its tasks.
+    """Distribute a finished task's outputs to the next stage, if that stage has started early.
 
     Tasks are created for input groups that do not exist yet.
     """
@@ -204,7 +204,10 @@ def on_stage_complete(state: JobState, stage: int, at: float) -> None:
 
 
 def on_repeated(state: JobState, event: StageRepeated) -> None:
-    """Discard a stage and all later stages, and open the stage again. See `repetition.py`."""
+    """Discard a stage and all later stages, and restart the stage with its schema updates.
+
+    See `repetition.py`.
+    """
     number = event.stage
     at = event.at
     if find_stage_to_repeat(state) != number:
