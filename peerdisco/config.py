@@ -71,7 +71,8 @@ class NodeConfig:
         is_ephemeral: True if the node only runs tasks and may vanish. `stores` is then False.
         exit_when_idle_s: If set, the node exits when no job has needed it for this long.
         exit_after_s: If set, the node exits this long after it started.
-        may_found: True if the seeds may have to create their cluster; see `joining/bootstrap.py`.
+        may_found: True if the seed nodes may have to found the cluster themselves; see
+            `joining/bootstrap.py`.
     """
 
     name: str

@@ -58,7 +58,7 @@ class FileWriter(Protocol):
         """Append the chunks. On failure, this raises OSError and leaves the file unusable."""
 
     async def skip(self, size: int) -> None:
-        """Advance the write position past `size` bytes that a mover has written to the file.
+        """Advance the write position past `size` bytes that a data transfer process has written.
 
         Raises OSError if a background sync of the file has failed.
         """
@@ -208,14 +208,17 @@ class Processes(Protocol):
         """Start a worker for a job. Raises OSError if that fails.
 
         Args:
-            pack: The ID of the job pack, which contains the job's code.
-            path: The path of the job pack's file.
+            pack: The ID of the serialized job, which contains the job's code.
+            path: The path of the serialized job's file.
             variables: Additional environment variables for the worker.
             inherited: If not empty, the base environment to use instead of the node's own.
         """
 
     def forget(self, pack: str) -> None:
-        """Release what is kept for starting workers of a job pack that needs no more of them."""
+        """Free the resources that are kept for starting a job's workers.
+
+        `pack` is the ID of the serialized job. Call this once the job needs no more workers.
+        """
 
     async def close(self) -> None:
         """Kill all worker processes."""
@@ -262,7 +265,7 @@ class Installation(Protocol):
 
 
 class SameInstallation:
-    """An `Installation` that claims to have every library, in the version that the client has."""
+    """An `Installation` that reports every library as installed, in the client's version."""
 
     async def find(self, libraries: Sequence[Library]) -> Mapping[str, str]:
         return {library.module: library.version for library in libraries}
@@ -386,11 +389,11 @@ class Deployer(Protocol):
     """Deploys nodes to other machines, with this node's ssh key."""
 
     def start(self, arguments: Sequence[str], client: str) -> DeployRun:
-        """Start `peerdisco deploy` for the cluster in the client string. Raises OSError."""
+        """Start `peerdisco deploy` for the cluster in a connection string. Raises OSError."""
 
 
 async def no_installer() -> AsyncGenerator[bytes, None]:
-    """Raise OSError. This is the `pack_installer` of a machine that cannot pack its own code."""
+    """Raise OSError. This is the `pack_installer` of a machine that cannot build an installer."""
     raise OSError("this node cannot pack its build")
     yield b""  # makes this function a generator
 
@@ -426,8 +429,9 @@ class Movers(Protocol):
     """Hands large transfers to *movers*, which are processes that copy and hash bytes.
 
     A transfer may stop at any point, for example because the mover died, a file is damaged, or a
-    node does not respond. Such a failure is logged but not raised. The caller transfers the rest
-    itself, as it does for small sizes, and thereby runs into the real error if there is one.
+    node does not respond. Such a failure is logged but not raised. The caller then transfers the
+    rest itself, as it does for small sizes. If there is a real error, the caller encounters it at
+    that point.
 
     The exception is a mover that is lost while it uses a client's connection. Nobody then knows how
     many bytes were transferred, so the connection is aborted and ConnectionResetError is raised.
@@ -436,13 +440,16 @@ class Movers(Protocol):
 
     @property
     def bytes_min(self) -> int:
-        """The smallest transfer, in bytes, that is worth handing to a mover."""
+        """The smallest transfer, in bytes, that is worth handing to a data transfer process."""
 
     def running(self) -> AbstractAsyncContextManager[None]:
-        """Return a context manager that lets movers start, and stops them when its block ends."""
+        """Return a context manager within which data transfer processes may run.
+
+        They are stopped when its block ends.
+        """
 
     def takes(self, client: asyncio.Transport) -> bool:
-        """Return True if a mover can take over this client connection now.
+        """Return True if a data transfer process can take over this client connection now.
 
         That is never the case with TLS, because a TLS session cannot move to another process.
         """
@@ -467,7 +474,7 @@ class Movers(Protocol):
     async def hash(self, ranges: Sequence[FileRange]) -> bytes:
         """Return the concatenated BLAKE3 hashes of ranges of this node's files.
 
-        If the mover stops early, the last hashes are missing.
+        If the data transfer process stops early, the last hashes are missing.
         """
 
     def receive(
@@ -476,8 +483,9 @@ class Movers(Protocol):
         """Write an upload of `size` bytes to a file. The caller must pause reading from `client`.
 
         `head` is the start of the upload, which the caller has already read. Progress is yielded as
-        `Written`, and the caller must `skip` those bytes in the file. If the mover stops early, it
-        has written a whole number of MiB, and any further bytes that it received are yielded last.
+        `Written`, and the caller must `skip` those bytes in the file. If the data transfer process
+        stops early, it has written a whole number of MiB. Any further bytes that it received are
+        yielded last.
         """
 
     def fetch(self, wanted: WebRange, file: FileWriter) -> AsyncGenerator[int, None]:
@@ -488,25 +496,26 @@ class Movers(Protocol):
     ) -> bytes | None:
         """Merge small task outputs into an empty file, as `spec/merges.py` describes.
 
-        Returns the encoded position of each reader's data, or b"" if merging is not worthwhile.
-        Returns None if the mover stops early. The caller's next writes then overwrite the file.
+        Returns the encoded position of each reading task's data, or b"" if merging is not
+        worthwhile. Returns None if the data transfer process stops early. The caller's next writes
+        then overwrite the file.
         """
 
     def serve(self, peer: str, descriptor: int) -> None:
-        """Let a mover serve the connection that another node's mover has opened.
+        """Let a data transfer process serve a connection from its counterpart on another node.
 
         The descriptor is duplicated, so the caller must still close it. Raises OSError.
         """
 
     def relay(self, client: int, daemon: int) -> None:
-        """Let a mover accept TLS on the socket `client`, and forward the plaintext to `daemon`.
+        """Let a data transfer process accept TLS on `client`, and forward plaintext to `daemon`.
 
         The descriptors are duplicated, so the caller must still close them. Raises OSError.
         """
 
 
 class NoMovers:
-    """A `Movers` that transfers nothing, so that the node's event loop does all the work."""
+    """A `Movers` without data transfer processes. The node's event loop does all the work."""
 
     bytes_min = sys.maxsize
 
@@ -557,7 +566,7 @@ class NoMovers:
 
 
 class PeerPort(Protocol):
-    """The part of `Peers` that movers need. Only simulated movers use its methods."""
+    """The part of `Peers` that data transfer processes need. Only simulated ones call it."""
 
     me: str
     security: TransportSecurity
@@ -579,7 +588,7 @@ class MachineUsage:
     """The CPU time and memory that a node uses. Unknown values are 0.
 
     Attributes:
-        node_cpu_s: The total CPU time of the daemon and its movers.
+        node_cpu_s: The total CPU time of the daemon and its movers (data transfer processes).
         node_memory_bytes: The resident memory of the daemon and its movers.
         tasks_cpu_s: The total CPU time of the daemon's other descendants, including exited ones.
         tasks_memory_bytes: The resident memory of those descendants. Shared pages count repeatedly.
@@ -729,7 +738,8 @@ class Machine:
         memory_levels: Returns the free memory under each limit that applies to the node. The result
             is empty if that is unknown.
         proxy_for: Returns the proxy for a webhook's URL, or None. Raises OSError.
-        while_slow: Retries a step of joining for as long as a seed is slow; see `slow_seeds.py`.
+        while_slow: Retries a step of joining the cluster while a seed node is slow to respond; see
+            `slow_seeds.py`.
         options: Returns the options that the node was started with, and the overridden settings.
         start_exporter: Starts a process that produces a preview or a download.
         deployer: Deploys other nodes. It is None unless the operator gave this node an ssh key.

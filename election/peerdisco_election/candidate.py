@@ -110,7 +110,7 @@ class Candidate:
             self._request_votes()
 
     def on_persisted(self, number: int, now: float) -> None:
-        """Count this node's vote for itself, if the disk write `number` has stored it."""
+        """Count this node's vote for itself, if the completed disk write `number` contains it."""
         if self._own_vote_persist and number >= self._own_vote_persist:
             self._own_vote_persist = 0
             self._votes[self._core.me] = True

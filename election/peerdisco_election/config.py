@@ -18,7 +18,8 @@ class RaftConfig:
 
     Attributes:
         election_timeout: How long a leader may be silent; an election begins after at most twice
-            this (Raft paper, section 5.2), or much sooner after a failure hint.
+            this (Raft paper, section 5.2), or much sooner after a failure hint (a sign such as a
+            refused connection).
         heartbeat_interval: Interval of the heartbeats between two nodes, and of reminders to a
             follower that has not caught up.
         evidence_delay_min: Shortest wait between a failure hint about the leader and an election.
@@ -37,17 +38,19 @@ class RaftConfig:
         inflight_bytes_max: Maximum size of the unacknowledged Appends to one follower.
         command_bytes_max: Maximum size of one command.
         uncommitted_bytes_max: A leader refuses proposals beyond this backlog.
-        proposals_max: Maximum number of proposals of one group that wait for the next turn.
+        proposals_max: Maximum number of proposals of one group that wait to be processed.
         reads_max: Maximum number of reads of one group that wait for a quorum.
         apply_bytes_max: Maximum size of the entries that the state machine applies in one step.
         snapshot_entries: A snapshot is taken after this many applied entries, provided that the
             entries are at least as large as the previous snapshot.
         trailing_entries: Entries kept before a snapshot, for followers that lag slightly.
-        snapshot_step_bytes: How much of a snapshot is made between two turns of the event loop.
+        snapshot_step_bytes: How much of a snapshot is made in one iteration of the event loop.
         snapshot_chunk_bytes: Size of one piece of a snapshot on the wire.
         snapshot_bytes_max: A larger snapshot is neither taken nor accepted.
-        frame_bytes_max: A frame is closed when it has grown to about this size.
-        inbox_frames_max: Frames that wait for the next turn; more are dropped and counted.
+        frame_bytes_max: The approximate maximum size of a frame, which is a batch of messages to
+            one node.
+        inbox_frames_max: Maximum number of received frames that wait to be processed; more are
+            dropped and counted.
         pre_vote: Ask the voters before starting an election. Off in tests only.
         check_quorum: A leader that hears no quorum steps down. Off in tests only.
     """

@@ -80,7 +80,8 @@ class _PendingPersist:
 class Core:
     """The Raft state machine of one member of one group, which performs no I/O.
 
-    Its inputs return effects, such as messages and disk writes, which the caller performs in order.
+    Its input methods return effects, such as messages and disk writes, which the caller performs in
+    order.
 
     Attributes:
         watched: True if the driver monitors other nodes for all groups at once. A follower then has
@@ -205,7 +206,7 @@ class Core:
         return self.finish(now)
 
     def on_persisted(self, number: int, now: float) -> list[Effect]:
-        """Record that all `Persist` effects up to `number` are on disk. Old numbers are ignored."""
+        """Record that all disk writes up to `number` are complete. Old numbers are ignored."""
         if self._last_completed < number <= self._last_issued:
             self._last_completed = number
             while self._pending_persists and self._pending_persists[0].number <= number:
@@ -246,7 +247,7 @@ class Core:
         return self.finish(now)
 
     def on_peer_unreachable(self, peer: str, now: float) -> list[Effect]:
-        """Make a leader send one Append at a time to `peer`, because messages to it were lost."""
+        """Make a leader send one AppendEntries at a time to `peer`, after messages were lost."""
         if isinstance(self.role, Leader):
             self.role.on_peer_unreachable(peer)
         return self.finish(now)
@@ -323,8 +324,8 @@ class Core:
         """True if this node is a voter and has all entries that were committed when it joined.
 
         A node that rejoins a group replays old configurations while it catches up. Without the
-        second condition, it could find itself the only voter in one of them, and disrupt the group
-        with elections.
+        second condition, it could find itself the only voter in an old configuration, and disrupt
+        the group with elections.
         """
         return self.is_voter and self.log.reaches_floor
 
@@ -341,7 +342,7 @@ class Core:
 
     @property
     def next_persist(self) -> int:
-        """The number that the next `Persist` effect will have."""
+        """The sequence number that the next requested disk write (`Persist`) will have."""
         return self._last_issued + 1
 
     def election_timeout(self) -> float:
@@ -592,7 +593,7 @@ class Core:
         return effects
 
     def _persist(self, now: float) -> None:
-        """Emit a `Persist` effect if the term, the vote, the log or the snapshot has changed."""
+        """Request a disk write if the term, the vote, the log or the snapshot has changed."""
         erase, entries = self.log.take_pending_writes()
         snapshot = self._unwritten_snapshot
         self._unwritten_snapshot = None

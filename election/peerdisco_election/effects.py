@@ -25,7 +25,7 @@ class Persist:
     """An instruction to write Raft state to disk atomically, after all earlier writes.
 
     Attributes:
-        number: The number of this persist; each core counts from 1.
+        number: The sequence number of this write. Each member of a group counts from 1.
         hard_state: Term, vote and commit index; they are written every time.
         erase: First and last index of entries to delete, before `entries` are written.
         entries: The entries to write, each under its index.

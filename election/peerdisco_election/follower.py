@@ -74,8 +74,8 @@ class Follower:
     def _on_leader_message(self, now: float) -> None:
         """Treat a message from the leader as a sign of life, which ends any suspicion of it.
 
-        A message that arrives just after a failure hint is an exception, because it may have been
-        sent before the failure.
+        A message that arrives just after a sign of failure, such as a refused connection, is an
+        exception, because it may have been sent before the failure.
         """
         self._heard_at = now
         hold_s = self._core.config.evidence_delay_max
@@ -117,7 +117,7 @@ class Follower:
         return first + (last - first) / len(others) * (slot + core.rng.random() / 4)
 
     def on_vote_granted(self, now: float, *, pre: bool) -> None:
-        """Postpone this node's own election, so that it does not compete with the candidate."""
+        """Postpone our own election after granting a vote, so that the candidate can win."""
         if self.deadline is None:
             return
         config = self._core.config

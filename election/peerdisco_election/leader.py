@@ -364,7 +364,7 @@ class Leader:
             self._fill_window(peer, notify=notify)
 
     def _notify_commit(self, now: float) -> None:
-        """Send followers the new commit index, after a short wait for entries to go with it."""
+        """Send followers the new commit index, after briefly waiting for new entries to include."""
         delay = self._core.config.notice_delay
         if not delay:
             self._broadcast(notify=True)
@@ -587,7 +587,7 @@ class Phase(enum.Enum):
 class Progress:
     """A Raft leader's record of how much of the log one follower has, and what is in flight to it.
 
-    It always holds that 0 <= match < next. The three phases are those of etcd/raft.
+    The invariant is 0 <= match < next. The three phases are those of etcd/raft.
 
     Attributes:
         next: The index of the next entry to send.
@@ -642,7 +642,10 @@ class Progress:
             self.inflight_bytes += size
 
     def acknowledge(self, index: int) -> bool:
-        """Record that the follower has stored the log up to `index`. Returns True if it is news."""
+        """Record that the follower has stored the log up to `index`.
+
+        Returns True if the leader did not know that yet.
+        """
         while self.inflight and self.inflight[0][0] <= index:
             self.inflight_bytes -= self.inflight.popleft()[1]
         has_advanced = index > self.match
@@ -684,7 +687,7 @@ class Progress:
         self.next = self.match + 1
 
     def become_snapshot(self, snapshot: Snapshot) -> None:
-        """Start sending `snapshot` to the follower, and keep to it even if a newer one is taken."""
+        """Start sending `snapshot` to the follower. A newer snapshot does not interrupt it."""
         self._reset(Phase.SNAPSHOT)
         self.snapshot = snapshot
 
@@ -725,7 +728,7 @@ class ReadQueue:
 
     @property
     def last(self) -> int:
-        """The token of the newest pending read, even a postponed one, or 0 if there is none."""
+        """The token of the newest pending or postponed read, or 0 if there is no such read."""
         return self._postponed[-1] if self._postponed else self.latest
 
     def postpone(self, token: int) -> None:

@@ -287,7 +287,7 @@ class NodeHeartbeat(Message, frozen=True, array_like=True, tag="pair?"):
 
 
 class NodeHeartbeatResponse(Message, frozen=True, array_like=True, tag="pair"):
-    """The answer to a `NodeHeartbeat`, which says whether both nodes agree on who leads what.
+    """The answer to a `NodeHeartbeat`: whether both nodes agree on which groups its sender leads.
 
     If `agreed` is false, the heartbeat's sender follows up with its full list, `LedGroups`.
     """

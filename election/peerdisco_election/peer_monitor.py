@@ -63,7 +63,7 @@ class PeerState:
         heard_at: When the peer's last message of any kind arrived.
         heartbeat_at: When the peer last sent a heartbeat with a matching digest, or became a
             leader.
-        hinted_at: When the last failure hint about the peer arrived, or None if it was withdrawn.
+        hinted_at: When the last sign of the peer's failure arrived, or None if it was withdrawn.
         generation: How many times the peer has started, according to its latest heartbeat.
         led: The groups in which this node leads the peer, and must therefore send heartbeats.
         followed: The groups in which the peer leads this node, and must therefore send heartbeats.
@@ -84,7 +84,7 @@ class PeerState:
 
     @property
     def missing_since(self) -> float:
-        """The time of the peer's last heartbeat, or of the latest report that they are missing."""
+        """The time of the peer's last heartbeat, or of the last report of missing heartbeats."""
         return self.heartbeat_at if self.missed_at is None else self.missed_at
 
 
@@ -107,7 +107,7 @@ class DueEvents:
     """The heartbeats that must be sent now, and the peers that have timed out.
 
     Attributes:
-        heartbeats: Each peer that needs a heartbeat, with True if it should also go over the link.
+        heartbeats: Each peer that needs a heartbeat, with True if it should also go over TCP.
         silent: Followers' nodes that have sent no message for an election timeout.
         missing: Leaders' nodes that have sent no matching heartbeat for an election timeout.
     """
@@ -224,7 +224,10 @@ class PeerMonitor:
         return NodeHeartbeat(self._generation, self._number, state.led.digest)
 
     def on_response(self, peer: str, response: NodeHeartbeatResponse) -> bool:
-        """Record a peer's response to our heartbeat, and return True if its digest matched ours."""
+        """Record a peer's response to our heartbeat.
+
+        Returns True if the peer agrees with our list of the groups in which we lead it.
+        """
         state = self._peers.get(peer)
         if state is not None and response.number == self._number:
             state.awaits_response = False
@@ -245,8 +248,9 @@ class PeerMonitor:
     ) -> tuple[NodeHeartbeatResponse, bool]:
         """Handle a peer's heartbeat. Returns the response, and True if a suspicion has ended.
 
-        Only a heartbeat with a matching digest counts as a sign of life. A node that is running but
-        no longer leads some of its groups must not hold up their elections.
+        Only a heartbeat that matches our list of the groups that the peer leads counts as a sign of
+        life. A node that is running but no longer leads some of its groups must not hold up their
+        elections.
         """
         state = self._peers.get(peer)
         if state is None:
@@ -274,7 +278,7 @@ class PeerMonitor:
             state.hinted_at = now
 
     def trust(self, peer: str, now: float) -> None:
-        """Withdraw any failure hint about `peer`, and restart the wait for its next heartbeat."""
+        """Stop suspecting that `peer` has failed, and restart the wait for its next heartbeat."""
         state = self._peers.get(peer)
         if state is not None:
             state.heartbeat_at = now

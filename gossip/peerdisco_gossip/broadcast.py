@@ -159,7 +159,7 @@ class RumourQueue:
 
 
 class BroadcastQueue:
-    """The updates that this node is gossiping, in one queue for claims and one for metadata.
+    """The updates that this node is gossiping, in one queue for member states and one for metadata.
 
     Args:
         bytes_max: The size limit of each of the two queues.

@@ -37,7 +37,7 @@ _FINGERPRINTS_CACHED_MAX = 4096
 
 @functools.lru_cache(_FINGERPRINTS_CACHED_MAX)
 def fingerprint(fields: HashedFields) -> int:
-    """Return a 64-bit hash of a member's ID, claim, address and metadata."""
+    """Return a 64-bit hash of a member's ID, state, address and metadata."""
     return int.from_bytes(blake2b(cbor2.dumps(fields), digest_size=CHECKSUM_BYTES).digest(), "big")
 
 

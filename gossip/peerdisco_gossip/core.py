@@ -169,7 +169,7 @@ class Core:
         )
 
     def tick(self, now: float) -> list[Effect]:
-        """Run the probes, suspicion timeouts, gossip, push-pulls and reconnects that are due."""
+        """Run all due probes, suspicion timeouts, gossip, member list exchanges and reconnects."""
         self._handle_stall(now)
         if self.members.present_count == 1 and (len(self.members) > 1 or self._restored):
             self._known_since = now  # other nodes exist, and they do not see this one
@@ -247,7 +247,7 @@ class Core:
     # Push-pull. `checksums.py` shows a whole exchange.
 
     def begin_push_pull(self, now: float) -> MemberList:
-        """Return the first request of a push-pull, which holds our member table's checksums."""
+        """Return the first request of a member list exchange, which contains our checksums."""
         return MemberList(
             sender=self.merger.me.id,
             rows=(),
@@ -256,10 +256,11 @@ class Core:
         )
 
     def answer_push_pull(self, request: MemberList, now: float) -> tuple[MemberList, list[Effect]]:
-        """Handle a peer's push-pull request, and return the response and the resulting effects.
+        """Handle a peer's request to exchange member lists. Return the response and the effects.
 
-        A request with checksums is answered with the buckets that differ. A request with rows
-        is merged, and is answered with our own rows for the same buckets.
+        The members are divided into buckets. A request with checksums is answered with the buckets
+        that differ. A request with member rows is merged, and is answered with our own rows for the
+        same buckets.
         """
         self.merger.note_message_received(now)
         my_id = self.merger.me.id
@@ -277,11 +278,11 @@ class Core:
     def continue_push_pull(
         self, request: MemberList, response: MemberList, now: float
     ) -> tuple[MemberList | None, list[Effect]]:
-        """Merge a peer's response to our push-pull request.
+        """Merge a peer's response to our request to exchange member lists.
 
         Returns the next request, or None if the exchange is complete, and the effects to perform. A
-        peer with wire version 1 does not understand checksums. It responds with its whole member
-        list, and then receives ours.
+        peer with protocol version 1 does not understand checksums. It responds with its whole
+        member list, and then receives ours.
         """
         self.merger.note_message_received(now)
         if response.sender == self.merger.me.id:
@@ -450,7 +451,7 @@ class Core:
             self._outbox.send(record.address, Gossip(), record.claims_to_refute(), to=record.id)
 
     def _push_pull_interval(self) -> float:
-        """Return the seconds between push-pulls, which grow with the size of the cluster."""
+        """Return the seconds between member list exchanges, which grow with the cluster size."""
         count = self.members.present_count
         scale = 1 if count <= 32 else math.ceil(math.log2(count) - 5) + 1
         return self._config.push_pull_interval_s * scale

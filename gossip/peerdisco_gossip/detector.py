@@ -274,7 +274,7 @@ class Detector:
                     self._start_regular_probe(record, now, is_repeat=True)
 
     def on_nack(self, sender: str, nack: Nack) -> None:
-        """Record that a member we asked to ping a target has replied, but has had no Ack itself."""
+        """Record a member's report that the target it pinged for us has not responded."""
         probe = self._probes.get(nack.sequence)
         if probe is not None and sender in probe.helpers:
             probe.helpers[sender] = True

@@ -43,7 +43,8 @@ def may_continue(our_known_s: float, their_known_s: float) -> bool:
 
     Each argument is the number of seconds for which the cluster has known that node without
     interruption. Normally the node that has been known longer continues. A node that was away or is
-    about to stop reports 0, and so yields even to a new node. If both nodes are new, both stop.
+    about to stop reports 0, and so it stops even if the other node is new. If both nodes are new,
+    both stop.
     """
     if min(our_known_s, their_known_s) >= SUSPENDED_S:
         # The older node must have been suspended, and the younger one has taken its place.

@@ -76,7 +76,7 @@ class MemberChanged:
 
 
 def precedence_of(claim: Claim) -> Precedence:
-    """Return a claim's sort key. Of two claims about a member, the greater one wins."""
+    """Return the sort key of a claim about a member's state. The greater claim wins."""
     return (claim.generation, claim.incarnation, claim.state)
 
 
@@ -91,7 +91,8 @@ class Record:
         metadata: The version and the value of each metadata key.
         suspicion: The suspicion timer, which is set if and only if the state is SUSPECT.
         accuser: The ID of the node that claimed that the member is suspect or dead.
-        fingerprint: The record's hash, which is part of a push-pull checksum.
+        fingerprint: The record's hash, which is part of a checksum with which two nodes compare
+            their member lists.
     """
 
     id: str

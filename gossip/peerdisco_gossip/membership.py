@@ -277,7 +277,10 @@ class Membership:
         self._reset_timer()
 
     async def serve_exchange(self, sender: str, request: bytes) -> bytes:
-        """Respond to a peer's push-pull request. Raises BadMessage if the request is invalid."""
+        """Respond to a peer's request to exchange member lists.
+
+        Raises BadMessage if the request is invalid.
+        """
         member_list = decode_member_list(request)
         if member_list.sender != sender:
             raise BadMessage(f"{sender} sent the member list of {member_list.sender}")
@@ -360,7 +363,7 @@ class Membership:
     # Performing the core's effects.
 
     def _perform(self, effects: Sequence[Effect]) -> None:
-        """Send packets, start push-pulls and report member changes, as the core requests.
+        """Send packets, exchange member lists and report changes, as the state machine requests.
 
         A subscriber may call back into this class and cause more effects. Those are queued, so that
         all subscribers see changes in the same order.

@@ -245,7 +245,7 @@ class ClaimMerger:
     def _on_claim_about_me(self, claim: Claim) -> None:
         """Refute a claim about this node by gossiping that it is alive, with a higher incarnation.
 
-        Claims that were already refuted, and echoes of this node's own claim, are ignored.
+        Claims that were already refuted, and copies of this node's own claim, are ignored.
         """
         if self.is_leaving or self.is_refuted(claim) or claim == self.me.claim():
             return
@@ -493,7 +493,7 @@ class ClaimMerger:
         """Add an unknown member that a peer lists as dead or left, so that we can try to reconnect.
 
         The record keeps the peer's time of death. If the absence were counted from now, two nodes
-        could keep reminding each other of a member that both should forget.
+        could keep reminding each other of a member that both nodes should forget.
         """
         is_ephemeral = self.members.is_ephemeral((entry.key, entry.value) for entry in row.metadata)
         if row.absent_s > self._remember_s(is_ephemeral):

@@ -38,7 +38,7 @@ Effect = Send | PushPull | MemberChanged
 
 
 class Outbox:
-    """Collects the packets, push-pulls and member changes that result from one protocol input."""
+    """Collects the packets, list exchanges and member changes caused by one protocol input."""
 
     def __init__(self, queue: BroadcastQueue, members: MemberTable) -> None:
         self._queue = queue

@@ -168,7 +168,7 @@ class _Socket:
         return True
 
     def deliver(self, on_datagram: OnDatagram, address: Address, data: bytes) -> bool:
-        """Pass a datagram to `on_datagram`, and return True if that found it authentic.
+        """Pass a datagram to `on_datagram`, and return True if the callback found it authentic.
 
         An exception is reported to the event loop's exception handler instead of being raised
         (aioudp limit 5).
@@ -319,7 +319,8 @@ class _AioudpPort:
     def _authenticate(self, address: Address, queue: asyncio.Queue[bytes | None]) -> bool:
         """Deliver a source's queued datagrams until one is authentic, and return True if one was.
 
-        Only then does the source get a session, so forged addresses use no memory (aioudp limit 2).
+        State is kept for a source only after an authentic datagram, so forged addresses use no
+        memory (aioudp limit 2).
         """
         self._trim(queue)
         while not queue.empty():

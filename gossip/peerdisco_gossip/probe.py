@@ -25,8 +25,8 @@ class Probe:
         indirect_at: When to ask other members (helpers) to ping the target. It is None once they
             have been asked, or if none will be.
         ends_at: When the probe fails if no Ack has arrived.
-        is_hinted: True if a failure hint started the probe. Such a probe uses no helpers, and leads
-            to a short suspicion.
+        is_hinted: True if a sign of failure, such as a refused connection, started the probe. Such
+            a probe uses no helpers, and leads to a short suspicion.
         is_repeat: True if this is the second try for a target that responded only over TCP.
         helpers: The IDs of the helpers, each with True once it has sent a Nack.
         was_postponed: True if this node stalled during the probe.
@@ -47,7 +47,7 @@ class Probe:
 
     @property
     def may_repeat(self) -> bool:
-        """True if the probe may start over, should its target respond over TCP.
+        """True if the probe may be restarted when its target responds over TCP.
 
         That applies only to a regular first probe whose direct ping has timed out.
         """

@@ -26,7 +26,8 @@ class Suspicion:
         confirmations_needed: The number of confirmations at which the timeout is shortest. It is 0
             if the cluster has no node that could confirm.
         accusers: The nodes that suspect the member. The first does not count as a confirmation.
-        due_by: An earlier deadline, set when a failure hint supports the suspicion.
+        due_by: An earlier deadline, set when a sign of failure, such as a refused connection,
+            supports the suspicion.
         not_before: The earliest time at which confirmations may end the suspicion. It leaves the
             suspect time to refute the latest confirmation.
     """

@@ -51,7 +51,7 @@ def set_up_logging(level: str, log_format: str = "text", node: str = "-") -> Hos
 
 
 class HostLog(logging.Formatter):
-    """The `Log` of a real node: a formatter that also keeps the most recent lines.
+    """A log formatter that also keeps the most recent lines. It implements `Log` for real nodes.
 
     It masks secrets, and replaces node IDs with names.
 

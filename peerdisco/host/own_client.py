@@ -22,7 +22,7 @@ CLIENT_PATH = "identity/client"
 
 
 def save(root: Path, client: str) -> None:
-    """Store the client string atomically, since programs may be reading it. Raises OSError."""
+    """Save the node's connection string atomically, as programs may read it. Raises OSError."""
     temporary = root / f"{CLIENT_PATH}.new"
     with open(os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "w") as file:
         file.write(client + "\n")
@@ -31,7 +31,7 @@ def save(root: Path, client: str) -> None:
 
 @contextlib.contextmanager
 def link_from_home(root: Path, port: int) -> Iterator[None]:
-    """Keep a link to the client string in the user's home directory while the block runs.
+    """Keep a link to the connection string in the user's home directory while the block runs.
 
     The block runs even if the link cannot be created.
     """
@@ -46,7 +46,7 @@ def link_from_home(root: Path, port: int) -> Iterator[None]:
 
 
 def read_saved(port: int) -> Iterator[str]:
-    """Yield the saved client strings that this user can read. Their nodes may no longer run."""
+    """Yield the saved connection strings that this user can read. Their nodes may have stopped."""
     paths = []
     with contextlib.suppress(RuntimeError):
         paths.append(_link_path(port))

@@ -24,7 +24,7 @@ IDENTITIES_MAX = 4096
 
 
 class MutualTls:
-    """The `TransportSecurity` of real nodes.
+    """Authenticates real nodes to each other with mutual TLS. Implements `TransportSecurity`.
 
     Args:
         secret: The cluster secret, from which the certificate authority is derived.

@@ -44,7 +44,7 @@ _CUT_LOGIN = re.compile(r"://[^/\s:\[]+:(?!\d+(?![\w-]))[^\s`'\"]+")
 
 
 def find_uv() -> str | None:
-    """Return the path of uv, or None. A uv installed with peerdisco is preferred to the PATH's."""
+    """Return the path of uv, or None. A uv installed with peerdisco is preferred to one on PATH."""
     try:
         from uv import find_uv_bin
 
@@ -116,7 +116,7 @@ class Settings:
             self.variables.pop(name, None)
 
     def drop_main_index(self) -> None:
-        """Stop using pip's main index, so that a requirements file can name its own, as in pip."""
+        """Stop using pip's main package index, so that a requirements file can name another."""
         if self._indexes:
             self._indexes[0] = _PYPI  # PyPI is uv's default, and is not passed on
             self._apply_sources()

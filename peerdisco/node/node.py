@@ -190,8 +190,8 @@ async def _stop(services: list[asyncio.Task[None]]) -> None:
 class Node:
     """All components of one node, connected to each other.
 
-    Several components need each other. The earlier component then receives a lambda, which looks up
-    the later component when it is called.
+    Several components need each other. The component that is created first then receives a lambda
+    that looks up the other component.
     """
 
     def __init__(
@@ -479,7 +479,7 @@ class Node:
         return spare, groups
 
     def _depends_on_one_zone(self) -> bool:
-        """Return True if losing one zone would cost a group that this node leads its majority."""
+        """Return True if one zone's failure would break the quorum of a Raft group that we lead."""
         zones = {node.id: node.zone for node in self.storage.layout.nodes}
 
         def zone_of(node: str) -> str:
@@ -572,7 +572,7 @@ class Node:
                     service.cancel()
 
     async def _enter(self, tasks: asyncio.TaskGroup) -> list[asyncio.Task[None]]:
-        """Join the existing cluster or found a new one, and wait until its layout is known.
+        """Join the existing cluster or found a new one, and wait for its list of storage nodes.
 
         Afterwards, start the services that need a cluster, and return their tasks.
         """
@@ -649,13 +649,19 @@ class Node:
         return self._address_of(self.identity.node_id) or self.config.advertise
 
     def join_command(self, grant: str = "") -> str:
-        """Return the command that joins another machine. Without a `grant`, a new one is issued."""
+        """Return the shell command that joins another machine to the cluster.
+
+        `grant` is the signed part of the join token. Without it, a new grant is issued.
+        """
         addresses = self._seed_addresses()
         grant = grant or self.access.issue(TokenKind.JOIN, GRANT_LIFE_S)[0]
         return f"peerdisco --join {with_addresses(self.identity.secret, grant, addresses[:3])}"
 
     def client_string(self, grant: str = "") -> str:
-        """Return a value for a client's `PEERDISCO`. Without a `grant`, a new one is issued."""
+        """Return a connection string for a client's `PEERDISCO` environment variable.
+
+        `grant` is the signed part of a token. Without it, a new grant is issued if needed.
+        """
         return self.access.client_string(self.http_address, grant, self._list_other_members())
 
     def _client_of_run(self) -> str:

@@ -72,7 +72,7 @@ class Hub(Protocol):
         """Queue a message for the node `to`, to be sent in a batch with other groups' messages."""
 
     def update_timer(self, group: Group) -> None:
-        """Reschedule the group's timer to match its core's current deadline."""
+        """Reschedule the group's timer to match the current deadline of its Raft state machine."""
 
     def leadership_changed(self, group: Group) -> None:
         """Report that the group's leader or members may have changed, which affects heartbeats."""
@@ -282,8 +282,9 @@ class Group:
     def accepts_generation(self, recoveries: int) -> bool:
         """Return True if we may handle messages from a peer with this count of forced recoveries.
 
-        The count must equal ours. If it is higher, a member that has just joined adopts it. Any
-        other member was left out of that recovery, and resigns (see `recovery.py`).
+        The count must equal ours. If the peer's count is higher and this node has just joined, this
+        node adopts the count. Otherwise a higher count means that this node was left out of a
+        recovery, so it stops taking part in elections (see `recovery.py`).
         """
         if recoveries > self.recoveries:
             core = self.core
@@ -344,7 +345,7 @@ class Group:
         self._hub.update_timer(self)
 
     def on_persisted(self, number: int, now: float) -> None:
-        """Release the messages that waited for the disk writes up to `number`, now complete."""
+        """Send the messages that were waiting for the disk writes up to `number` to complete."""
         self._durable_persist = number
         while self._held_sends and self._held_sends[0].after <= number:
             send = self._held_sends.popleft()
@@ -352,7 +353,7 @@ class Group:
         self._perform(self.core.on_persisted(number, now))
 
     def flush(self, now: float) -> int:
-        """Pass the queued proposals and reads to the core, and return the number of proposals.
+        """Pass the queued proposals and reads to Raft, and return the number of proposals.
 
         This also serializes the next part of a snapshot, if one is in progress.
         """
@@ -432,7 +433,7 @@ class Group:
         self._hub.update_timer(self)
 
     def _start_snapshot_if_due(self) -> None:
-        """Start a snapshot, if the entries applied since the last one are at least as large as it.
+        """Start a snapshot once the newly applied entries are as large as the previous snapshot.
 
         This keeps the cost of snapshots proportional to the log's growth, however large the state
         is.

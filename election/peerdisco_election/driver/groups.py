@@ -142,10 +142,11 @@ class Groups:
         recoveries: int = 0,
         floor: tuple[int, int] = (0, 0),
     ) -> Group:
-        """Create this node's member of a group, or return the existing one, once it is on disk.
+        """Create this node's member of a group, or find the existing member, and return it.
 
-        To form a new group, call this on every voter's node. Raises Dropped if the driver has
-        stopped, and CorruptLog if the stored copy is damaged.
+        The call returns once the member is on disk. To form a new group, call this on every voter's
+        node. Raises Dropped if the driver has stopped, and CorruptLog if the stored copy is
+        damaged.
 
         Args:
             name: The name of the group, which is the same on all nodes.
@@ -154,8 +155,8 @@ class Groups:
             machine: A new state machine, to which the group applies its committed commands.
             campaign: If true, this node starts an election at once. Unless `candidate` is used, the
                 other voters must have created the group before.
-            candidate: The voter that campaigns. If all nodes name it, they vote for it unasked,
-                which saves a round trip and a disk sync.
+            candidate: The voter that campaigns. If all nodes pass the same candidate, they vote for
+                it without being asked, which saves a round trip and a disk sync.
             recoveries: How many forced recoveries the group has had. A local copy with fewer is
                 deleted first.
             floor: When joining, a member's `known_commit`. This node then votes for no candidate
@@ -328,7 +329,7 @@ class Groups:
         self._schedule_wake_up()
 
     def _excuse_stall(self, stall: float) -> None:
-        """Extend the timeouts for peers and the disk by `stall` seconds that this node has lost.
+        """Extend the peer and disk timeouts by `stall`, the seconds for which this node stalled.
 
         Otherwise a busy node would blame its own delay on healthy leaders, and start needless
         elections.
@@ -339,7 +340,7 @@ class Groups:
                 group.on_stall(stall)
 
     def _flush(self, now: float) -> None:
-        """Pass the queued proposals and reads to the cores, in the order of their arrival."""
+        """Pass the queued proposals and reads to their Raft groups, in the order of arrival."""
         woken = self._woken
         self._woken = {}
         taken = 0
@@ -596,7 +597,7 @@ class Outbox:
         self._parts.setdefault(peer, []).append(part)
 
     def flush(self) -> int:
-        """Send all queued messages, and return the number of frames that the links dropped."""
+        """Send all queued messages, and return how many message batches the connections dropped."""
         parts = self._parts
         self._parts = {}
         dropped = 0

@@ -156,7 +156,7 @@ class Overview:
 
     @property
     def recovery(self) -> Recovery | None:
-        """The group's latest forced recovery, or None if no member reports it."""
+        """The group's latest forced recovery, or None if no member reports one."""
         recoveries = self.newest.recoveries
         forced = (report.forced for report in self.reports.values() if report.forced is not None)
         return next((entry.recovery for entry in forced if entry.recoveries == recoveries), None)
@@ -238,7 +238,7 @@ class Inspector:
         return least, [name for name, number in spare.items() if number == least]
 
     def needs_zone(self, zone_of: Callable[[str], str]) -> bool:
-        """Return True if the failure of one zone would cost a group that we lead its majority."""
+        """Return True if one zone's failure would break the quorum of a group that we lead."""
         alive = set(self.alive())
         groups = filter(None, map(self._groups.get, self._groups.names()))
         for core in (group.status().core for group in groups if group.is_leader):
@@ -382,7 +382,7 @@ def _recover_response(recovery: Recovery) -> RecoverResponse:
 
 
 def _count_spare_voters(core: CoreStatus, alive: Sequence[str]) -> int:
-    """Return how many more voters a group that this node leads can lose and keep its majority.
+    """Return how many more voters can fail before a group that we lead loses its majority.
 
     A voter that has never acknowledged an entry is not counted, because it may never have joined.
     """

@@ -81,7 +81,7 @@ class Counters:
     Attributes:
         bad_frames: Frames and datagrams that could not be decoded.
         unknown_groups: Messages for groups that this node does not have.
-        other_recoveries: Messages from members of another recovery generation.
+        other_recoveries: Messages from members whose count of forced recoveries differs from ours.
         full_inbox: Frames that arrived faster than they could be processed.
         full_links: Frames that a link dropped.
     """

@@ -81,7 +81,7 @@ def encode_recovery(group: str, recovery: Recovery) -> list[Write]:
 
 
 def encode_persist(group: str, persist: Persist) -> list[Write]:
-    """Convert a `Persist` effect to store writes, which must be applied in the returned order."""
+    """Convert a `Persist` request to store writes, which must be applied in the returned order."""
     start = prefix(group)
     writes: list[Write] = []
     if persist.erase is not None:
@@ -155,7 +155,7 @@ def load(store: Store, group: str) -> Recovered | None:
 def is_outdated(store: Store, group: str, recoveries: int) -> bool:
     """Return True if the stored copy of a group has had fewer than `recoveries` forced recoveries.
 
-    Only the descriptor is read, so this works even if the log is damaged.
+    Only the group's creation record is read, so this works even if the log is damaged.
     """
     try:
         descriptor = _read(store, group, prefix(group) + b"descriptor", Descriptor)

@@ -23,7 +23,7 @@ BATCH_WRITES = 8192
 
 @dataclass(slots=True)
 class _PendingWrites:
-    """The writes that one group has queued, and the number of the latest `Persist` among them."""
+    """The disk writes that one group has queued, and the sequence number of the latest write."""
 
     writes: list[storage.Write] = field(default_factory=list)
     number: int = 0

@@ -92,7 +92,7 @@ def environment_name(environment: Environment) -> str:
 
 
 class EnvironmentBuild:
-    """Builds or reuses one environment. Its methods raise NoEnvironment and OSError."""
+    """Builds or reuses one Python environment. Its methods raise NoEnvironment and OSError."""
 
     def __init__(
         self, environment: Environment, folders: Folders, read_blob: ReadBlob, report: OnProgress
@@ -109,7 +109,7 @@ class EnvironmentBuild:
         self._read_blob = read_blob
 
     async def reuse(self) -> EnvironmentFacts | None:
-        """Check the finished environment on disk; return its facts, or None if it is unusable."""
+        """Check an already built environment. Return its contents, or None if it is unusable."""
         if self._folders.touch(self.name):
             with suppress(NoEnvironment, TimeoutError):
                 async with asyncio.timeout(CHECK_TIMEOUT_S):
@@ -138,9 +138,10 @@ class EnvironmentBuild:
                 self._folders.discard(self._scratch)
 
     def _validate_pins(self) -> list[str]:
-        """Validate the request, and return the lines of its lock.
+        """Validate the requested packages, and return the lines of their lock file.
 
-        Only exact pins are allowed, because another line could add an index or replace peerdisco.
+        Each line must require an exact version. Any other line could add an index or replace
+        peerdisco.
         """
         pins = self._environment.lock.splitlines()
         for pin in pins:
@@ -177,7 +178,7 @@ class EnvironmentBuild:
         (self._site / "peerdisco.pth").write_text(f"{path}\n")
 
     async def _install_packages(self, pins: list[str]) -> None:
-        """Install from the job's wheels, then from the index, then from the node's own copies."""
+        """Install packages from the job's wheels, then the index, then the node's own copies."""
         wheels = [wheel for wheel in self._environment.wheels if _is_for_this_platform(wheel)]
         await self._fetch(wheels)
         wheel_packages = set(map(_package_of_wheel, wheels))

@@ -52,7 +52,7 @@ _Sizes = dict[int, int]
 
 
 class Surplus(NamedTuple):
-    """What a trim should remove.
+    """The Python environments and downloads that should be deleted to free disk space.
 
     Attributes:
         names: The environments to remove, unfinished ones included.
@@ -92,7 +92,7 @@ class Folders:
         return self._trash / name
 
     def touch(self, name: str) -> bool:
-        """Record a use of an environment; return whether it is finished and has its interpreter."""
+        """Record a use of an environment. Return True if it is complete and has its interpreter."""
         with suppress(OSError):
             os.utime(self.path_of(name) / FINISHED)
         return (self.path_of(name) / FINISHED).exists() and (
@@ -111,7 +111,7 @@ class Folders:
         shutil.rmtree(self._trash, ignore_errors=True)
 
     def set_up(self) -> None:
-        """Create the folders and copy the running peerdisco, if that is not done yet. Blocks."""
+        """Create the folders and a copy of the running peerdisco, unless they exist. Blocks."""
         with self._setting_up:
             if self._is_set_up and self.own.exists():
                 return

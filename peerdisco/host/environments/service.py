@@ -45,7 +45,7 @@ CLOSE_TIMEOUT_S = 5.0
 
 @dataclass(slots=True)
 class _Preparation:
-    """One attempt to build or reuse an environment and warm it up, shared by all waiting jobs.
+    """One attempt to make a Python environment ready for workers, shared by all waiting jobs.
 
     Attributes:
         environment: The request of the job that started the attempt, including that job's wheels.
@@ -65,11 +65,11 @@ class _Preparation:
 
 @dataclass(slots=True)
 class _Entry:
-    """The state of an environment that is in use or warm.
+    """The state of a Python environment that is in use, or is ready to fork workers.
 
     Attributes:
-        users: The progress callback of each job that holds or awaits the environment.
-        prepared: Set while the environment is warm.
+        users: The progress callback of each job that uses or awaits the environment.
+        prepared: Set while the environment's parent process, which forks the workers, is running.
         lock: Makes a new preparation wait until a cancelled one has cleaned up.
     """
 
@@ -91,7 +91,7 @@ class _Entry:
 
 
 class HostEnvironments:
-    """The `Environments` of the node whose data directory is `root`."""
+    """Builds and caches jobs' Python environments in the node's data directory `root`."""
 
     def __init__(
         self, root: Path, config: EnvironmentsConfig, worker_user: WorkerUser | None = None
@@ -236,7 +236,7 @@ class HostEnvironments:
             preparation.task.cancel()
 
     def _stop_idle_parents(self) -> float:
-        """Stop the parent processes that have been idle for too long or exceed `warm_max`.
+        """Stop the processes that fork workers, if they are idle too long or exceed `warm_max`.
 
         Returns the seconds until the next remaining parent expires, which may be infinite.
         """

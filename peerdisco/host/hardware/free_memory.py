@@ -164,7 +164,7 @@ def _measure_tmpfs_files(pids: list[int]) -> int:
 
 
 def _list_descriptors(pids: list[int]) -> Iterator[tuple[str, str]]:
-    """Yield the process's folder in /proc and the descriptor's number, for each open file."""
+    """Yield (folder in /proc, descriptor number) for each file that these processes have open."""
     for pid in pids:
         folder = f"/proc/{pid}"
         with suppress(OSError):

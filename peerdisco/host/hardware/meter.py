@@ -35,10 +35,11 @@ _RESIDENT_PAGES = 21
 
 
 class HostMeter:
-    """The `Meter` of a real node.
+    """Measures the CPU time and memory of a real node's processes. Implements `Meter`.
 
     Args:
-        movers: The current process IDs of the movers, which count as the node instead of as tasks.
+        movers: The current process IDs of the node's data transfer processes. Their usage counts
+            towards the node, not its tasks.
     """
 
     def __init__(self, movers: Collection[int] = ()) -> None:
@@ -90,7 +91,8 @@ class ProcessTree:
     """Tracks the descendants of this process, and sums their CPU time and memory.
 
     Attributes:
-        movers_cpu_s: The total CPU time of all movers so far, as of the last `measure`.
+        movers_cpu_s: The total CPU time of all movers (data transfer processes) so far, as of the
+            last `measure`.
         movers_bytes: The resident memory of the movers at the last `measure`.
     """
 
@@ -110,7 +112,8 @@ class ProcessTree:
     def measure(self, movers: Collection[int] = ()) -> tuple[float, int]:
         """Return the descendants' total CPU seconds, which never decrease, and resident bytes.
 
-        The process IDs in `movers` are counted in `movers_cpu_s` and `movers_bytes` instead.
+        The data transfer processes, whose IDs are in `movers`, are counted in `movers_cpu_s` and
+        `movers_bytes` instead.
         """
         import psutil
 

@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterator
 
 
 class ClientStopped(Exception):
-    """The client has disconnected, or is too slow to be worth a mover."""
+    """Raised when a client disconnects, or is too slow to be worth a data transfer process."""
 
 
 class Client:

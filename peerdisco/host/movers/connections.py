@@ -37,7 +37,7 @@ movers together, and drops the oldest if there are more."""
 
 
 class Connections:
-    """A thread-safe pool of one mover's outgoing connections."""
+    """A thread-safe pool of one data transfer process's connections to other nodes."""
 
     def __init__(self, context: ssl.SSLContext, timeout_s: float) -> None:
         self._context = context

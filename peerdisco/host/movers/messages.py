@@ -33,7 +33,7 @@ PING = b"p"
 
 
 class Setup(Message, frozen=True, array_like=True):
-    """Everything that a mover knows about its node. This excludes the cluster secret.
+    """What a data transfer process is told about its node. This excludes the cluster secret.
 
     Attributes:
         root: The data directory.
@@ -56,7 +56,9 @@ class Source(Message, frozen=True, array_like=True):
 
 
 class Copy(Message, frozen=True, array_like=True, tag=0):
-    """An order to read file ranges, and write them to the attached file or client, if any.
+    """A request that a data transfer process read file ranges and write them to a target.
+
+    The target, if any, is the file or client socket whose descriptor accompanies the request.
 
     Attributes:
         hashes: The expected prefix of each range's BLAKE3 hash. If empty, nothing is hashed.
@@ -71,7 +73,9 @@ class Copy(Message, frozen=True, array_like=True, tag=0):
 
 
 class Receive(Message, frozen=True, array_like=True, tag=1):
-    """An order to write an upload of `size` bytes to the attached file, and to hash each MiB.
+    """A request that a data transfer process write a `size`-byte upload to a file.
+
+    The file's descriptor accompanies the request. Each MiB is also hashed.
 
     Attributes:
         head: The start of the upload, which the daemon has already read from the client.
@@ -83,14 +87,14 @@ class Receive(Message, frozen=True, array_like=True, tag=1):
 
 
 class Fetch(Message, frozen=True, array_like=True, tag=2):
-    """An order to download a byte range from a web server into the attached file."""
+    """A request that a data transfer process download a byte range from a web server to a file."""
 
     wanted: WebRange
     offset: int
 
 
 class MergeOutputs(Message, frozen=True, array_like=True, tag=3):
-    """An order to merge small task outputs into the attached file; see `spec/merges.py`."""
+    """A request that a data transfer process merge small task outputs; see `spec/merges.py`."""
 
     members: tuple[Member, ...]
     starts: tuple[int, ...]
@@ -100,14 +104,14 @@ Order = Copy | Receive | Fetch | MergeOutputs
 
 
 class Report(Message, frozen=True, array_like=True):
-    """A mover's progress on an order since its previous report.
+    """The progress that a data transfer process (mover) has made since its previous report.
 
     Attributes:
         size: The number of bytes that were transferred.
         hashes: The concatenated hashes of the ranges that were completed.
         is_last: True if the mover has stopped, and has now reported everything that it did.
         rest: In the last report of a `Receive`, the bytes that were received but not written.
-        places: In the last report of a merge, where each reader's data is in the merged file.
+        places: In the last report of a merge, where each reading task's data is in the merged file.
     """
 
     size: int = 0

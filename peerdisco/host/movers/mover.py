@@ -58,7 +58,7 @@ Write = Callable[[memoryview], None]
 
 
 class Mover:
-    """Executes the commands that arrive on the control socket `daemon`."""
+    """A data transfer process, which executes the commands from the control socket `daemon`."""
 
     def __init__(self, daemon: socket.socket) -> None:
         setup = receive(daemon, Setup)
@@ -91,7 +91,10 @@ class Mover:
                 threading.Thread(target=handler, args=descriptors, daemon=True).start()
 
     def _serve(self, descriptor: int) -> None:
-        """Send the ranges that another node's mover requests. That mover reports any failure."""
+        """Send the file ranges that another node's data transfer process requests.
+
+        The requesting process reports any failure.
+        """
         with suppress(OSError, BadMessage), socket.socket(fileno=descriptor) as plain:
             plain.settimeout(2 * IDLE_S)
             with self._peer_context.wrap_socket(plain, server_side=True) as peer:
@@ -121,7 +124,7 @@ class Mover:
                     peer.sendall(piece)
 
     def _run_order(self, kind: bytes, descriptor: int, *attached: int) -> None:
-        """Read an order from the socket `descriptor`, execute it, and send the last report."""
+        """Read a transfer request from the socket `descriptor`, execute it, and report the end."""
         with suppress(ConnectionError), socket.socket(fileno=descriptor) as daemon:
             reports = Reports(daemon)
             error = ""
@@ -142,7 +145,11 @@ class Mover:
     def _execute(
         self, order: Order, kind: bytes, attached: Sequence[int], reports: Reports
     ) -> None:
-        """Execute an order. `attached` holds the client's socket, if any, then the file, if any."""
+        """Execute one transfer request.
+
+        `attached` contains the descriptors of the client's socket and of the file, in that order.
+        Either may be absent.
+        """
         match order:
             case Copy() if kind == LEND:
                 client = Client(attached[0], self._timeout_s)
@@ -173,7 +180,7 @@ class Mover:
 
 
 class Reports:
-    """Accumulates the progress of one order, and sends it to the daemon.
+    """Accumulates the progress of one data transfer, and reports it to the daemon.
 
     Attributes:
         hashes, rest, places: The values for these fields of the next `Report`.
@@ -191,9 +198,10 @@ class Reports:
         self._size += size
 
     def send_if_due(self) -> None:
-        """Send a report if enough bytes or time have passed.
+        """Send a progress report if enough bytes or time have passed.
 
-        Call this before each piece, so that the last piece is reported only in the last report.
+        Call this before transferring each piece, so that only the final report includes the last
+        piece.
         """
         if self._size >= REPORT_BYTES or time.monotonic() - self._sent_at >= REPORT_S:
             self.send()
@@ -214,7 +222,7 @@ class Reports:
 
 
 def _copy(order: Copy, read: Read, write: Write, reports: Reports) -> None:
-    """Copy the order's ranges. Each range's hash is verified before its last piece is written."""
+    """Copy the requested ranges, verifying each range's hash before writing its last piece."""
     buffer = memoryview(bytearray(PIECE_BYTES))
     for number, file_range in enumerate(order.ranges):
         hasher = blake3()

@@ -62,7 +62,7 @@ PINGS_AT_START = 10
 
 
 class HostMovers:
-    """The `Movers` of a real node.
+    """Starts and manages a real node's movers (data transfer processes). Implements `Movers`.
 
     Args:
         pids: A set that this object keeps filled with the IDs of the running mover processes.
@@ -160,10 +160,11 @@ class HostMovers:
         file: FileWriter | None = None,
         client: asyncio.Transport | None = None,
     ) -> AsyncGenerator[Report, None]:
-        """Run an order on a mover and yield its reports. After a failure, the reports simply end.
+        """Run a transfer in a mover (data transfer process), and yield its progress reports.
 
-        `make_order` receives the file's current offset. Raises ConnectionResetError if the mover
-        is lost while it uses the client's connection.
+        After a failure, the reports simply end. `make_order` builds the request from the file's
+        current offset. Raises ConnectionResetError if the mover is lost while it uses the client's
+        connection.
         """
         assert isinstance(file, HostWriter | None)
         with closing(_Loan(client)) as loan:
@@ -190,9 +191,10 @@ class HostMovers:
         return Source(*address, host_name(node))
 
     def _choose(self, kind: bytes, node: str) -> _Process:
-        """Return a lightly loaded mover for work with `node`, starting one if all movers are busy.
+        """Return a lightly loaded mover (data transfer process) for a transfer with `node`.
 
-        Raises OSError if no mover is running and none may be started.
+        A new mover is started if all are busy. Raises OSError if no mover is running and none may
+        be started.
         """
         busy_load = BUSY[kind]
         least_load = min((mover.load[kind] for mover in self._movers), default=busy_load)
@@ -221,7 +223,7 @@ class HostMovers:
         return mover
 
     async def _supervise(self, mover: _Process) -> None:
-        """Run a mover until it is idle or fails, and then kill it, which also ends its orders."""
+        """Run a data transfer process until it is idle or fails. Then kill it and its transfers."""
         process = None
         try:
             process = await mover.start()
@@ -252,12 +254,12 @@ class HostMovers:
 
 
 class _Process:
-    """The daemon's handle on one mover process.
+    """The daemon's handle on one data transfer process.
 
     Commands may be sent before the process has started. They wait in the control socket.
 
     Attributes:
-        load: The number of running orders (key `ORDER`) and served connections (key `SERVE`).
+        load: The number of running transfers (key `ORDER`) and served connections (key `SERVE`).
     """
 
     def __init__(self, setup: Setup) -> None:
@@ -281,9 +283,9 @@ class _Process:
             )
 
     async def watch(self, config: MoversConfig) -> None:
-        """Ping the mover, and return once it has been idle for `idle_s`.
+        """Ping the data transfer process, and return once it has been idle for `idle_s`.
 
-        Raises OSError if the mover exits or stops responding.
+        Raises OSError if the process exits or stops responding.
         """
         # Missed pings are counted instead of timed, because the daemon itself may have been paused.
         missed_pings = -PINGS_AT_START
@@ -305,7 +307,10 @@ class _Process:
             missed_pings = 0
 
     def send(self, kind: bytes, descriptors: Sequence[int]) -> None:
-        """Send a command with descriptors. Raises OSError if the mover is gone or far behind."""
+        """Send a command with file descriptors to the data transfer process.
+
+        Raises OSError if the process has exited or is far behind.
+        """
         socket.send_fds(self._ours, [kind], descriptors)
         self.load[SERVE if kind in (SERVE, RELAY) else ORDER] += 1
         self._used_at = self._loop.time()
@@ -313,7 +318,10 @@ class _Process:
     async def order(
         self, order: Order, descriptors: Sequence[int], loan: _Loan
     ) -> AsyncGenerator[Report, None]:
-        """Send an order, and yield the mover's reports. Raises OSError if it fails or stalls."""
+        """Send a transfer request to the process, and yield its progress reports.
+
+        Raises OSError if the process fails or stalls.
+        """
         ours, theirs = socket.socketpair()
         with ours:
             ours.setblocking(False)
@@ -344,7 +352,9 @@ class _Process:
 
 
 class _Loan:
-    """Tracks a client connection that is lent to a mover. If `client` is None, it does nothing.
+    """Tracks a client connection that is lent to a mover (data transfer process).
+
+    If `client` is None, this class does nothing.
 
     Attributes:
         is_out: True while the mover may have transferred more bytes than it has reported.
@@ -367,9 +377,10 @@ class _Loan:
         return [duplicate.fileno()]
 
     def close(self) -> None:
-        """Close the duplicate, and abort the connection if the mover has not returned it.
+        """Close the duplicated descriptor, and abort the connection if it is still lent out.
 
-        This needs a shutdown, because the mover's descriptor would keep the connection open.
+        Aborting needs a socket shutdown, because the data transfer process's own descriptor would
+        keep the connection open.
         """
         if self._client is not None and self._socket is not None:
             with self._socket, suppress(OSError):

@@ -18,7 +18,10 @@ from peerdisco.spec.moves import PIECE_BYTES, WebRange
 
 
 def download_range(wanted: WebRange, timeout_s: float) -> Generator[memoryview, None, None]:
-    """Yield the range in pieces, each of which overwrites the previous piece. Raises OSError."""
+    """Download a byte range from a web server, and yield it in pieces. Raises OSError.
+
+    The pieces share one buffer, so each overwrites the previous piece.
+    """
     url = urlsplit(wanted.url)
     buffer = memoryview(bytearray(PIECE_BYTES))
     target = (url.path or "/") + (f"?{url.query}" if url.query else "")

@@ -40,7 +40,10 @@ def host_deployer(root: Path, key: str, patterns: str) -> Iterator[HostDeployer 
 
 
 class HostDeployer:
-    """The `Deployer` of a real node. `root` is its data directory, and `key` its ssh key's path."""
+    """Deploys nodes to other machines over ssh. It implements `Deployer` for real nodes.
+
+    `root` is this node's data directory, and `key` is the path of its ssh key.
+    """
 
     def __init__(self, root: Path, key: str) -> None:
         self._folder = root / "deploy"

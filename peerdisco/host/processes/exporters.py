@@ -13,7 +13,7 @@ from peerdisco.spec.export_messages import FRAME_BYTES_MAX, LENGTH
 
 
 class HostExporter:
-    """The node's connection to one exporter process."""
+    """The node's connection to a process that produces one preview or download."""
 
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self._reader = reader
@@ -34,7 +34,7 @@ class HostExporter:
 
 @asynccontextmanager
 async def start_exporter(memory_bytes_max: int) -> AsyncIterator[HostExporter]:
-    """Start an exporter process, and kill it at the end of the block. Raises OSError."""
+    """Start a process for a preview or download, and kill it after the block. Raises OSError."""
     ours, theirs = socket.socketpair()
     with ours:
         with theirs:

@@ -27,7 +27,7 @@ LOOKUP_TIMEOUT_S = 20.0
 
 
 class _Lookup(NamedTuple):
-    """A cached result, with a stamp for each searched folder that changes when the folder does."""
+    """A cached library lookup, with a value for each searched folder that reveals changes to it."""
 
     versions: dict[str, str]
     stamps: dict[str, int]
@@ -37,7 +37,7 @@ class _Lookup(NamedTuple):
 
 
 class HostInstallation:
-    """The `Installation` of the node whose data directory is `root`."""
+    """Reports which libraries are installed on the node whose data directory is `root`."""
 
     def __init__(self, root: Path) -> None:
         self._root = root

@@ -13,7 +13,7 @@ ERROR_BYTES_MAX = 4096
 
 
 async def pack_installer() -> AsyncGenerator[bytes, None]:
-    """Pack this build, and yield the archive in pieces. Raises OSError."""
+    """Package the running peerdisco for another machine, and yield it in pieces. Raises OSError."""
     with (
         tempfile.TemporaryDirectory(prefix="peerdisco-installer-") as folder,
         tempfile.TemporaryFile() as errors,

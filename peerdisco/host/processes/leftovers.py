@@ -32,9 +32,10 @@ def process_marker(root: Path, part: str | None = None) -> dict[str, str]:
 
 
 def kill_leftovers(marker: dict[str, str], *, is_prefix: bool = False) -> None:
-    """Kill all processes that have this marker. Call this only while their parent is not running.
+    """Kill all processes whose environment contains this marker variable.
 
-    With `is_prefix`, also kill the processes whose marker merely starts with this one.
+    Call this only while their parent is not running. With `is_prefix`, also kill the processes
+    whose marker merely starts with `marker`.
     """
     [(name, value)] = marker.items()
     # /proc/PID/environ ends each variable with a NUL byte.

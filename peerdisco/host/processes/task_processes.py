@@ -60,7 +60,7 @@ class _Parent:
 
 
 class HostProcesses:
-    """The `Processes` of a real node. It keeps the parent `python -m peerdisco.worker` running.
+    """Starts a real node's workers from a long-lived parent, `python -m peerdisco.worker`.
 
     Args:
         worker_user: The user that runs non-Python workers, or None for the node's own user.
@@ -160,7 +160,7 @@ class HostProcesses:
             return parent
 
     def _discard_dead_parent(self, parent: _Parent) -> None:
-        """Release a parent that has exited. If it printed anything, raise that as an OSError."""
+        """Clean up an exited parent process. If it printed anything, raise that as an OSError."""
         self._parent = None
         self._disconnect(parent)
         with parent.log:
@@ -170,7 +170,10 @@ class HostProcesses:
             raise OSError(f"the parent process of all tasks exited: {output.splitlines()[-1]}")
 
     def _on_parent_gone(self, parent: _Parent) -> None:
-        """Kill the dead parent's leftover processes now: this node may never start a new parent."""
+        """Kill the processes that an exited parent process has left behind.
+
+        This cannot wait for the next parent, because this node may never start one.
+        """
         asyncio.get_running_loop().remove_reader(parent.control)
         kill_leftovers(self._marker())
 
@@ -220,7 +223,8 @@ class HostProcess:
         output: The pipe that carries what the process prints.
         status: The pipe on which the parent reports the process's start and exit (`handover.py`).
         stacks: The pipe to which the process writes its stack traces on request.
-        on_fresh: Called with the reason if the job's processes cannot be forked.
+        on_fresh: Called with the reason if the job's workers must be started afresh instead of
+            being forked.
     """
 
     def __init__(
@@ -347,7 +351,7 @@ class HostProcess:
                 self._sink.write(data)
 
     def _read_status(self) -> None:
-        """Handle the parent's reports. If their pipe closes, the process has ended."""
+        """Handle the parent's start and exit reports. A closed pipe means the process has ended."""
         data = os.read(self._status, 4096)
         *lines, self._partial_report = (self._partial_report + data).split(b"\n")
         for line in lines:

@@ -40,7 +40,8 @@ UNSUPPORTED = (errno.ENOTSUP, errno.ENOTTY, errno.EINVAL)
 class HostDisk:
     """The `Disk` of a real node, which gives access to the files below `root`.
 
-    If `write` finds the disk full, it shrinks the `reserve` and tries again.
+    If `write` finds the disk full, it frees some of the disk space held by `reserve`, and tries
+    again.
     """
 
     def __init__(self, root: Path, reserve: Reserve | None = None) -> None:
@@ -104,7 +105,7 @@ class HostDisk:
                 return
 
     def _space(self) -> Space:
-        """Refill the reserve as far as possible, then measure the disk."""
+        """Refill the disk space reserve for metadata as far as possible, then measure the disk."""
         missing_bytes = 0
         if self._reserve is not None:
             self._reserve.fill()
@@ -194,7 +195,7 @@ class _File:
 
 
 class HostWriter:
-    """The `FileWriter` of a real node.
+    """Writes a new file sequentially on a real node. Implements `FileWriter`.
 
     A large durable file is synced in the background as it grows, so that the final sync is quick.
     """
@@ -212,7 +213,10 @@ class HostWriter:
         await self._note_written(sum(map(len, chunks)))
 
     def fileno(self) -> int:
-        """Return the descriptor, so that a mover can write at `tell()`. The mover must not seek."""
+        """Return the file descriptor, so that a data transfer process can write at `tell()`.
+
+        That process must not seek.
+        """
         with self._require_open().borrow() as descriptor:
             return descriptor
 

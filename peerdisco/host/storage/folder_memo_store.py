@@ -18,13 +18,13 @@ LOCK_FILE = ".lock"
 
 
 def folder_of(name: str) -> Path:
-    """Return the folder in which this user's embedded nodes store the results named `name`."""
+    """Return the folder in which this user's embedded nodes keep the memoized results `name`."""
     state = os.environ.get("XDG_STATE_HOME") or os.path.expanduser("~/.local/state")
     return Path(state, "peerdisco-remembered", name).absolute()
 
 
 class FolderMemoStore:
-    """A `MemoStore` in a local folder, which several programs may use at the same time.
+    """Stores memoized results in a local folder, which several programs may use at the same time.
 
     That is safe because a file is never modified, but only replaced as a whole. Each *run*, which
     is a batch of results, is one file that is named after its hash.
@@ -36,7 +36,7 @@ class FolderMemoStore:
         """The runs that were passed to `put`, by name. They are written to disk only by `add`."""
 
     def listing(self) -> Listing:
-        """Read the folder's current listing, which is empty if nothing is stored. Blocks."""
+        """List the folder's batches of memoized results, if there are any. Blocks."""
         with suppress(FileNotFoundError, NotADirectoryError):
             code = (self._folder / CODE_FILE).read_text()
             runs = sorted(path.name for path in self._folder.glob(f"*.{EXTENSION}"))
@@ -97,7 +97,7 @@ class FolderMemoStore:
         return await asyncio.to_thread(read)
 
     def replace(self, old: str, run: bytes) -> None:
-        """Replace the run named `old` with the data `run`, or just delete it if `run` is empty."""
+        """Replace the result batch named `old` with the data `run`. An empty `run` deletes it."""
         if run:
             self._write(_run_file(run), run)
         (self._folder / old).unlink()

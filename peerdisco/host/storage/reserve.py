@@ -61,7 +61,7 @@ class Reserve:
         return self._wanted_bytes - self._held_bytes
 
     def release(self, recipient: Path | None = None) -> bool:
-        """Release one step of the reserve. Return False if nothing could be released.
+        """Free one increment of the reserved disk space. Return False if nothing could be freed.
 
         If `recipient` is given, that file is extended by the released space where the system
         supports it. Otherwise any program may take the space.

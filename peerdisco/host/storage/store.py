@@ -82,7 +82,8 @@ ROWS_PER_STATEMENT = (64, 8, 1)
 class SqliteStore:
     """An ordered map from bytes to bytes, stored in one SQLite database.
 
-    If a write finds the disk full, the store shrinks the `reserve` and tries again.
+    If a write finds the disk full, the store frees some of the disk space held by `reserve`, and
+    tries again.
     """
 
     def __init__(self, path: Path, reserve: Reserve | None = None) -> None:
@@ -162,7 +163,10 @@ class SqliteStore:
         self._reader.close()
 
     def _on_read_error(self, error: sqlite3.Error) -> OSError:
-        """Poison the store after a failed read, unless it is closed; return the error to raise."""
+        """Mark the store as failed after a read error, and return the error to raise.
+
+        A closed store is not marked as failed.
+        """
         if self._closed:
             return OSError(f"{self._path}: the store is closed")
         return self._poison(f"read failed: {error}")
@@ -181,9 +185,10 @@ class SqliteStore:
         recipient: Path | None = None,
         steps: float = math.inf,
     ) -> T:
-        """Call a SQLite function. On a full disk, release a step of the reserve and try again.
+        """Call a SQLite function. If the disk is full, free some reserved space and try again.
 
-        At most `steps` steps are released. `recipient` is the file that needs the space, if known.
+        At most `steps` increments of the reserve are freed. `recipient` is the file that needs the
+        space, if known.
         """
         while True:
             try:
@@ -248,7 +253,7 @@ class SqliteStore:
         return self._checkpointing is not None and not self._checkpointing.done()
 
     def _check_quiet(self) -> None:
-        """Truncate the log if the store is idle. SQLite reuses that space, but never frees it."""
+        """Truncate the write-ahead log if the store is idle, because SQLite never shrinks it."""
         is_busy = self._writes_since_quiet_check > QUIET_WRITES_MAX or self._is_checkpointing()
         self._writes_since_quiet_check = 0
         self._quiet_check = None
@@ -260,7 +265,7 @@ class SqliteStore:
             self._checkpointing = self._checkpoints.submit(self._checkpoint, QUIET_LOG_BYTES)
 
     def _checkpoint(self, log_bytes_max: int | None = None) -> None:
-        """Copy the log into the database, and truncate the log if it is too large.
+        """Copy the write-ahead log into the database, and truncate the log if it is too large.
 
         SQLite resets the log only when a commit finds all of it copied, which never happens under
         steady writing. The writer thread therefore copies the small remainder between two commits.
@@ -339,7 +344,7 @@ def _prepare(connection: sqlite3.Connection, *, has_row_ids: bool) -> None:
 
 
 def _apply(connection: sqlite3.Connection, batches: Sequence[Sequence[Write]]) -> int:
-    """Write all batches in one transaction, and return the count for `CHECKPOINT_WRITES`."""
+    """Write all batches in one transaction, and return the count towards the next checkpoint."""
     connection.execute("BEGIN IMMEDIATE")
     try:
         writes = itertools.chain.from_iterable(batches)

@@ -65,7 +65,7 @@ class ClientAccess:
 
     @property
     def is_open(self) -> bool:
-        """Whether everyone who can reach the client port may use it without a token."""
+        """True if everyone who can reach the client port may use it without a token."""
         config = self._config
         return is_loopback(config.http_host) and config.local_users is not LocalUsers.OWN
 
@@ -87,7 +87,10 @@ class ClientAccess:
     def issue(
         self, kind: TokenKind, life_s: float, *, read_only: bool = False, strict: bool = False
     ) -> tuple[str, TokenEntry]:
-        """Sign a grant that is valid for `life_s` seconds; return it with its token list entry."""
+        """Create a grant (the signed part of a token) that is valid for `life_s` seconds.
+
+        Returns the grant, and its entry for the cluster's token list.
+        """
         if kind is TokenKind.JOIN:
             purpose = JOIN_PURPOSE
         elif read_only:
@@ -102,7 +105,7 @@ class ClientAccess:
         return grant, entry
 
     def identify(self, token: str) -> TokenEntry | None:
-        """Return the list entry for a client or join token, or None if it is not this cluster's."""
+        """Return the token list entry for a token, or None if this cluster did not issue it."""
         for purpose in (*ACCESS, JOIN_PURPOSE):
             if grant := read_grant(self._secret, purpose, grant_in(token)):
                 kind = TokenKind.JOIN if purpose == JOIN_PURPOSE else TokenKind.CLIENT
@@ -118,10 +121,11 @@ class ClientAccess:
     def client_string(
         self, address: Address, grant: str = "", others: Sequence[Member] = ()
     ) -> str:
-        """Build a value for the PEERDISCO environment variable.
+        """Build the connection string for the PEERDISCO environment variable.
 
-        If `grant` is empty and the port needs a token, a new grant is issued. A node that is cut
-        off from the majority refuses strict grants, so a string with a strict grant also lists the
+        `grant` is the signed part of a token. If it is empty and the port needs a token, a new
+        grant is issued. A node that is cut off from the majority refuses strict grants, because it
+        cannot check them for revocation. A string with a strict grant therefore also lists the
         addresses of some `others`.
         """
         if self.is_open and not grant:
@@ -136,11 +140,12 @@ class ClientAccess:
         return str(Token(CLIENT_PREFIX, authority, grant, (address, *spares)))
 
     async def confirm(self, token: str) -> str:
-        """Check a token against the revocation list. Return its grant, or "" if it is invalid.
+        """Check a token for revocation, and return its signed part, or "" if it is invalid.
 
         Raises Unauthorized if the token was revoked, or is strict and has expired. Such a token
         must not be treated as absent, because a trusted local user without a token has full access.
-        Raises Unconfirmed if the token is strict and the list cannot be read.
+        Raises Unconfirmed if the token is strict and the revocation list cannot be read. A strict
+        token is one that is accepted only after a recent check of that list.
         """
         grant, _ = self._read(token)
         if grant is None:
@@ -171,7 +176,7 @@ class ClientAccess:
         return self.tokens.name_of(grant) if grant and is_valid else ""
 
     def _read(self, token: str) -> tuple[Grant | None, Access]:
-        """Check a client token's signature, and return its grant and the access that it gives."""
+        """Check a client token's signature, and return its signed part and its access level."""
         for purpose, access in ACCESS.items():
             if grant := read_grant(self._secret, purpose, grant_in(token)):
                 return grant, access
@@ -212,7 +217,7 @@ async def _save(disk: Disk, users: LocalUsers) -> None:
 
 
 def is_left_open(config: NodeConfig) -> bool:
-    """Whether a node admits every user of its machine without being configured to."""
+    """Return True if a node admits all users of its machine without being configured to do so."""
     return config.local_users is LocalUsers.STILL_ALL and is_loopback(config.http_host)
 
 

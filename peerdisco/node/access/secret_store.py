@@ -106,7 +106,7 @@ class SecretStore:
             return None
 
     async def _read(self) -> tuple[int, dict[str, _Entry]]:
-        """Return the register's version and the encrypted secrets by name."""
+        """Return the version of the stored secrets record, and the encrypted secrets by name."""
         found = await self._registers.read(KEY)
         return (found.version, decode(found.value, dict[str, _Entry])) if found else (0, {})
 

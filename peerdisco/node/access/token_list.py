@@ -78,7 +78,7 @@ class ListFull(Exception):
 
 
 class TokenList:
-    """One node's cached view of the cluster's token list."""
+    """One node's cached copy of the cluster's list of issued and revoked tokens."""
 
     def __init__(self, registers: Registers, disk: Disk, wall_time: Callable[[], float]) -> None:
         self._registers = registers
@@ -97,10 +97,11 @@ class TokenList:
         self._changing = asyncio.Lock()
 
     async def check(self, grant: Grant) -> None:
-        """Check that a grant has not been revoked, refreshing the cached list if necessary.
+        """Check that a grant (a token's signed part) has not been revoked.
 
-        Raises BadToken if it was revoked. Raises Unconfirmed if the grant is strict and the cached
-        list is too old to be trusted.
+        The cached token list is refreshed if necessary. Raises BadToken if the grant was revoked.
+        Raises Unconfirmed if the grant is strict, meaning that it requires a recent list, and the
+        cached list is too old.
         """
         age_s = self._now() - self._confirmed_at
         is_new = grant.is_strict and grant.id not in self._names  # issued by another node
@@ -118,12 +119,12 @@ class TokenList:
             )
 
     def admits(self, grant: Grant) -> bool:
-        """Whether the cached list admits a grant, without refreshing the list."""
+        """Return True if the cached list allows a token's signed part. It is not refreshed."""
         is_trusted = self._now() - self._confirmed_at <= TRUSTED_S
         return grant.id not in self._revoked and (is_trusted or not grant.is_strict)
 
     def name_of(self, grant: Grant) -> str:
-        """Return the name of a checked grant, or "" if it has no name or was revoked."""
+        """Return the name of an already checked token, or "" if it has none or was revoked."""
         return "" if grant.id in self._revoked else self._names.get(grant.id, "")
 
     async def entries(self) -> list[TokenEntry]:
@@ -134,8 +135,8 @@ class TokenList:
     async def add(self, entry: TokenEntry) -> None:
         """Add a token to the list.
 
-        For a strict token, a failure raises Unconfirmed or ListFull. For any other token, listing
-        is best effort and failures are ignored.
+        If the token is strict (requires a recent revocation check), a failure raises Unconfirmed or
+        ListFull. For any other token, failures are ignored.
         """
         if entry.strict:
             await self._change(lambda entries: _add_entry(entries, entry), CHANGE_TIMEOUT_S)
@@ -218,7 +219,7 @@ class TokenList:
         return self._wall_time() <= entry.expires_at + (CLOCKS_DIFFER_S if entry.revoked else 0)
 
     async def _load(self) -> None:
-        """Load the saved revocations, which must hold even while no majority is reachable."""
+        """Load the saved revocations, which must apply even while no majority is reachable."""
         if not self._is_loaded and await self._disk.size(REVOKED_PATH) is not None:
             with contextlib.suppress(BadMessage):
                 saved = decode(await self._disk.read(REVOKED_PATH), _Stored)
@@ -239,7 +240,7 @@ class TokenList:
 
 
 def _add_entry(entries: list[TokenEntry], entry: TokenEntry) -> list[TokenEntry]:
-    """Return the list with `entry` added, replacing any with the same id. Raises ListFull."""
+    """Return the token list with `entry` added, replacing an entry with its ID. Raises ListFull."""
     others = [other for other in entries if other.id != entry.id]
     plain = [other for other in others if not (other.strict or other.revoked)]
     if not (entry.strict or entry.revoked):

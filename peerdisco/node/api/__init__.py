@@ -167,7 +167,11 @@ class Api:
         self._add_disco(machine, storage, access, coordination, submissions)
 
     def routes(self) -> tuple[Route, ...]:
-        """Return all routes. The routes that change data reject superseded attempts of a run."""
+        """Return all routes of the API.
+
+        A program that runs as a job may be restarted in a new attempt. Routes that change data
+        reject requests from the older attempts.
+        """
         return tuple(map(self.runs.add_fence, self._routes))
 
     def _add(self, resource: R) -> R:

@@ -73,8 +73,8 @@ class ExportInput(NamedTuple):
     Attributes:
         what: A description of the data, for error messages.
         export: The request that is sent to the exporter process.
-        sources: The URLs to read. An item whose worker was lost has no URL, and is represented by
-            its number and its error message.
+        sources: The URLs to read. A `map` item whose worker was lost has no URL. Its number and its
+            error message take the URL's place.
         name: The file name of the download if the data is not converted.
         stem: The file name without an extension, which is used if the data is converted.
         output: The tag or folder that a job has written, if the sources only list its part files.
@@ -318,7 +318,7 @@ class _SourceReader:
         self._segments: dict[str, str] = {}
 
     async def open(self, number: int) -> Opened:
-        """Return the size of the source with this index, or the error that replaces the source."""
+        """Return the size of the source with this index, or its error if it has no data."""
         url = self._input.sources[number]
         if not isinstance(url, str):
             return Opened(0, url)
@@ -354,7 +354,7 @@ class _SourceReader:
         return bytes(data[: request.size])
 
     async def _locate_segment(self, url: str) -> str:
-        """Return the URL of the segment that currently stores a temporary result."""
+        """Return the URL at which a node currently stores a temporary result."""
         if not url.startswith(JOB):
             raise errors.NotConvertible(
                 f"cannot read {self._input.what}: {url:.200} is not stored in the cluster; "

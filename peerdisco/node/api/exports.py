@@ -81,7 +81,8 @@ class _Listing(NamedTuple):
         newest: Maps each file name to the ID of the newest file with that name.
         whole: An ID for the content of all files together, or "" if they do not form a single text
             or table.
-        blobs: The newest blobs. One more than `COUNTED_BLOBS_MAX` is kept, to show that more exist.
+        blobs: The newest blobs. Up to `COUNTED_BLOBS_MAX` + 1 are kept, where the extra blob shows
+            that more exist.
         is_table: Whether the files are the Parquet parts of one table.
     """
 

@@ -47,8 +47,8 @@ def mask_credentials(text: str) -> str:
 def choose_mask(request: web.Request) -> Mask:
     """Return the function that masks strings for the caller of a request.
 
-    A caller with write access can read the job pack anyway, so nothing is hidden from that caller,
-    who can then use the URLs of failed inputs.
+    Nothing is hidden from a caller with write access, who can read the serialized job anyway. That
+    caller can therefore use the URLs of failed inputs.
     """
     return str if may_write(request) else mask_credentials
 

@@ -29,7 +29,7 @@ MAINTENANCE_PREFIXES = (b"dht/collection/", b"dht/layout", b"dht/scrub", b"raft/
 
 
 class Intent(Message, frozen=True, array_like=True):
-    """The secret and the seeds of the cluster that the data directory is about to belong to."""
+    """The secret and seed addresses of a cluster that this node is about to join, saved on disk."""
 
     secret: bytes
     seeds: tuple[Address, ...]
@@ -51,7 +51,10 @@ async def adopt(machine: Machine, secret: ClusterSecret, seeds: tuple[Address, .
 
 
 async def finish_adoption(machine: Machine) -> None:
-    """Complete an adoption whose intent is saved, if there is one. Call this before every start."""
+    """Finish moving the data directory to another cluster, if such a move was begun.
+
+    Call this before every start.
+    """
     disk = machine.disk
     if await disk.size(INTENT_PATH) is None:
         return
@@ -79,7 +82,7 @@ async def finish_adoption(machine: Machine) -> None:
 
 
 async def has_joined_by(disk: Disk, token: Token) -> bool:
-    """Return True if this node has joined with a token of the same cluster as `token`.
+    """Return True if this node has joined using a token from the cluster that issued `token`.
 
     This remains true after the cluster's secret has changed.
     """

@@ -91,7 +91,7 @@ class Bootstrap:
         return False
 
     def _has_layout(self) -> bool:
-        """Return True if a member of an existing cluster has sent this node the layout."""
+        """Return True if a member of an existing cluster has sent us its list of storage nodes."""
         return self._layout().epoch > 0
 
     def _find_obstacle(self, first_seed: list[_Response], responses: list[_Response]) -> str:

@@ -65,7 +65,7 @@ class ClockCheck:
             await asyncio.sleep(INTERVAL_S)
 
     def _choose_peers(self) -> list[str]:
-        """Return the permanent nodes that follow this node by ID, so connections are reused."""
+        """Return the next non-ephemeral nodes in ID order, so that connections are reused."""
         alive = self._membership.permanent()
         return [
             *(node for node in alive if node > self._me),
@@ -86,7 +86,7 @@ class ClockCheck:
 
 
 def median_difference(differences: Iterable[float | None]) -> float:
-    """Return the median difference between this clock and all clocks, including itself.
+    """Return the median difference between this node's clock and all clocks, including its own.
 
     If there are only two clocks, nobody can tell which is right, so both count as wrong.
     """

@@ -57,7 +57,7 @@ class Names:
             logger.warning("names_unreadable path=%s error=%s", PATH, error)
 
     async def run(self) -> None:
-        """Save the names of the layout's nodes when they change, until cancelled."""
+        """Save the storage nodes' display names whenever they change, until cancelled."""
         while True:
             await asyncio.sleep(INTERVAL_S)
             layout = self._layout()

@@ -82,7 +82,7 @@ async def _read(disk: Disk, path: str, size_bytes: int) -> bytes:
 
 
 async def _count_start(disk: Disk) -> int:
-    """Increase the saved generation, and return its new value.
+    """Increase the saved count of this node's starts (its generation), and return the result.
 
     The value is saved before it is used, so that a crash cannot make two starts share a generation.
     """

@@ -65,7 +65,7 @@ logger = logging.getLogger(__name__)
 
 
 class Admission(Message, frozen=True, array_like=True):
-    """The response to a valid grant, which contains the cluster secret.
+    """The response to a valid join token. It contains the cluster secret.
 
     Attributes:
         clock: The responding node's wall time, or 0 if it is unknown.
@@ -76,7 +76,7 @@ class Admission(Message, frozen=True, array_like=True):
 
 
 class JoinRefusal(Message, frozen=True, array_like=True):
-    """The response to a grant that was not accepted.
+    """The response to a join token that was not accepted.
 
     Attributes:
         clock: The responding node's wall time, or 0 if it is unknown.
@@ -93,7 +93,8 @@ def join_routes(
 ) -> web.RouteTableDef:
     """Return the two routes through which new nodes join, which need no client certificate.
 
-    `check` must raise BadToken if a grant was revoked, and OSError if it cannot find that out.
+    `check` must raise BadToken if a join token was revoked, and OSError if the revocation status is
+    unknown.
     """
     routes = web.RouteTableDef()
     certificate = _encode_authority(secret)
@@ -125,7 +126,7 @@ def join_token(
 
 
 def with_addresses(secret: ClusterSecret, grant: str, addresses: tuple[Address, ...]) -> str:
-    """Build a join token from an existing grant and the addresses of some nodes."""
+    """Build a join token from a grant (a token's signed part) and the addresses of some nodes."""
     certificate = _encode_authority(secret)
     return str(Token(JOIN_PREFIX, fingerprint(certificate), grant, addresses))
 
@@ -135,8 +136,8 @@ async def redeem_token(
 ) -> ClusterSecret:
     """Exchange a join token for the secret of its cluster.
 
-    `own` is this node's current secret, if it has one. It is returned if the token's address
-    belongs to this node's cluster, which has changed its secret since the token was issued.
+    `own` is this node's current secret, if it has one. That secret is returned if the token comes
+    from this node's own cluster, but was issued before the cluster changed its secret.
 
     Raises JoinRefused if the cluster rejects the token. Any other failure raises a JoinFailed that
     describes what happened at each address.
@@ -165,9 +166,10 @@ class _WrongPort(Exception):
 
 
 class _Redemption:
-    """One try to redeem a token at all its addresses. The cluster's first response is final.
+    """One try to exchange a join token for the cluster secret, at all of the token's addresses.
 
-    Each further try has longer timeouts, for the sake of slow seeds.
+    The cluster's first response is final. Each further try has longer timeouts, in case the nodes
+    are slow.
     """
 
     def __init__(
@@ -311,7 +313,7 @@ def _describe_failure(failure: Exception) -> str:
 
 
 def _parse_admission(body: bytes, status: int, now: float) -> ClusterSecret:
-    """Return the secret in the response to a grant. Raises JoinRefused or JoinFailed otherwise."""
+    """Return the cluster secret from a join response. Raises JoinRefused or JoinFailed."""
     try:
         if status == 200:
             admission = decode(body, Admission)

@@ -84,10 +84,11 @@ If all nodes did, each change of the layout would cost one gossip update per nod
 
 
 class Join(Message, frozen=True, array_like=True):
-    """Asks a node to start a replica of the layout's Raft log.
+    """Asks a node to join the Raft group that maintains the list of storage nodes.
 
     Attributes:
-        recoveries: The group's recovery generation (see `peerdisco_election.recovery`).
+        recoveries: How many forced recoveries the group has had (see
+            `peerdisco_election.recovery`).
         floor: The index and term of a committed entry. The node may have been a member before and
             lost its log, so it must not vote for a candidate that lacks this entry.
     """
@@ -97,7 +98,7 @@ class Join(Message, frozen=True, array_like=True):
 
 
 class ChangeResponse(Message, frozen=True, array_like=True):
-    """The response to a request to change the layout.
+    """The response to a request to change the list of storage nodes.
 
     Attributes:
         refused: Why the change was refused, or "" if it was committed.
@@ -109,9 +110,10 @@ class ChangeResponse(Message, frozen=True, array_like=True):
 
 
 class LayoutGroup:
-    """Keeps this node's layout current, and maintains the layout while this node is the leader.
+    """Keeps this node's copy of the layout (the list of storage nodes) up to date.
 
-    Every node has an instance, even if the node is not a member of the Raft group.
+    A Raft group maintains the layout. While this node leads that group, this class also proposes
+    the changes. Every node has an instance, even if the node is not a member of the group.
     """
 
     def __init__(
@@ -156,7 +158,7 @@ class LayoutGroup:
         storage.subscribe(self._on_adopted)
 
     async def found(self) -> None:
-        """Create the layout's Raft group, with this node as the first node of the cluster."""
+        """Found the Raft group for the list of storage nodes, as the cluster's first node."""
         group = await self._groups.create(LAYOUT_GROUP, [self._me.id], self._machine, campaign=True)
         if self._stores:
             await self._propose(group, AddNodes((self._me,)))
@@ -174,13 +176,13 @@ class LayoutGroup:
         return True
 
     async def run(self) -> None:
-        """Fetch newer layouts, and while this node leads the group, keep the layout up to date."""
+        """Fetch newer lists of storage nodes, and update the list while this node is the leader."""
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self._follow_announcements())
             tasks.create_task(self._lead())
 
     async def known(self) -> None:
-        """Wait until this node has received a layout."""
+        """Wait until this node has received the cluster's list of storage nodes."""
         while self._storage.layout.epoch == 0:
             self._layout_news.clear()
             await self._layout_news.wait()
@@ -196,7 +198,7 @@ class LayoutGroup:
         return member is not None and has_left(member, self._storage.layout)
 
     async def change(self, command: LayoutCommand) -> str:
-        """Ask the leader to commit a change. Return why it was refused, or "" if it was committed.
+        """Ask the leader to change the list of storage nodes. Return why it refused, or "".
 
         Raises OSError if no leader can be reached, or if the outcome is unknown.
         """
@@ -229,7 +231,7 @@ class LayoutGroup:
         )
 
     def _list_without_register_sets(self, also: Sequence[str] = ()) -> list[str]:
-        """Return the names of the live nodes whose release has no replica sets for registers.
+        """Return the names of live nodes too old to have separate replica sets for metadata.
 
         The nodes in `also` are checked even if they are down.
         """
@@ -241,7 +243,7 @@ class LayoutGroup:
         return [name_of(member) for member in members if lacks_register_sets(member)]
 
     def can_forget(self) -> bool:
-        """Return True if all live nodes run a release that can remove registers' tombstones."""
+        """Return True if all live nodes can remove the tombstones of deleted metadata records."""
         return not self._list_without_forgetting()
 
     def _list_without_forgetting(self) -> list[str]:
@@ -251,9 +253,9 @@ class LayoutGroup:
     def _list_join_blockers(self) -> list[str]:
         """Return the names of the nodes whose old release keeps other nodes from storing data.
 
-        A node that returns to the layout must wipe its registers if tombstones were removed in the
-        meantime. An earlier release neither does that, nor preserves the record of the removal in
-        the layouts that it passes on.
+        A node that becomes a storage node again must wipe its metadata records if tombstones were
+        removed in the meantime. An earlier release does not do that. It also drops the record of
+        the removal when it passes on the list of storage nodes.
         """
         return self._list_without_forgetting() if self._storage.layout.forgetting.epoch else []
 
@@ -290,7 +292,7 @@ class LayoutGroup:
             self._layout_news.set()
 
     async def _follow_announcements(self) -> None:
-        """Fetch each newer layout that gossip announces, until cancelled.
+        """Fetch each newer layout (list of storage nodes) that gossip announces, until cancelled.
 
         The nodes that announce the layout are asked first, but most other nodes have it too. Each
         node starts with its own successor by ID, so that the requests are spread out.
@@ -327,7 +329,7 @@ class LayoutGroup:
             logger.info("layout_fetch_failed peer=%s error=%s", peer, error)
 
     def _on_adopted(self, layout: Layout) -> None:
-        """React to a newer layout, whether it came from the group, a peer or a storage call."""
+        """Handle a newer list of storage nodes from the Raft group, a peer or a storage call."""
         group = self._groups.get(LAYOUT_GROUP)
         if group is not None and group.is_leader:
             self._announce(layout)
@@ -335,7 +337,7 @@ class LayoutGroup:
         self._layout_news.set()
 
     def _announce(self, layout: Layout) -> None:
-        """Announce a layout's epoch by gossip, unless enough live nodes already announce it."""
+        """Gossip the version of the storage node list, unless enough live nodes already do."""
         if self._is_ephemeral:
             return
         announcers = len(self._list_announcers(layout.epoch))
@@ -343,7 +345,7 @@ class LayoutGroup:
             self._membership.set_metadata(LAYOUT_KEY, b"%d" % layout.epoch)
 
     def _list_announcers(self, epoch: int) -> list[Member]:
-        """Return the live permanent nodes that announce this epoch or a later one."""
+        """Return the live permanent nodes announcing a storage node list of `epoch` or later."""
         return [
             member
             for member in self._membership.members()
@@ -361,7 +363,7 @@ class LayoutGroup:
         return encode_layout(self._storage.layout)
 
     async def _on_form(self, _: str, body: bytes) -> bytes:
-        """Start a replica of the log at the leader's request. The leader then sends the entries."""
+        """Join the Raft group at the leader's request. The leader then sends the log entries."""
         # A leader of an earlier release does not know that this node is ephemeral.
         if self._is_ephemeral:
             return DAMAGED
@@ -396,7 +398,7 @@ class LayoutGroup:
     # -- leading the group
 
     async def _lead(self) -> None:
-        """Watch the members, and maintain the layout whenever this node leads. Runs forever."""
+        """Watch the members, and update the list of storage nodes while leading. Runs forever."""
         loop = asyncio.get_running_loop()
         # A restarted node first needs time to hear of a newer layout, which may have other voters.
         grace_until = loop.time() + LEADERLESS_S
@@ -432,7 +434,7 @@ class LayoutGroup:
         """Leave the Raft group if it has removed this node during a network partition.
 
         Otherwise this node would start elections forever. The leader must confirm the removal,
-        because this node may already be a voter again before the layout shows that.
+        because this node may already be a voter again before its copy of the voter list shows that.
         """
         group = self._groups.get(LAYOUT_GROUP)
         now = asyncio.get_running_loop().time()
@@ -453,13 +455,17 @@ class LayoutGroup:
         self._leaderless_since = None
 
     def _is_orphaned(self, group: Group) -> bool:
-        """Return True if the layout omits this voter, whose group has no leader or lags behind."""
+        """Return True if this node seems to have been removed from the Raft group's voters.
+
+        That is the case if the layout (the list of storage nodes and voters) omits this node as a
+        voter, and its copy of the group has no leader or lags behind.
+        """
         if self._me.id in self._storage.layout.voters:
             return False
         return group.leader is None or 0 < self._machine.layout.epoch < self._storage.layout.epoch
 
     async def recreate_log(self, confirmed: bool) -> Recovery:
-        """Found the Raft group again on this node, starting from the node's current layout.
+        """Found the Raft group again on this node, from its current list of storage nodes.
 
         This is for the case that no log is left, because the voters are lost for good or their logs
         are corrupt. Without `confirmed`, the recovery is only described.
@@ -486,14 +492,14 @@ class LayoutGroup:
         return recovery
 
     async def _commit_current_layout(self, group: Group) -> None:
-        """Commit this node's layout to the log, if the log's entries were lost with a voter."""
+        """Commit this node's list of storage nodes, if the Raft log has lost that version."""
         if self._machine.layout.epoch < self._storage.layout.epoch:
             await group.read_index(timeout=PROPOSE_TIMEOUT_S)
         if self._machine.layout.epoch < self._storage.layout.epoch:
             await self._propose(group, Resume(self._storage.layout))
 
     async def _restate_for_old_voters(self, group: Group) -> None:
-        """Commit the whole layout again, because voters of earlier releases skip newer commands."""
+        """Commit the whole storage node list again, as older voters skip newer commands."""
         if not self._machine.layout.has_register_sets:
             await self._propose(group, Resume(self._machine.layout))
 
@@ -508,7 +514,7 @@ class LayoutGroup:
         return False
 
     async def _maintain(self, group: Group, members: Sequence[MemberView]) -> None:
-        """Propose the next change of the layout, if any, and then adjust the group's voters."""
+        """Propose any needed change to the storage nodes, and then adjust the group's voters."""
         await self._reinvite_lagging_voters(group, members)
         await self._commit_current_layout(group)
         now = asyncio.get_running_loop().time()
@@ -562,10 +568,11 @@ class LayoutGroup:
         return True
 
     async def _add_if_reachable(self, nodes: Sequence[StorageNode], now: float) -> AddNodes | None:
-        """Return the command that adds those of the nodes that accept calls, or None if none do.
+        """Return a command that adds the reachable `nodes` to storage, or None if there are none.
 
-        The waiting period of the other nodes starts again. A node can be alive in gossip and still
-        be unreachable, because a firewall lets the responses to the node's own datagrams through.
+        The waiting period of the unreachable nodes starts again. A node can be alive in gossip and
+        still be unreachable, because a firewall lets the responses to the node's own datagrams
+        through.
         """
 
         async def accepts_calls(node: StorageNode) -> bool:
@@ -585,7 +592,7 @@ class LayoutGroup:
         return AddNodes(reached) if reached else None
 
     def _list_voter_candidates(self, members: Sequence[MemberView], now: float) -> list[MemberView]:
-        """Return the members that may become voters, each with the zone that the layout records.
+        """Return the members that may become voters, each with its recorded failure zone.
 
         A node that an operator has removed is excluded, because it may be switched off at any time.
         """
@@ -632,7 +639,7 @@ class LayoutGroup:
                     logger.info("layout_not_invited voter=%s error=%s", voter, error)
 
     async def _invite(self, group: Group, node: str) -> None:
-        """Ask a node to start a replica of the log, unless it has one."""
+        """Ask a node to start a replica of the group's Raft log, unless it already has one."""
         join = encode(Join(group.recoveries, group.known_commit))
         if await self._peers.call(node, "layout/form", join, timeout=CALL_TIMEOUT_S) == DAMAGED:
             self._unfit_until[node] = math.inf

@@ -86,7 +86,7 @@ class ClusterMembers:
         return self._layout().group_size
 
     def unfit(self, python: str) -> list[str]:
-        """Return the IDs of the live nodes that run a different version of Python.
+        """Return the IDs of the live nodes whose Python version differs from `python`.
 
         If every node runs a different version, the list is empty, because some node must then
         receive the job and report why it cannot run. A node of unknown version is never listed.
@@ -107,7 +107,7 @@ class ClusterMembers:
         return [member.id for member in members if member and pause_of(member)]
 
     def wires(self) -> dict[str, tuple[int, int]]:
-        """Return the lowest and the highest wire version that each node has announced.
+        """Return the lowest and the highest protocol version that each node has announced.
 
         A node is left out if no job would wait for it. That is the case if the node has been down
         for longer than `AWAY_S`, or if it is ephemeral and down.
@@ -150,7 +150,7 @@ class PermanentMembers:
 
 
 def _collect_facts(members: Iterable[Member]) -> dict[str, bytes]:
-    """Return the encoded `NodeFacts` by node ID, for the members that have announced them."""
+    """Return the encoded `NodeFacts` (static properties) that members announced, by node ID."""
     announced = {member.id: member.metadata.get(FACTS_KEY) for member in members}
     return {node: facts for node, facts in announced.items() if facts}
 

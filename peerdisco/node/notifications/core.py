@@ -63,7 +63,10 @@ class Webhook(Message, frozen=True, array_like=True):
 
 
 class Alarm(Message, frozen=True, array_like=True):
-    """A condition that is reported once it has lasted. `since` is 0 while it does not hold."""
+    """A problem that is reported only once it has lasted long enough.
+
+    `since` is the time at which the problem began, or 0 while there is no problem.
+    """
 
     since: float = 0.0
     is_reported: bool = False
@@ -74,9 +77,10 @@ class Cursor(Message, frozen=True, array_like=True):
 
     Attributes:
         runs: The names of the newest finished runs.
-        held_after: The newest finished run when a hold was reported, or None without a hold.
-        is_troubled: Whether a problem was reported, and no recovery yet.
-        is_revoked: Whether it was reported that the revocation of a token has paused the schedule.
+        held_after: The newest finished run at the time when the schedule was reported as stopped
+            after a failure. It is None if the schedule is not stopped.
+        is_troubled: True if a problem was reported, but no recovery has been reported since.
+        is_revoked: True once the schedule was reported as paused because its token was revoked.
     """
 
     runs: tuple[str, ...] = ()
@@ -87,7 +91,7 @@ class Cursor(Message, frozen=True, array_like=True):
 
 
 class State(Message, frozen=True, array_like=True):
-    """The whole state of the notifications.
+    """The stored state of the cluster's notifications: webhook, queue and what was reported.
 
     Attributes:
         had_tolerance: Whether the cluster has ever had enough nodes to survive a failure.
@@ -111,7 +115,11 @@ class Health(NamedTuple):
 def set_webhook(
     state: State, webhook: Webhook, schedules: Sequence[ScheduleView], prefix: str
 ) -> State:
-    """Set the webhook. A replacement receives the waiting messages, but a new one no old runs."""
+    """Return the notification state with the webhook set.
+
+    If the webhook replaces another, it receives the queued messages. A first webhook is not
+    notified of runs that have already finished.
+    """
     if state.webhook is not None:
         cleared = replace(state.outbox, error="", dropped=0, last_dropped=())
         return replace(state, webhook=webhook, outbox=cleared)
@@ -126,7 +134,7 @@ def observe(
     now: float,
     config: NotificationsConfig,
 ) -> State:
-    """Add a message for everything that has happened since the state was last advanced.
+    """Queue a notification for each schedule or health event since the previous call.
 
     The schedules must have been read after the state, or old events would be reported again.
     """
@@ -146,7 +154,7 @@ def observe(
 
 
 def _follow_runs(cursor: Cursor, view: ScheduleView, reports: list[Report]) -> Cursor:
-    """Report each run that has finished since the cursor, oldest first."""
+    """Report each run of a schedule that has finished since the last report, oldest first."""
     finished = _finished_runs(view)
     is_troubled = cursor.is_troubled
     for run in reversed(list(takewhile(lambda run: run.name not in cursor.runs, finished))):
@@ -167,7 +175,7 @@ def _follow_state(
     config: NotificationsConfig,
     reports: list[Report],
 ) -> Cursor:
-    """Report that a schedule has become held or overdue, or has lost its token."""
+    """Report that a schedule has stopped after a failure, is overdue, or has lost its token."""
     reported_before = len(reports)
     # A hold is identified by its run, because one may follow another between two observations.
     held_after = "".join(cursor.runs[:1]) if view.held else None

@@ -79,16 +79,22 @@ class Notifier:
         self.ports.rpc.serve(DELIVER, self._on_deliver)
 
     async def run(self) -> None:
-        """Watch and deliver until cancelled. A slow webhook does not delay the watching."""
+        """Watch for events and deliver their notifications, until cancelled.
+
+        A slow webhook does not delay the detection of events.
+        """
         await both(self._watch, self._deliver)
 
     async def wake(self) -> None:
-        """Ask the responsible node to check for events, and to retry its messages at once."""
+        """Ask the node that sends notifications to check for events and retry its messages now."""
         for node in self._find_able()[:1]:
             await self._call(node, WAKE)
 
     async def read_schedules(self) -> tuple[list[ScheduleView], Now]:
-        """Return all schedules with masked errors, and the time. Raises StorageError."""
+        """Return all schedules, with credentials in errors masked, and the current time.
+
+        Raises StorageError.
+        """
         schedules = await self._scheduler.store.read()
         now = await self._scheduler.now()
         return [
@@ -113,7 +119,7 @@ class Notifier:
             await self.ports.rpc.call(node, method, b"", timeout=CALL_TIMEOUT_S)
 
     def _find_able(self) -> list[str]:
-        """Return the live storage nodes whose release has notifications, in the layout's order."""
+        """Return the live storage nodes that support notifications, in storage node order."""
         members = self.ports.members
         wire = Feature.NOTIFICATIONS.since
         able = frozenset(supporting_nodes(members.alive(), members.wires(), wire))

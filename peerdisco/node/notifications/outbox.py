@@ -15,7 +15,7 @@ DROPPED_KEPT = 10
 
 
 class Report(Message, frozen=True, array_like=True):
-    """One message before it is formatted. The outbox assigns its `id` and its `time`.
+    """One notification before it is formatted. Its `id` and `time` are set when it is queued.
 
     Attributes:
         event: A value of `Event`, stored as a string so that later releases can add values.
@@ -35,7 +35,8 @@ class Outbox(Message, frozen=True, array_like=True):
     """The undelivered messages, oldest first. See `WebhookView` for the other fields.
 
     Attributes:
-        prefix: A random start for the IDs, so that they differ from those of an earlier webhook.
+        prefix: A random prefix for message IDs, so that they differ from the IDs for an earlier
+            webhook.
         count: How many messages were ever added.
     """
 
@@ -49,7 +50,7 @@ class Outbox(Message, frozen=True, array_like=True):
 
 
 def add(outbox: Outbox, reports: Iterable[Report], now: float) -> Outbox:
-    """Append messages. A full outbox drops successes first, and then its oldest messages."""
+    """Queue notifications. A full queue drops reports of success first, and then the oldest."""
     numbered = enumerate(reports, outbox.count + 1)
     new = [replace(report, id=f"{outbox.prefix}-{number}", time=now) for number, report in numbered]
     waiting = (*outbox.waiting, *new)
@@ -65,7 +66,7 @@ def note_delivery(outbox: Outbox, report_id: str, now: float) -> Outbox:
 
 
 def note_failure(outbox: Outbox, error: str, oldest_time: float) -> Outbox:
-    """Record a failed delivery, and give up the messages from before `oldest_time`.
+    """Record a failed delivery, and drop the queued messages older than `oldest_time`.
 
     Messages expire only here, so a long outage of the cluster does not discard them untried.
     """

@@ -26,7 +26,7 @@ logger = logging.getLogger(__name__)
 
 
 class Sender:
-    """Sends messages from this node. Its methods raise StorageError."""
+    """Sends notifications from this node to the webhook. Its methods raise StorageError."""
 
     def __init__(
         self,
@@ -43,7 +43,7 @@ class Sender:
         self._config = config
 
     async def find_url(self, secret: str) -> URL:
-        """Return the URL in a secret. Raises NotDelivered if it is missing or invalid."""
+        """Return the webhook URL stored in a secret. Raises NotDelivered if missing or invalid."""
         try:
             ((_, text),) = await self._secrets.values(((secret, secret),))
         except MissingSecret as error:
@@ -51,7 +51,7 @@ class Sender:
         return parse_url(text)
 
     async def send(self, secret: str, report: Report) -> None:
-        """Send one message to the URL in a secret. Raises NotDelivered."""
+        """Send one notification to the webhook URL stored in a secret. Raises NotDelivered."""
         message = build_notification(report, self.cluster_id)
         url = await self.find_url(secret)
         await post(url, message, self._machine.proxy_for, self._config.timeout_s)
@@ -59,8 +59,9 @@ class Sender:
     async def send_waiting(self, now: float) -> bool:
         """Try to deliver each waiting message once, and return True if none remains.
 
-        A failure ends the pass, which keeps the order. But a message that the webhook rejects is
-        passed over, because a filter may object to its text and must not block the others.
+        Delivery stops at the first failure, which keeps the messages in order. However, a message
+        that the webhook rejects is skipped. A filter may object to its text, and that must not
+        block the other messages.
         """
         tried: set[str] = set()
         state = await self._store.read()

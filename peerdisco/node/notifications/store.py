@@ -25,8 +25,8 @@ class NotificationStore:
     async def change(self, change: Callable[[State], Awaitable[State]]) -> State:
         """Update the state atomically, and return the new state.
 
-        `change` is called again if another node interferes. It may read other registers, whose
-        values are then at least as new as the state that it receives.
+        `change` is called again if another node interferes. It may read other replicated keys.
+        Their values are then at least as new as the state that it receives.
         """
         for _ in range(TRIES_MAX):
             version, old = await self._read_versioned()

@@ -37,7 +37,7 @@ _UNKNOWN = ("The cluster reports an event", "See `peerdisco status`.")
 
 
 def build_notification(report: Report, cluster: str) -> Notification:
-    """Return the message for a report of the cluster with this ID."""
+    """Format a report as the message for the webhook. `cluster` is the cluster's ID."""
     kind = "backfill" if report.is_backfill else "run"
     summary, advice = (
         sentence.format(kind=kind, schedule=report.schedule, run=report.run)

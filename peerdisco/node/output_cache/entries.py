@@ -72,16 +72,21 @@ number of seconds for which that job wants entries to be kept."""
 
 
 class NotCached(StorageError):
-    """Entries were refused. The message is for users, and the same for all tasks of a stage."""
+    """Raised when the cache refuses to store a task's outputs.
+
+    The message is meant for users, and is the same for all tasks of a stage.
+    """
 
 
 @dataclass(frozen=True, slots=True)
 class Heading:
-    """The metadata of a tag, which can be read without loading its entries.
+    """The metadata of a tag of cached outputs, which can be read without loading the entries.
 
     Attributes:
-        jobs: The plain names of the jobs that use a cache, or the full name of a failed job.
-        keep_s: How long entries stay after their last use: the longest that these jobs ask for.
+        jobs: The names, without unique suffixes, of the jobs that use the cache. For a failed job's
+            saved outputs, this is that job's full name.
+        keep_s: How long entries stay after their last use. This is the longest time that any of the
+            jobs requests.
     """
 
     tag: str
@@ -166,9 +171,9 @@ class EntryTags:
         return found
 
     async def add(self, tag: str, entries: Sequence[StoredTask]) -> None:
-        """Add entries to an opened cache. Results held only in a job's log are stored as blobs.
+        """Add entries to a cache. Results that exist only in a job's log are stored as blobs.
 
-        Raises NotCached if the tag is gone or full, or a quota is exceeded.
+        Call `open` first. Raises NotCached if the tag is gone or full, or a quota is exceeded.
         """
         now = self._wall_time()
         new = [
@@ -196,8 +201,8 @@ class EntryTags:
     async def keep(self, spec: JobSpec, stage: int, entries: Sequence[StoredTask]) -> None:
         """Save the finished tasks of a failed job's stage, so that the job can be resumed.
 
-        They are kept for `spec.resumable_s` from now. The tag counts against quotas, but a quota
-        never refuses it, because its bytes are already stored.
+        Their outputs are kept for `spec.resumable_s` from now. The tag counts against quotas, but a
+        quota never refuses it, because its bytes are already stored.
         """
         tag = resume_tag(spec.name, stage)
         now = self._wall_time()
@@ -209,7 +214,7 @@ class EntryTags:
             await self._record_job(tag, None, spec, stage, spec.name, spec.resumable_s)
 
     async def drop(self, tag: str, *, if_version: int | None = None) -> list[EncodedEntry]:
-        """Delete a tag and the blobs that have no other owner. Return its unexpired entries."""
+        """Delete a cache tag and the blobs that only it owns. Return its unexpired entries."""
         contents = None
         caller = await self._make_caller(tag)
         with suppress(Unavailable):  # a tag that has lost a segment must be removable too
@@ -316,7 +321,10 @@ class EntryTags:
         return replace(stored, outcome=replace(stored.outcome, logged_results=()))
 
     async def _admit(self, tag: str, new: Sequence[EncodedEntry]) -> tuple[Tag, list[Row]]:
-        """Check limits and quotas; return the tag and the rows that fit. Raises NotCached."""
+        """Check that new entries fit the size limits and quotas. Raises NotCached if not.
+
+        Returns the tag, and the encoded rows of the entries that fit.
+        """
         found = await self._read_head(tag)
         if found is None:
             raise NotCached("the stage's cache was dropped, or a quota does not allow its tag")
@@ -336,7 +344,7 @@ class EntryTags:
         )
 
     async def _release_rest(self, contents: TagContents, kept: Sequence[EncodedEntry]) -> None:
-        """Release the blobs that the tag named, except those of the entries that it keeps."""
+        """Give up a tag's ownership of all its blobs, except the blobs of the `kept` entries."""
         blobs: dict[str, None] = {}
         async for row in in_steps(contents.tag.urls):
             blobs |= dict.fromkeys(ids_in(row))
@@ -346,9 +354,9 @@ class EntryTags:
         await self._release(contents.tag.name, list(blobs))
 
     async def _release(self, tag: str, blobs: Sequence[str]) -> None:
-        """Give up the tag's ownership of blobs.
+        """Give up a tag's ownership of blobs, which deletes the blobs that have no other owner.
 
-        If an entry that uses one of them is added concurrently, that entry becomes a cache miss.
+        A concurrently added entry that uses a deleted blob becomes a cache miss.
         """
         with suppress(StorageError):  # garbage collection deletes the rest
             await each(blobs, lambda blob: self._storage.blobs.delete(blob, owner=tag))
@@ -370,7 +378,7 @@ class EntryTags:
 
 
 async def _select_fitting_rows(entries: Sequence[EncodedEntry], rows_before: int) -> list[Row]:
-    """Return the rows of the entries that fit into a tag that has `rows_before` rows."""
+    """Encode cache entries as tag rows, as many as fit beside `rows_before` existing rows."""
     rows: list[Row] = []
     async for entry in in_steps(entries):
         row = entry.row

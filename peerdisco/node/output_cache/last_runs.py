@@ -18,9 +18,10 @@ PARTS_NAMED_MAX = 8
 
 
 class LastRun(Message, frozen=True, array_like=True):
-    """The latest job with a given name.
+    """The fingerprint of a stage in the latest job with a given name, to explain cache misses.
 
-    `change` is stored so that a new coordinator gets the same explanation after a failover.
+    `change` is the explanation for that job. It is stored so that a new coordinator reports the
+    same explanation after a failover.
     """
 
     job: str
@@ -29,7 +30,7 @@ class LastRun(Message, frozen=True, array_like=True):
 
 
 async def note_run(registers: Registers, spec: JobSpec, stage: int, *, is_empty: bool) -> str:
-    """Record a job as the latest of its name, and return why it will miss the cache, or "".
+    """Record a job as the latest with its name. Return why its stage misses the cache, or "".
 
     `is_empty` tells whether the stage's cache has no entries. Raises Unavailable.
     """

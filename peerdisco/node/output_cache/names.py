@@ -20,7 +20,7 @@ not match the cached ones."""
 
 
 def cache_tag(spec: JobSpec, stage: int) -> str:
-    """Return a stage's cache tag. Jobs with the same owner and stage recipe share the tag."""
+    """Return a stage's cache tag, shared by jobs with the same owner and stage fingerprint."""
     assert spec.reuse is not None
     is_last = stage == len(spec.stages) - 1
     name = hash_parts(spec.owner, spec.reuse.recipes[stage].key, stage, is_last)
@@ -28,18 +28,21 @@ def cache_tag(spec: JobSpec, stage: int) -> str:
 
 
 def cuts_text(spec: JobSpec) -> str:
-    """Encode a job's label count and cuts as a value for the `CUTS` attribute."""
+    """Encode a job's partition count and input file divisions for the tag attribute `CUTS`."""
     assert spec.reuse is not None
     return encode((spec.reuse.labels, spec.cuts)).hex()
 
 
 def labels_and_cuts(text: str) -> tuple[int, tuple[Cut, ...]]:
-    """Decode a value of `CUTS`. Raises ValueError and BadMessage."""
+    """Decode a job's partition count and input file divisions from the tag attribute `CUTS`.
+
+    Raises ValueError or BadMessage if the value is invalid.
+    """
     return decode(bytes.fromhex(text), tuple[int, tuple[Cut, ...]])
 
 
 def resume_tag(job: str, stage: int) -> str:
-    """Return the tag for the tasks that a stage had finished when its job failed or was killed."""
+    """Return the name of the tag that keeps a stage's finished tasks after a failure or kill."""
     return f"{RESUME_TAG}{job}:{stage}"
 
 

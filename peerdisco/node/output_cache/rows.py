@@ -41,7 +41,7 @@ class EncodedEntry:
 
     Attributes:
         at: Wall time of the entry's last use.
-        size: The bytes of the task's outputs and side results.
+        size: The bytes of the task's outputs, and of the values that it stored with `put`.
         blobs: The URLs of the blobs that the entry keeps.
     """
 
@@ -79,7 +79,7 @@ class EncodedEntry:
 
 
 class Table:
-    """Collects the newest entry for each key, and the time of its last use, from a tag's rows.
+    """Reads the rows of a cache tag, and keeps each key's newest entry and time of last use.
 
     Attributes:
         characters: The size of all rows.
@@ -117,7 +117,7 @@ class Table:
 
 
 def use_rows(keys: Iterable[bytes], at: float) -> list[Row]:
-    """Return the rows that record a use of these entries at time `at`."""
+    """Return the tag rows that record that the cache entries `keys` were used at time `at`."""
     short = [_shorten_key(key) for key in keys]
     return [
         (f"{USED}:{at!r}:{_to_base64(b''.join(short[start : start + USES_PER_ROW_MAX]))}",)

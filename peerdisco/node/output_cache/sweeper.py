@@ -26,7 +26,7 @@ whose entries expire one by one would be rewritten in every sweep."""
 
 @dataclass(frozen=True, slots=True)
 class ReuseConfig:
-    """Settings of stored outputs.
+    """Settings for the task outputs that are stored for reuse by later jobs.
 
     Attributes:
         sweep_interval_s: Interval of the checks for cached and kept outputs that have expired.
@@ -41,7 +41,7 @@ class ReuseConfig:
 
 
 class Sweeper:
-    """Sweeps the cache's tags at intervals, whenever `is_first` returns True."""
+    """Periodically removes expired cache entries, but only while `is_first` returns True."""
 
     def __init__(
         self,

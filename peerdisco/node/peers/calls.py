@@ -39,7 +39,7 @@ _RESPONSE = struct.Struct(">QB")
 
 
 class NotServed(ConnectionError):
-    """The peer does not know the method: it runs an earlier release."""
+    """Raised when a peer does not know the called method, because it runs an earlier release."""
 
 
 class CallOutcome(enum.IntEnum):
@@ -113,7 +113,7 @@ class _Stream:
 
 
 class Calls:
-    """The outgoing streams of one node."""
+    """Sends this node's remote calls, over one WebSocket stream for each peer."""
 
     def __init__(self, connect: Connect) -> None:
         self._connect = connect
@@ -183,7 +183,7 @@ class Calls:
         stream.fail(ConnectionError("this node closed the connection"))
 
     async def _keep(self, peer: str, stream: _Stream) -> None:
-        """Open a stream, and deliver its responses until it ends."""
+        """Open a stream to a peer, and pass responses to their callers until the stream ends."""
         try:
             async with self._connect(peer) as socket:
                 if not stream.opened.done():
@@ -225,7 +225,7 @@ class OwnCalls:
 
     @contextlib.asynccontextmanager
     async def running(self) -> AsyncIterator[None]:
-        """Serve calls while the block runs; those still running at its end are cancelled."""
+        """Serve this node's calls to itself within the block, and cancel unfinished calls after."""
         async with asyncio.TaskGroup() as self._tasks:
             try:
                 yield

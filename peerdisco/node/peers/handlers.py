@@ -13,7 +13,7 @@ PushHandler = Callable[[str, bytes, AsyncIterator[bytes]], Awaitable[bytes]]
 
 
 class Handlers:
-    """Maps method names to handlers, separately for calls, fetches and pushes."""
+    """Maps method names to handlers, separately for calls, streamed downloads and uploads."""
 
     def __init__(self) -> None:
         self.calls: dict[str, CallHandler] = {}
@@ -25,7 +25,7 @@ class Handlers:
         self.calls[method] = handler
 
     def serve_fetch(self, method: str, handler: FetchHandler) -> None:
-        """Register an async generator as the handler for a method's fetches."""
+        """Register an async generator that streams the responses to fetches of `method`."""
         assert method not in self.fetches, f"{method} already has a handler"
         self.fetches[method] = handler
 

@@ -32,7 +32,7 @@ Connect = Callable[[str], AbstractAsyncContextManager[aiohttp.ClientWebSocketRes
 
 
 class Links:
-    """The outgoing links of one node."""
+    """This node's long-lived, ordered, one-way connections to its peers, which Raft uses."""
 
     def __init__(self, connect: Connect, link_lost: Callable[[str], None]) -> None:
         self._connect = connect
@@ -44,7 +44,10 @@ class Links:
 
     @contextlib.asynccontextmanager
     async def running(self) -> AsyncIterator[None]:
-        """Open links and send their frames within the block. Earlier frames wait in the queues."""
+        """Open connections and send queued frames while the block runs.
+
+        Frames that are submitted before the block starts wait in the queues.
+        """
         async with asyncio.TaskGroup() as self._tasks:
             for peer in self._queues:
                 self._start(peer)
@@ -72,7 +75,7 @@ class Links:
             self._kept[peer] = self._tasks.create_task(self._keep(peer))
 
     async def _keep(self, peer: str) -> None:
-        """Keep one link open, until reconnecting has failed RETRIES_MAX times."""
+        """Keep the connection to a peer open, until reconnecting has failed RETRIES_MAX times."""
         queue = self._queues[peer]
         backoff = Backoff(RETRY_FIRST_S, RETRY_LAST_S)
         failures = 0

@@ -133,7 +133,7 @@ class _Server:
             return web.Response(status=503)
 
     async def link(self, request: web.Request) -> web.StreamResponse:
-        """Receive the frames of a link, in order."""
+        """Receive the frames of a peer's one-way connection, in order."""
 
         def receive(frame: bytes) -> None:
             self._on_frame(request[SENDER], frame)
@@ -214,7 +214,7 @@ class _Server:
 
 
 async def _hand_over(movers: Movers, request: web.Request) -> web.Response:
-    """Hand a connection over to a mover; see `peerdisco/host/movers/connections.py`."""
+    """Pass a connection to a data transfer process; see `peerdisco/host/movers/connections.py`."""
     transport = request.transport
     # A TLS connection that is closing has a transport, but no socket any more.
     if transport is None or (socket := transport.get_extra_info("socket")) is None:

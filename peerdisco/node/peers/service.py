@@ -93,7 +93,10 @@ class Peers:
     async def listening(
         self, hosts: str | None, port: int, open_routes: web.RouteTableDef
     ) -> AsyncIterator[None]:
-        """Serve and allow requests within the block. If `hosts` is None, use all interfaces."""
+        """Serve peers' requests, and allow outgoing requests, while the block runs.
+
+        If `hosts` is None, listen on all interfaces.
+        """
         app = peer_app(
             self._handlers, self._on_frame, self.movers, self.security, open_routes, self._failures
         )

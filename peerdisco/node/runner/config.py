@@ -29,12 +29,14 @@ class ExecutionConfig:
             between 64M and 1G. 0 disables memory monitoring.
         memory_wait_s: How long a node that is low on memory waits for running tasks to finish.
             After that, the node accepts one task per job at a time.
-        fetches_max: Inputs of one attempt that are fetched at the same time.
+        fetches_max: How many inputs of one attempt are fetched at the same time.
         fetch_buffer_bytes: The disk space for inputs that a task has downloaded but not yet read.
             Further inputs are downloaded while the task reads.
         fetch_timeout_s: How long a download of a task's input may stall before it fails.
-        fetch_tries: How often a segment is requested when its node drops the connection.
-        fetch_pause_s: Pause before the second request for a segment; it doubles with each.
+        fetch_tries: How many times an intermediate output is requested if its node drops the
+            connection.
+        fetch_pause_s: The pause before the second request for an intermediate output. The pause
+            doubles with each further request.
         restore_timeout_s: How long restoring a cached output, or checking an input's version, may
             stall before the task is run instead.
         spool_bytes_max: Maximum disk space for the fetched inputs of one attempt. The node's
@@ -80,7 +82,7 @@ class ExportConfig:
     Attributes:
         previews_max: Maximum number of previews that are made at a time.
         downloads_max: Maximum number of downloads that are made at a time.
-        queue_timeout_s: How long a download waits for its turn.
+        queue_timeout_s: How long a download may wait in the queue before it starts.
         memory_bytes_max: Memory limit of each process for a preview or a download.
         preview_timeout_s: How long a preview may take.
         download_timeout_s: How long a download may take.

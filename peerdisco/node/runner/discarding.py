@@ -28,7 +28,7 @@ DISCARD_S_MAX = 900.0
 
 
 class Discarder:
-    """Runs the workers that clear output folders on this node."""
+    """Runs worker processes that remove jobs' temporary files and uploads from output folders."""
 
     def __init__(
         self, disk: Disk, processes: Processes, blobs: Blobs, config: ExecutionConfig
@@ -50,8 +50,8 @@ class Discarder:
     ) -> None:
         """Remove the temporary files and uploads of `jobs` from the folder of the job `spec`.
 
-        If `jobs` is empty, only abort that job's own uploads.
-        Raises OSError, BadMessage and NoEnvironment.
+        If `jobs` is empty, only abort the uploads of the job `spec`. Raises OSError, BadMessage and
+        NoEnvironment.
         """
         name = f"%discard-{next(self._numbers)}"  # no job has such a directory
         directory = f"{SPOOL}/{name}"

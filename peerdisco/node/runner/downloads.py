@@ -48,7 +48,7 @@ Copy = Callable[[SpoolFile], Awaitable[None]]
 
 
 class OtherVersion(OSError):
-    """A source no longer has the version of an input that it began to send."""
+    """Raised when an input has changed at its source since the download began."""
 
 
 class SourceFailed(Exception):
@@ -87,7 +87,7 @@ class _Window:
 
 @dataclass(slots=True)
 class _Download:
-    """The state of one stream: its source, and the windows that are in the spool."""
+    """The state of one streamed input: its source, and the ranges that are on the local disk."""
 
     size: int
     source: Source
@@ -104,7 +104,8 @@ class Downloads:
     """Downloads the inputs that one attempt reads as streams.
 
     Attributes:
-        window_bytes: The window size of streams that are added from now on; see `expect`.
+        window_bytes: The size of the ranges in which newly added streams are downloaded; see
+            `expect`.
         turns: Limits how many sources are read at a time.
     """
 
@@ -120,7 +121,7 @@ class Downloads:
         self.expect(1)
 
     def expect(self, streams: int) -> None:
-        """Set the window size so that this many streams fit into the download buffer together."""
+        """Choose a download range size at which this many streams fit into the buffer together."""
         buffer = self._config.fetch_buffer_bytes
         fair_bytes = buffer // (WINDOWS_HELD * max(1, streams))
         self.window_bytes = max(fair_bytes, min(PIECE_BYTES, buffer))
@@ -141,8 +142,9 @@ class Downloads:
     ) -> Stream:
         """Start to download an input, and return its stream.
 
-        If the first window has already been requested, pass its pieces as `begun`. A small input is
-        read at once, so this call raises the errors of its source.
+        The input is downloaded in ranges of `window_bytes`. If the first range has already been
+        requested, pass its pieces as `begun`. A small input is read at once, so this call raises
+        the errors of its source.
         """
         self._count += 1
         number = self._count
@@ -171,8 +173,8 @@ class Downloads:
     async def extent(self, wanted: ExtentWanted) -> Extent:
         """Wait for the requested bytes, and return their location on disk.
 
-        An empty extent means that the input has changed, and that the worker needs a whole copy.
-        Raises SourceFailed, or OSError if the spool cannot be written.
+        An empty location means that the input has changed, and that the worker needs a whole copy.
+        Raises SourceFailed, or OSError if the local disk cannot be written.
         """
         download = self._downloads[wanted.stream]
         download.keeps_all |= wanted.keep
@@ -210,7 +212,7 @@ class Downloads:
         return Extent(window.path, 0, window.arrived)
 
     async def _wait_for_window(self, download: _Download, wanted: ExtentWanted) -> Extent:
-        """Wait for the wanted byte, prefetch the next window, and drop distant windows."""
+        """Wait for the wanted byte, prefetch the next range, and delete distant ranges."""
         number, within = divmod(wanted.offset, download.window_bytes)
         start, stop = wanted.within
         needed = range(0)
@@ -251,7 +253,10 @@ class Downloads:
         window: _Window,
         begun: AsyncGenerator[bytes, None] | None = None,
     ) -> None:
-        """Download a range into a window's file. Errors are stored in the window for its reader."""
+        """Download a byte range into the file of `window`.
+
+        An error is not raised, but stored in `window` for the reader of that range.
+        """
         size = min(size, download.size - start)
 
         async def fetch_rest() -> None:

@@ -23,7 +23,7 @@ class FailureReporter:
         self._node = node
 
     def fail(self, kind: ErrorKind, message: str) -> Failed:
-        """Return the outcome for an error that the node itself has met."""
+        """Return a failed attempt's outcome, for an error in the node rather than in the task."""
         return Failed(TaskError(kind, message, node=self._node))
 
     def explain(self, assignment: Assignment, error: TaskError) -> Outcome:

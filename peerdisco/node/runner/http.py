@@ -73,9 +73,10 @@ class NoDocument(BadResponse):
 
 
 class _MoverAccess:
-    """Lets movers fetch ranges of a document by repeating a request that has succeeded.
+    """Lets movers (data transfer processes) download byte ranges of a web document.
 
-    Movers are not used through a proxy, or after one of them has failed to deliver a whole range.
+    A mover repeats a request that has already succeeded. Movers are not used through a proxy, or
+    after a mover has failed to deliver a whole range.
     """
 
     def __init__(self, movers: Movers, response: aiohttp.ClientResponse, size: int) -> None:
@@ -116,7 +117,10 @@ class Document:
     async def pieces(
         self, config: ExecutionConfig, offset: int, size: int
     ) -> AsyncGenerator[bytes, None]:
-        """Yield a range of bytes. Raises OtherVersion, and OSError with a reason for the user."""
+        """Yield a byte range of the document in pieces.
+
+        Raises OtherVersion if the document has changed, and OSError with a reason for the user.
+        """
         last = offset + size - 1
         async with _request(self.url, {"Range": f"bytes={offset}-{last}"}, config) as response:
             found = _parse_content_range(response)
@@ -193,9 +197,10 @@ async def current_version(
 ) -> str:
     """Return a document's current version, or an empty string if it has none. Raises OSError.
 
-    The first request has the same headers as that of `open_http` (with `in_ranges`) or
-    `fetch_http`, because an ETag depends on the content encoding. If its response yields no
-    version, for example because compression hides the size, a plain request follows.
+    The first request uses the headers of `open_http` if `in_ranges` is set, and otherwise the
+    headers of `fetch_http`. The headers must match because an ETag depends on the content encoding.
+    If its response yields no version, for example because compression hides the size, a plain
+    request follows.
     """
     for headers in (_first_headers(validator, in_ranges=in_ranges), {}):
         async with _request(url, headers, config) as response:
@@ -329,7 +334,7 @@ async def _copy_with_mover(
     config: ExecutionConfig,
     movers: Movers,
 ) -> None:
-    """Copy a document with a mover, and fetch whatever the mover did not deliver.
+    """Download a document in a data transfer process, and fetch any missing bytes here.
 
     The original response stays open as the last resort, because the URL may work only once.
     """

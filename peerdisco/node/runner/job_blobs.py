@@ -49,7 +49,7 @@ class JobBlobs:
     async def hold(
         self, job: str, urls: Sequence[str], hashed: Container[str] = ()
     ) -> AsyncIterator[dict[str, str]]:
-        """Yield a map from each URL to a local path that stays valid within the block.
+        """Make blobs available on this node for the `with` block, and yield their paths by URL.
 
         Local replicas of the URLs in `hashed` are not verified here, so their reader must verify
         them; see `find_damaged`. Raises blob storage errors and OSError.
@@ -85,7 +85,7 @@ class JobBlobs:
     async def find_damaged(self, job: str, urls: Iterable[str]) -> str | None:
         """Verify the local replicas of these blobs, and return the URL of a corrupt one, if any.
 
-        Corrupt replicas are set aside.
+        Corrupt replicas are quarantined.
         """
         replicas = [url for url in urls if (job, url) not in self._copies]
         damaged = [url for url in replicas if await self._blobs.local_path(blob_id(url)) is None]

@@ -26,7 +26,7 @@ BLOB_BYTES_MIN = 16 << 20
 
 
 async def open_blob(blobs: Blobs, blob: str, downloads: Downloads, name: str) -> Stream | SpoolFile:
-    """Open a blob as a stream, or copy it to the spool file `name` if it is small.
+    """Open a blob as a stream, or copy it to the temporary input file `name` if it is small.
 
     Raises blob storage errors and OSError.
     """
@@ -67,7 +67,7 @@ async def open_document(
     on_version: OnVersion,
     movers: Movers,
 ) -> Stream | SpoolFile:
-    """Open a web document as a stream, or copy it to `name`. Raises OSError."""
+    """Open a web document as a stream, or copy it to the file `name`. Raises OSError."""
     validator = given.split.validator if given.split else ""
     copy = partial(
         fetch_http, url, config=config, validator=validator, on_version=on_version, movers=movers
@@ -82,7 +82,7 @@ async def open_document(
 
 
 async def document_version(url: str, given: Input, config: ExecutionConfig) -> str:
-    """Return the version that `open_document` would record now. Raises OSError."""
+    """Return a web document's current version, as `open_document` records it. Raises OSError."""
     validator = given.split.validator if given.split else ""
     return await current_version(url, config, validator, in_ranges=_may_stream(url, given))
 
@@ -90,7 +90,8 @@ async def document_version(url: str, given: Input, config: ExecutionConfig) -> s
 def _may_stream(url: str, given: Input) -> bool:
     """Return True if the URL may be read with several requests over time.
 
-    A stream cannot fail over to a mirror, so inputs with mirrors are copied. So are URLs with a
-    query string, which may hold a signature that expires, unless the input is a split.
+    A stream cannot fail over to a mirror, so inputs with mirrors are copied. A URL with a query
+    string may hold a signature that expires. Such a URL is copied too, unless the input is only a
+    byte range of the file.
     """
     return len(given.urls) == 1 and ("?" not in url or given.split is not None)

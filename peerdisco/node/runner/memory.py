@@ -58,8 +58,8 @@ class MemoryWatch:
     """Polls a node's free memory, and limits or evicts tasks when it runs low.
 
     Attributes:
-        intake: How many tasks the node's agent may ask for.
-        changed: Set when `intake` changes; the agent clears it.
+        intake: How many new tasks the node may request from coordinators.
+        changed: An event that is set when `intake` changes. The code that requests tasks clears it.
     """
 
     def __init__(
@@ -84,7 +84,10 @@ class MemoryWatch:
         return () if self.intake is Intake.FULL and self._recovered_at <= since else (text,)
 
     async def run(self, pool: WorkerPool) -> None:
-        """Poll the memory until cancelled. Return at once if disabled or if it cannot be read."""
+        """Poll the free memory until cancelled.
+
+        Returns at once if memory monitoring is disabled, or if the free memory cannot be measured.
+        """
         if not self._config.memory_spare or not self._levels():
             return
         while True:
@@ -124,7 +127,7 @@ class MemoryWatch:
         return min(SHORT_FACTOR * self._spare_bytes(level), level.total_bytes // 8)
 
     def _left_bytes(self, level: MemoryLevel) -> float:
-        """Return how many more bytes can be allocated before memory is spent."""
+        """Return the bytes of free memory and swap that remain beyond the safety margin."""
         return level.free_bytes + level.swap_bytes - self._spare_bytes(level)
 
     def _set_intake(self, short: Sequence[MemoryLevel], *, is_busy: bool) -> None:
@@ -150,7 +153,10 @@ class MemoryWatch:
         self.changed.set()
 
     def _free_memory(self, pool: WorkerPool, spent: Sequence[MemoryLevel]) -> bool:
-        """End the idle processes or evict one task, if that helps. Return True if any was ended."""
+        """Free memory by ending the idle worker processes or killing one task, if that helps.
+
+        Returns True if any process was ended.
+        """
         idle_bytes = sum(worker.process.memory_bytes() for worker in pool.idle)
         sizes = {worker: worker.process.memory_bytes() for worker in pool.busy}
         own_bytes = idle_bytes + sum(sizes.values())
@@ -196,11 +202,11 @@ class MemoryWatch:
 def explain_eviction(
     error: TaskError, assignment: Assignment, peak_bytes: int, memory_bytes: int
 ) -> TaskError:
-    """Return the error to report for an evicted task. `memory_bytes` is the node's memory.
+    """Return the error to report for a task that the node has killed to free memory.
 
-    The eviction counts as running out of memory only if the task had the node to itself. Otherwise
-    it uses up no retry, and the task's reservation at least doubles, so that the task eventually
-    either fits or runs alone.
+    `memory_bytes` is the node's memory. The kill counts as running out of memory only if no other
+    task was running on the node. Otherwise it uses up no retry, and the task's memory reservation
+    at least doubles. The task therefore eventually either fits or runs alone.
     """
     reserved_bytes = assignment.resources.memory_bytes
     was_alone = 0 < memory_bytes < reserved_bytes

@@ -26,24 +26,27 @@ NAME_CHARACTERS_MAX = 255
 
 
 def job_directory(root: str, job: str) -> str:
-    """Return a job's directory under `SEGMENTS` or `SPOOL`. Any job name is safe to pass."""
+    """Return a job's directory under `root`. Any job name is safe to pass.
+
+    `root` is `SEGMENTS` for intermediate outputs, or `SPOOL` for temporary files such as inputs.
+    """
     quoted = quote(job, safe="@:")
     # `quote` leaves dots alone, so a job named ".." would otherwise escape from the root.
     return f"{root}/{quoted.replace('.', '%2E') if not quoted.strip('.') else quoted}"
 
 
 def job_of(directory_name: str) -> str:
-    """Return the name of the job that owns a directory under `SEGMENTS`."""
+    """Return the name of the job that owns a directory of intermediate outputs."""
     return unquote(directory_name)
 
 
 def attempt_directory(root: str, job: str, attempt: int, run: int) -> str:
-    """Return the directory of one run of an attempt."""
+    """Return the directory under `root` for one execution, `run`, of a task attempt."""
     return f"{job_directory(root, job)}/{attempt}.{run}"
 
 
 def work_directory(job: str, attempt: int, run: int) -> str:
-    """Return the working directory of one run of an attempt. A successful task removes it."""
+    """Return the working directory for one execution of an attempt. Success removes it."""
     return f"{job_directory(SPOOL, job)}/work-{attempt}.{run}"
 
 
@@ -58,7 +61,7 @@ def shared_directory(job: str) -> str:
 
 
 def pack_name(pack_id: str) -> str:
-    """Return the file name of a job pack within its job's spool directory."""
+    """Return the file name under which this node keeps its copy of a serialized job."""
     return f"pack-{quote(pack_id, safe='')}"
 
 
@@ -68,7 +71,10 @@ def segment_url(node: str, path: str) -> str:
 
 
 def split_segment_url(url: str) -> tuple[str, str]:
-    """Return the node and the path of a segment URL. Raises ValueError for any other URL."""
+    """Return the node and the path in an intermediate output's URL.
+
+    Raises ValueError for any other URL.
+    """
     node, _, path = url.removeprefix(SEGMENT).partition("/")
     if not url.startswith(SEGMENT) or not node or not is_segment_path(path):
         raise ValueError(f"{url} is not a segment URL")
@@ -76,7 +82,7 @@ def split_segment_url(url: str) -> tuple[str, str]:
 
 
 def is_segment_path(path: str) -> bool:
-    """Return True if the path names a segment.
+    """Return True if the path names an intermediate output of a task.
 
     Peers send these paths, so this check keeps them from reading other files on the node.
     """

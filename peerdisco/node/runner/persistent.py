@@ -19,7 +19,8 @@ from peerdisco.spec.resources import Variables
 class Allocation:
     """The resources and variables of a task's process.
 
-    A persistent process accepts only tasks whose allocation equals its own.
+    A persistent worker process, which stays alive between tasks, accepts only tasks with the same
+    allocation.
     """
 
     job: str
@@ -33,14 +34,15 @@ class Allocation:
     def is_like(self, other: Allocation) -> bool:
         """Return True if both allocations have the same resources, GPUs and memory limit.
 
-        A process can serve both only then, because its variables and memory limit cannot change.
+        Only then can one process serve both allocations, because a process's variables and memory
+        limit cannot change.
         """
         has_same = (self.resources, self.devices) == (other.resources, other.devices)
         return has_same and self.memory_limit == other.memory_limit
 
     @property
     def is_exclusive(self) -> bool:
-        """Whether the process holds GPUs or memory, which no other may have at the same time."""
+        """True if the process reserves GPUs or memory, which other processes cannot then use."""
         return bool(self.devices or self.resources.memory_bytes)
 
     def share_of(self, device: int) -> int:
@@ -78,7 +80,10 @@ def choose_processes_to_end(
 
 
 def _make_room(surviving: dict[int, Allocation], amounts: dict[int, int], free: int) -> None:
-    """Remove processes from `surviving` until the amounts of the remaining ones fit into `free`."""
+    """Remove processes from `surviving` until the remaining processes fit into `free`.
+
+    `amounts` contains how much of the resource each process uses.
+    """
     excess = sum(amounts.values()) - free
     for index, amount in amounts.items():
         if amount and excess > 0:

@@ -58,10 +58,11 @@ Respond = Callable[[InterimResponse], Awaitable[bytes | None]]
 
 
 class WorkerLost(Exception):
-    """The process ended during a task. Its outputs are incomplete.
+    """Raised when a worker process ends during a task. The task's outputs are incomplete.
 
     Attributes:
-        peak_bytes: The memory that the process was using, if the node evicted it; otherwise 0.
+        peak_bytes: The memory that the process was using, if the node killed it to free memory;
+            otherwise 0.
     """
 
     def __init__(self, reason: str, *, out_of_memory: bool = False, peak_bytes: int = 0) -> None:
@@ -71,16 +72,18 @@ class WorkerLost(Exception):
 
 
 class NoSlot(Exception):
-    """No slot became free in time. Nothing was started."""
+    """Raised when no task slot became free in time. The task was not started."""
 
 
 @dataclass(slots=True, eq=False)
 class PooledWorker:
-    """A worker process in the pool. It runs only the tasks of the job whose pack ID is `pack`.
+    """A worker process in the pool, which runs the tasks of only one job.
 
     Attributes:
-        allocation: The resources and variables of its latest task.
-        spans_stages: Whether it may run tasks of other stages although it is persistent.
+        pack: The ID of that job's serialized code and options.
+        allocation: The resources and environment variables of the process's latest task.
+        spans_stages: True if the process may run tasks of other stages. A persistent process is
+            normally limited to one stage.
     """
 
     process: Process
@@ -101,7 +104,7 @@ class PooledWorker:
     up."""
 
     def serves(self, allocation: Allocation) -> bool:
-        """Return True if the process is persistent and can run a task with this allocation."""
+        """Return True if the process stays alive between tasks and suits this allocation."""
         own = (
             replace(self.allocation, stage=allocation.stage)
             if self.spans_stages
@@ -114,7 +117,8 @@ class WorkerPool:
     """Starts, reuses and ends the worker processes that run this node's tasks.
 
     Attributes:
-        environments: The process starter of each job that has its own environment.
+        environments: For each job with its own Python environment, the object that starts workers
+            there.
         has_tasks: Set while a task has a process, or is starting one.
     """
 
@@ -148,7 +152,10 @@ class WorkerPool:
         self._evicted_at = 0.0
 
     async def supervise(self) -> None:
-        """Start spare processes, end idle ones and reap ended ones. Cancelling ends them all."""
+        """Start spare worker processes, end idle processes, and reap those that have exited.
+
+        Cancelling this call ends all worker processes.
+        """
         try:
             while True:
                 with suppress(OSError):  # the next attempt that needs a process reports the error
@@ -238,7 +245,7 @@ class WorkerPool:
 
     @property
     def is_freeing(self) -> bool:
-        """Whether the processes last ended to free memory may still be holding that memory."""
+        """True if the processes that were last killed to free memory may not have exited yet."""
         if asyncio.get_running_loop().time() >= self._evicted_at + self._config.end_timeout_s:
             return False
         return any(worker in self._busy or worker in self._ended for worker in self._evicted)
@@ -258,7 +265,7 @@ class WorkerPool:
             self._discard(worker)
 
     async def stacks(self, job: str, attempt: int) -> bytes:
-        """Return a stack dump of an attempt's process, or no bytes if the attempt has none."""
+        """Return the stack traces of an attempt's process, or b"" if it has no process."""
         for worker in self._busy:
             if (worker.allocation.job, worker.attempt) == (job, attempt):
                 dump = await worker.process.stacks()
@@ -273,7 +280,7 @@ class WorkerPool:
         return any(worker.allocation.job == job for worker in self._list_idle_persistent())
 
     def end_stages(self, job: str, stages: Collection[int]) -> None:
-        """End the idle persistent processes of complete stages. Idempotent."""
+        """End the idle worker processes that were kept for these completed stages. Idempotent."""
         for worker in self._list_idle_persistent():
             if (
                 worker.allocation.job == job
@@ -283,7 +290,10 @@ class WorkerPool:
                 self._discard(worker)
 
     async def wait_for_run(self, job: str) -> None:
-        """If an ended job is a run, wait until its program has cleaned up or has been killed."""
+        """Wait until an ended job's program has cleaned up or has been killed.
+
+        This applies only to a job whose single task executes a whole program.
+        """
         for worker in [*self._busy, *self._ended]:
             if worker.allocation.job == job and worker.allocation.resources.is_run:
                 with suppress(TimeoutError):
@@ -291,7 +301,7 @@ class WorkerPool:
                         await worker.process.wait()
 
     def forget(self, pack: str) -> None:
-        """End an ended job's idle processes, and the process that they were forked from."""
+        """End a finished job's idle worker processes, and the parent process that forked them."""
         processes = self._starters.pop(pack, self._processes)
         if self._tasks.pop(pack, None) is None:
             return
@@ -306,7 +316,10 @@ class WorkerPool:
     async def _execute(
         self, request: RunTask, allocation: Allocation, output: PrintSink, respond: Respond
     ) -> Completed:
-        """Run a task in an idle or a new process. Retry if the process ends before it starts."""
+        """Run a task in an idle or a new worker process.
+
+        Retries if the process exits before the task starts.
+        """
         pack = request.assignment.pack
         for failed in range(STARTS_MAX):
             worker = None
@@ -424,7 +437,7 @@ class WorkerPool:
             self._changed.set()
 
     def _lacks_spare(self, busy: PooledWorker) -> bool:
-        """Return True if a spare process should be started for the stage that `busy` is running."""
+        """Return True if the stage running in the worker `busy` needs a spare worker process."""
         own = (
             worker for worker in self._idle if worker.pack == busy.pack and not worker.is_persistent
         )
@@ -578,7 +591,7 @@ class WorkerPool:
 async def _await_without_timeout(
     waiting: Awaitable[bytes | None], limit: asyncio.Timeout
 ) -> bytes | None:
-    """Await `waiting` with the task's timeout paused, because the task is not at fault for it."""
+    """Await `waiting` with the task's timeout paused, because the task did not cause the wait."""
     loop = asyncio.get_running_loop()
     end = limit.when()
     began = loop.time()

@@ -27,7 +27,7 @@ class PublishFailed(Exception):
 
 
 class Publisher:
-    """Publishes the outputs of this node's attempts."""
+    """Makes the outputs of this node's finished attempts readable by URL."""
 
     def __init__(self, me: str, disk: Disk, blobs: Blobs) -> None:
         self._me = me
@@ -37,7 +37,7 @@ class Publisher:
     async def publish(
         self, assignment: Assignment, outcome: Finished, inline: Mapping[str, bytes]
     ) -> Finished:
-        """Publish the outputs, and return the outcome with its paths replaced by URLs.
+        """Make an attempt's outputs readable by URL, and return its outcome with those URLs.
 
         `inline` maps the paths of results that were never written to a file to their bytes. Raises
         PublishFailed.

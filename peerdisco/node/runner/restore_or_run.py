@@ -69,12 +69,13 @@ AddEntries = Callable[[str, Sequence[StoredTask]], Awaitable[object]]
 
 @dataclass(frozen=True, slots=True)
 class RunnableAttempt:
-    """An attempt, with the callbacks by which it is run.
+    """A task attempt, together with the callbacks that are needed to run it.
 
     Attributes:
         target: The directory of the attempt's outputs.
-        run: Runs an assignment, or only a check, in a worker, and records its dependencies.
-        side_result: Reads the side result that the task's functions would `get` now.
+        run: Runs the task in a worker, or lets the worker only check the task's inputs and output.
+            It records what the task depends on.
+        side_result: Reads the value, stored with `put`, that the task's functions would `get` now.
     """
 
     assignment: Assignment
@@ -168,7 +169,10 @@ class OutputReuser:
         )
 
     def _compare_facts(self, assignment: Assignment, stamp: Stamp, installed: Installed) -> None:
-        """Raise _Miss if the stamp is outdated by a fact that can be checked without I/O."""
+        """Raise _Miss if stored outputs are outdated, using only the checks that need no I/O.
+
+        `stamp` records what those outputs depended on when they were computed.
+        """
         if reason := stamp.reuse_obstacle:
             raise _Miss(reason)
         has_same_partitions = stamp.partitioned_into in (0, assignment.partitioned_into)
@@ -196,7 +200,10 @@ class OutputReuser:
                 raise _Miss(f"these were made with {name} {before}, and a node has {now[name]}")
 
     async def _compare_versions(self, attempt: RunnableAttempt, stamp: Stamp) -> None:
-        """Raise _Miss unless the task would read the same versions, and write the same output."""
+        """Raise _Miss if the task's input versions or output destination have changed.
+
+        `stamp` records what the stored outputs depended on when they were computed.
+        """
         assignment = attempt.assignment
         dependencies = Dependencies()
         for_worker: list[Input] = []
@@ -237,7 +244,7 @@ class OutputReuser:
     async def _cache(
         self, attempt: RunnableAttempt, outcome: Finished, installed: Installed
     ) -> None:
-        """Add a finished task's outputs to its stage's cache, if it has one. Raises _Miss."""
+        """Add a finished task's outputs to the cache, if its stage is cached. Raises _Miss."""
         assignment = attempt.assignment
         place = assignment.cache
         if place is None or assignment.missing:
@@ -273,7 +280,10 @@ class OutputReuser:
         await self._add_entries(place.tag, [stored])
 
     async def _find_installed(self, assignment: Assignment) -> Installed:
-        """Return the versions that a task depends on, or () if uncached or unknown."""
+        """Return the versions of the installed software that a task depends on.
+
+        Returns () if the task is not cached, or if the versions are unknown.
+        """
         if (place := assignment.cache) is not None:
             with suppress(OSError):
                 versions = {"python": "", **await self._versions(assignment.job, place.libraries)}
@@ -289,15 +299,15 @@ class OutputReuser:
 def _may_reuse(assignment: Assignment) -> bool:
     """Return True if the task's outputs may be reused.
 
-    Batches are excluded because their items differ from run to run, and commit tasks because they
-    have side effects.
+    Tasks that process a batch of items are excluded, because the items differ from job to job.
+    Tasks that commit an output are excluded because they have side effects.
     """
     is_commit = assignment.writes_output and assignment.stage_name == COMMIT
     return supports(assignment.wire, Feature.REUSE) and assignment.batch is None and not is_commit
 
 
 def _make_check_assignment(assignment: Assignment, inputs: Sequence[Input]) -> Assignment:
-    """Return a copy of an assignment with which a worker only checks `inputs` and the output."""
+    """Return a copy of an assignment that checks `inputs` and the output, but runs no task."""
     return replace(assignment, inputs=tuple(inputs), bundled=None, stored=None, indexed=False)
 
 

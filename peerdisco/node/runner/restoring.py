@@ -162,15 +162,16 @@ class OutputRestorer:
             raise
 
     def _is_bulk(self, outcome: Finished) -> bool:
-        """Return True if the outputs are large enough to be copied by a mover."""
+        """Return True if the outputs are large enough to be worth a data transfer process."""
         return _data_bytes(outcome) >= self._movers.bytes_min
 
     async def _move_outputs(
         self, node: str, path: str, start: int, index: bytes, outcome: Finished, data: str | None
     ) -> bool:
-        """Use a mover to verify large outputs in a node's file, and to copy them to `data` if set.
+        """Verify large outputs in a node's file, and copy them to `data` if it is set.
 
-        Returns False if the outputs are too small for a mover, or if the mover did not finish.
+        A mover (data transfer process) does the work. Returns False if the outputs are too small
+        for a mover, or if the mover did not finish.
         """
         if not self._is_bulk(outcome):
             return False
@@ -182,7 +183,10 @@ class OutputRestorer:
     async def _move(
         self, node: str, ranges: Sequence[FileRange], path: str | None, hashes: Sequence[bytes] = ()
     ) -> bool:
-        """Use a mover to copy ranges to a new file. Return True if all bytes were delivered."""
+        """Copy byte ranges of a node's files to a new file, in a data transfer process.
+
+        Returns True if all bytes were delivered.
+        """
         file = await self._disk.create(path) if path else None
         try:
             moved = sum([size async for size in self._movers.copy(node, ranges, file, hashes)])
@@ -264,9 +268,10 @@ class OutputRestorer:
 
 
 class _Verifier:
-    """Verifies an index against its digest, and then the data against the index, piece by piece.
+    """Verifies a stream that contains an index of task outputs, followed by their data.
 
-    Its methods raise SegmentMissing.
+    The index is checked against its digest, and the data against the index. The methods raise
+    SegmentMissing if anything is missing or damaged.
     """
 
     def __init__(self, outcome: Finished) -> None:
@@ -278,7 +283,7 @@ class _Verifier:
         self._checksum = Checksum()
 
     def add(self, piece: bytes) -> bytes:
-        """Check the next piece, and return the part of it that is data."""
+        """Verify the next piece of the stream, and return its bytes that follow the index."""
         if missing := self._index_bytes - len(self._index):
             self._index += piece[:missing]
             piece = piece[missing:]

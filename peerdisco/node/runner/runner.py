@@ -108,7 +108,7 @@ MASKED_FIELDS = ("error", "warnings", "item_errors", "heavy_keys")
 
 @dataclass(slots=True)
 class _Pack:
-    """The local copy of a job pack. The lock keeps concurrent attempts from fetching it twice."""
+    """The local copy of a serialized job. Its lock keeps attempts from fetching it twice."""
 
     lock: asyncio.Lock = field(default_factory=asyncio.Lock)
     path: str = ""
@@ -128,13 +128,16 @@ class JobServices:
     """The callbacks through which attempts reach their job's coordinator and the output cache.
 
     Attributes:
-        side_result: Reads the side results that are stored under a key and visible to an attempt.
+        side_result: Reads the values that tasks have stored under a key with `put`, as far as an
+            attempt may see them.
         more_inputs: Waits for inputs that an attempt still lacks.
-        logged_pack: Takes a job and a pack id, and reads the pack from the job's log. Returns None
-            if the pack is stored as a blob.
+        logged_pack: Reads a serialized job from the job's Raft log, given the job and the ID of the
+            serialized data. Returns None if that data is stored as a blob.
         lend: Lends an attempt's slots to the jobs that the attempt is waiting for.
-        calls: Forwards an attempt's request about its call limits, and returns the response.
-        client_of_run: Creates the client string for a run's program, if the node requires one.
+        calls: Forwards an attempt's request about the limits on its function calls, and returns the
+            response.
+        client_of_run: Creates the connection string for a program that runs as a job, if the node
+            requires one.
     """
 
     side_result: Callable[[Assignment, str], Awaitable[bytes | None]]
@@ -149,7 +152,7 @@ class JobServices:
 
 
 def _mark_as_stored(local: LocalInput) -> LocalInput:
-    """Mark another job's intermediate output to be read like a stored result, through a reader."""
+    """Mark an input from another job's intermediate outputs to be read like a stored result."""
     is_segment = local.kind is InputKind.RECORDS
     return msgspec.structs.replace(local, kind=InputKind.LINES) if is_segment else local
 
@@ -159,7 +162,7 @@ class _InputsUnavailable(Exception):
 
 
 class Runner:
-    """Runs attempts on this node.
+    """Runs task attempts on this node, from fetching their inputs to publishing their outputs.
 
     Attributes:
         shuffle: Reads the outputs of all nodes.
@@ -172,7 +175,7 @@ class Runner:
         me: This node's id.
         name: The node's name in error messages.
         memory_bytes, gpus, labels: The node's resources other than slots; see `NodeConfig`.
-        client: The cluster's address for clients inside tasks, if they need no client string.
+        client: The cluster's address for clients inside tasks, if they need no connection string.
     """
 
     def __init__(
@@ -249,7 +252,8 @@ class Runner:
     async def serve(self) -> None:
         """Supervise the workers and remove unused files until cancelled.
 
-        Attempts wait until this method has cleared the spool that the previous start left behind.
+        Attempts wait until this method has deleted the temporary files from before the node's
+        restart.
         """
         await self._disk.remove_tree(SPOOL)
         await self.jobs()
@@ -265,7 +269,7 @@ class Runner:
     async def prepare(
         self, job: str, environment: Environment, on_progress: OnProgress
     ) -> AsyncIterator[Prepared]:
-        """Build a job's environment if necessary, and run its attempts there within the block.
+        """Build a job's Python environment if needed, and use it for attempts within the block.
 
         Raises NoEnvironment on entry; see `Environments.prepare`.
         """
@@ -346,7 +350,7 @@ class Runner:
         return list(self._running.values())
 
     def taken(self) -> Reserved:
-        """Return the resources that running attempts have reserved, excluding lent slots."""
+        """Return the resources reserved by running attempts, except slots lent to other jobs."""
         tasks = (
             (running.assignment.resources, running.devices) for running in self._running.values()
         )
@@ -385,14 +389,18 @@ class Runner:
         return "The attempt waits for a slot on its node, or has just ended."
 
     def read_segment(self, url: str, offset: int) -> AsyncGenerator[bytes, None]:
-        """Stream a segment of any node: its size in 8 bytes, then its bytes from the offset on.
+        """Stream an intermediate output from any node, starting at `offset`.
 
-        Raises ValueError for any other URL, and OSError.
+        The first 8 bytes of the stream contain the size. Raises ValueError if `url` does not name
+        an intermediate output, and OSError if the read fails.
         """
         return self._stager.segment(url, offset)
 
     async def check_segment(self, url: str, digest: str, offset: int) -> None:
-        """Verify a segment on any node before a read from `offset`; see `SegmentFetcher.check`."""
+        """Verify an intermediate output on any node, before it is read from `offset`.
+
+        See `SegmentFetcher.check`.
+        """
         await self._stager.check_segment(url, digest, offset)
 
     async def jobs(self) -> list[str]:
@@ -402,14 +410,14 @@ class Runner:
         return list(self._jobs_with_files)
 
     def keeps_outputs(self, job: str) -> bool:
-        """Return True if this node holds outputs of the job that have not been released."""
+        """Return True if this node still keeps intermediate outputs of the job."""
         return any(self._kept.get(job, {}).values())
 
     def has_persistent(self, job: str) -> bool:
         return self._pool.has_persistent(job)
 
     def end_stages(self, job: str, stages: Sequence[int]) -> None:
-        """End the idle persistent processes of a job's complete stages. Idempotent."""
+        """End the idle worker processes that were kept for a job's completed stages. Idempotent."""
         self._pool.end_stages(job, stages)
 
     async def read_shared(self, job: str, url: str) -> bytes:
@@ -461,7 +469,7 @@ class Runner:
             self._jobs_with_files[job] = None
 
     async def discard(self, spec: JobSpec, pack: bytes, jobs: Sequence[str]) -> None:
-        """Run a worker that removes what `jobs` left in the output folder of the job `spec`."""
+        """Remove the temporary files and uploads of `jobs` from the job `spec`'s output folder."""
         find = partial(self._services.variables.find, spec.name, spec.options.env)
         try:
             variables = await find(spec.options.secrets)
@@ -510,7 +518,7 @@ class Runner:
             return self._failures.fail(ErrorKind.NODE, f"the node could not run the task: {error}")
 
     async def _attempt(self, running: Running, staging: Staging, target: str, work: str) -> Outcome:
-        """Fetch the job pack and the inputs, run the task, and publish its outputs."""
+        """Fetch the serialized job and the inputs, run the task, and publish its outputs."""
         assignment = running.assignment
         try:
             pack = await self._fetch_pack(assignment)
@@ -564,7 +572,7 @@ class Runner:
         target: str,
         work: str,
     ) -> Outcome:
-        """Run the task in a worker process, once its inputs are staged."""
+        """Run the task in a worker process, once its inputs are available on this node."""
         assignment = running.assignment
         gpus = [self._gpus[index] for index in running.devices]
         request = RunTask(
@@ -637,7 +645,7 @@ class Runner:
         return memory
 
     def _client_for(self, assignment: Assignment) -> str:
-        """Return the client string with which code in the task can reach this cluster."""
+        """Return the connection string with which code in the task can reach this cluster."""
         if assignment.resources.is_run and not self._client:
             return self._services.client_of_run()
         return self._client
@@ -669,7 +677,10 @@ class Runner:
     async def _read_side_result(
         self, running: Running, staging: Staging, key: str
     ) -> SideResultFound:
-        """Read a side result for a worker, and record that the task's outputs depend on it."""
+        """Read the values that tasks have stored under `key` with `put`, for a worker.
+
+        This also records that the task's outputs depend on those values.
+        """
         try:
             records = await self._services.side_result(running.assignment, key)
             found = SideResultFound(records)
@@ -682,7 +693,7 @@ class Runner:
         return found
 
     def set_throttled(self, assignment: Assignment, *, is_throttled: bool) -> None:
-        """Record whether an attempt has given up its slots while it waits for its call limits."""
+        """Record whether an attempt has given up its slots while its calls are being throttled."""
         for running in self._running.values():
             task = running.assignment
             if (task.job, task.attempt) == (assignment.job, assignment.attempt):
@@ -694,7 +705,10 @@ class Runner:
         running.counted_at = asyncio.get_running_loop().time()
 
     def _lend(self, running: Running, jobs: tuple[str, ...]) -> None:
-        """Let other jobs use an attempt's slots while it waits for `jobs`; none ends the loan."""
+        """Let other jobs use an attempt's slots while the attempt waits for `jobs`.
+
+        If `jobs` is empty, the attempt takes its slots back.
+        """
         self._count_busy_time(running)
         running.is_waiting = bool(jobs)
         self._services.lend(running.assignment, jobs)
@@ -715,7 +729,7 @@ class Runner:
             ) from None
 
     async def _fetch_more(self, running: Running, staging: Staging) -> InputsArrived:
-        """Wait for more of the attempt's inputs, and stage them. Raises _InputsUnavailable."""
+        """Wait for more inputs of the attempt, and fetch them. Raises _InputsUnavailable."""
         before = running.assignment
         more = await self._services.more_inputs(before)
         if more.must_yield:
@@ -749,7 +763,7 @@ class Runner:
         return msgspec.structs.replace(outcome, log=running.printed.take(last=True))
 
     async def _fetch_pack(self, assignment: Assignment) -> str:
-        """Return the local path of the job pack, fetching the pack if necessary."""
+        """Return the local path of the serialized job, fetching the file if necessary."""
         pack = self._packs.setdefault((assignment.job, assignment.pack), _Pack())
         async with pack.lock:
             is_loaded = self._pool.has_idle(assignment.pack)
@@ -782,7 +796,7 @@ class Runner:
             self._has_garbage.set()
 
     async def _remove(self, *directories: str) -> None:
-        """Remove one tree at a time, since concurrent removals in the same tree may fail."""
+        """Remove the queued directories one at a time, because concurrent removals may fail."""
         async with self._removing:
             await self._disk.remove_tree(*directories)
 

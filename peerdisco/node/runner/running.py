@@ -54,7 +54,7 @@ class PrintBuffer:
         self._last.extend(map(self._decode_line, lines[-(self._last.maxlen or 0) :]))
 
     def take(self, *, last: bool = False) -> tuple[str, ...]:
-        """Return the lines printed since the last call. `last` includes an unfinished line.
+        """Return the lines printed since the last call, and any unfinished line if `last` is set.
 
         If there are too many, the oldest are replaced by a line that reports how many were omitted.
         """
@@ -94,19 +94,21 @@ class Running:
 
     Attributes:
         started_at: The start time on the event loop's clock.
-        forgotten: Whether the job is over, so that none of the attempt's files may stay.
+        forgotten: True if the job is over. All of the attempt's files must then be deleted.
         ranges: The path of the blob that the assignment names as `ranges`.
-        blob_paths: The paths of the blobs that the attempt's batch needs, by their URLs.
+        blob_paths: The paths of the blobs that the attempt's batch of items needs, by their URLs.
         held: Keeps the batch's blobs on this node until the attempt ends.
-        inline: The results that the worker has sent in place of files, by their paths.
+        inline: The contents of results that the worker has sent instead of writing files, by path.
         has_files: Whether the directory of the attempt's outputs may exist.
         devices: The numbers of the attempt's GPUs.
-        check: A check that the worker does in place of the task.
+        check: If set, the worker performs this check instead of running the task.
         is_waiting: Whether the attempt waits for a job, so that its slots are not busy.
-        is_throttled: Whether the attempt waits for its call limits, so that its slots are not busy.
+        is_throttled: Whether the attempt waits because its function calls are throttled, so that
+            its slots are not busy.
         counted_at: The time up to which the attempt has been added to the node's busy time.
         stopwatch: Times the node's own phases. It counts all time in the worker as loading.
-        counters, timing: As of the worker's last message; `timing` includes the node's phases.
+        counters, timing: The counters and timings from the worker's last message. `timing` also
+            includes the node's phases.
     """
 
     assignment: Assignment
@@ -147,7 +149,7 @@ class Running:
             self.timing = with_node(in_worker, self.stopwatch.timing())
 
     def attach_timing(self, outcome: Outcome) -> Outcome:
-        """Return the outcome with this attempt's timing, replacing that of a restored task."""
+        """Return the outcome with this attempt's timing, replacing any timing from the cache."""
         if isinstance(outcome, InputsLost):
             return outcome
         timing = self.timing and self.timing.plus(Timing(storing=self.stopwatch.timing().storing))

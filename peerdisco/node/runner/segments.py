@@ -72,7 +72,8 @@ class SegmentRead(Message, frozen=True, array_like=True):
 
     Attributes:
         offset: The first byte to send, to resume after a broken connection.
-        digest: The digest of the segment's index, for a check; empty if there is no index.
+        digest: The expected hash of the output's index, for verification. It is empty if there is
+            no index.
     """
 
     path: str
@@ -81,7 +82,7 @@ class SegmentRead(Message, frozen=True, array_like=True):
 
 
 class SegmentMissing(OSError):
-    """The segment is missing from its node, or is damaged."""
+    """Raised when a task's intermediate output is missing from its node, or is damaged."""
 
 
 class LocalSegments:
@@ -97,15 +98,15 @@ class LocalSegments:
         """Maps the path of each verified segment to its file's size and its index entry."""
 
     def serve(self, rpc: Peers) -> None:
-        """Register the handlers through which peers read and verify segments."""
+        """Register the handlers through which peers read and verify intermediate outputs."""
         rpc.serve_fetch(METHOD, self._serve_read)
         rpc.serve_fetch(CHECK_METHOD, self._serve_check)
         rpc.serve(PLACE_METHOD, self._serve_place)
 
     async def check(self, path: str, digest: str) -> AsyncGenerator[None, None]:
-        """Verify a segment against its index, yielding after each piece to signal progress.
+        """Verify an intermediate output against its index, yielding regularly to signal progress.
 
-        Raises OSError: SegmentMissing when it has to be recomputed.
+        Raises SegmentMissing if the output must be recomputed, and OSError for other failures.
         """
         if not digest:
             await self._size(path)
@@ -134,7 +135,7 @@ class LocalSegments:
         return index
 
     async def part(self, directory: str, digest: str, first: int, last: int) -> IndexPart:
-        """Read the index entries of a range of labels. Raises as `index` does."""
+        """Read the index entries of the partitions `first` to `last`. Raises like `index`."""
         pages = None if digest in self._indexes else self._pages.use(digest)
         if pages is None:
             index = await self.index(directory, digest)
@@ -150,10 +151,10 @@ class LocalSegments:
         return part.between(first, last)
 
     async def _locate(self, path: str, digest: str) -> tuple[str, IndexEntry]:
-        """Return the file that contains a segment, and the segment's index entry.
+        """Return the file that contains an intermediate output, and the output's index entry.
 
-        Without a digest, use the entry from the last check. If there is none, the segment is taken
-        to be a file of its own.
+        Without a digest, the entry from the last check is used. If there is no such entry, the
+        output is assumed to be a whole file.
         """
         directory, _, name = path.rpartition("/")
         if digest:
@@ -236,9 +237,10 @@ def _decode_request(body: bytes) -> SegmentRead:
 
 
 async def place_of(rpc: Peers, node: str, path: str) -> FileRange | None:
-    """Ask a node for a segment's file range, so that a mover can fetch it.
+    """Ask a node for the file and byte range in which it stores an intermediate output.
 
-    Returns None on any failure. The caller must then stream the segment, which reports the error.
+    A data transfer process can then fetch that range. Returns None on any failure. The caller must
+    then stream the output, which reports the error.
     """
     with suppress(OSError, BadMessage):
         body = encode(SegmentRead(path))
@@ -255,9 +257,10 @@ class SegmentFetcher:
         self._config = config
 
     async def check(self, node: str, request: SegmentRead) -> None:
-        """Ask a node to verify a segment. Without a digest, only check that the segment exists.
+        """Ask a node to verify an intermediate output.
 
-        Raises SegmentMissing if it is missing or damaged, and OSError for other failures.
+        Without a digest, the node only checks that the output exists. Raises SegmentMissing if the
+        output is missing or damaged, and OSError for other failures.
         """
         if not request.digest:
             async with aclosing(self.stream(node, request)) as pieces:
@@ -274,9 +277,9 @@ class SegmentFetcher:
             raise SegmentMissing(DAMAGED)
 
     async def fetch(self, node: str, path: str, spool: Spool, name: str) -> str:
-        """Copy a segment to the spool, and return the path of the copy.
+        """Copy an intermediate output to an attempt's input directory, and return the new path.
 
-        Raises SegmentMissing if the segment is lost, and OSError for other failures.
+        Raises SegmentMissing if the output is lost, and OSError for other failures.
         """
         file = await spool.create(name)
 
@@ -292,9 +295,9 @@ class SegmentFetcher:
         return file.path
 
     async def stream(self, node: str, request: SegmentRead) -> AsyncGenerator[bytes, None]:
-        """Yield a segment's size in 8 bytes, and then its bytes, unchecked.
+        """Yield an intermediate output's size in 8 bytes, and then its unverified bytes.
 
-        Raises OSError, also when the response breaks off.
+        Raises OSError on any failure, including a truncated response.
         """
         head = b""
         position = request.offset

@@ -20,10 +20,10 @@ class SpoolFull(OSError):
 
 
 class Spool:
-    """The spool directory of one attempt, with a limit on its bytes.
+    """The size-limited temporary directory for the downloaded inputs of one attempt.
 
     Attributes:
-        directory: Relative to the data directory.
+        directory: The directory's path, relative to the data directory.
         is_used: Whether the directory may exist.
     """
 
@@ -35,7 +35,7 @@ class Spool:
         self._bytes = 0
 
     async def create(self, name: str) -> SpoolFile:
-        """Create a file in the spool. Raises OSError."""
+        """Create a file in the attempt's temporary input directory. Raises OSError."""
         self.is_used = True
         path = f"{self.directory}/{name}"
         return SpoolFile(self, path, await self._disk.create(path))
@@ -64,7 +64,7 @@ class Spool:
             await self._disk.remove(path)
 
     def reserve(self, size: int) -> None:
-        """Count bytes about to be written. Raises SpoolFull."""
+        """Count `size` bytes towards the size limit before they are written. Raises SpoolFull."""
         self._bytes += size
         if self._bytes > self._bytes_max:
             limit = f"the inputs of one task exceed the spool limit of {self._bytes_max} bytes"
@@ -72,10 +72,10 @@ class Spool:
 
 
 class SpoolFile:
-    """An open spool file. Its writes count towards the spool's size limit.
+    """An open file for a downloaded input. Its writes count towards the attempt's disk limit.
 
     Attributes:
-        path: Relative to the data directory.
+        path: The file's path, relative to the data directory.
     """
 
     def __init__(self, spool: Spool, path: str, writer: FileWriter) -> None:
@@ -93,7 +93,10 @@ class SpoolFile:
     async def move(
         self, move: Move, offset: int, size: int, on_growth: Callable[[], None] = lambda: None
     ) -> None:
-        """Append as much of a range as the mover delivers. Raises the same errors as `write`."""
+        """Let a data transfer process append a byte range, which it may deliver only in part.
+
+        Raises the same errors as `write`.
+        """
         async with aclosing(move(offset, size, self._writer)) as sizes:
             async for moved in sizes:
                 self._spool.reserve(moved)

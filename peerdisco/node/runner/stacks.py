@@ -37,8 +37,8 @@ _Frames = tuple[tuple[str, str, str], ...]
 def format_stacks(dump: bytes) -> str:
     """Format each thread's stack like a traceback, starting with the task's own thread.
 
-    The stacks of calls with limits follow. Calls with identical stacks are shown once, with a
-    count.
+    The stacks of calls to functions with rate or concurrency limits follow. Calls with identical
+    stacks are shown once, with a count.
     """
     text = _ESCAPE.sub(
         lambda match: chr(int(match[1] or match[2], 16)), dump.decode(errors="replace")

@@ -66,7 +66,8 @@ class Unreadable:
     Attributes:
         reasons: The error of each replica.
         is_gone: Whether no replica exists any more, so that a retry is useless.
-        bundle: The id of the bundle that the input stands for, if its node does not respond.
+        bundle: If the input is a bundle (one node's shuffle outputs) and that node does not
+            respond, the bundle's ID.
     """
 
     input: Input
@@ -84,12 +85,13 @@ Blame = Callable[[Exception | None], Awaitable[list[Unreadable]]]
 
 @dataclass(slots=True)
 class Staging:
-    """The streams and other staging state of one attempt.
+    """The state of fetching one attempt's inputs, including its open streams.
 
     Attributes:
         streams: The streams that have not been announced to the worker yet.
-        blames: By stream number, the function that finds the inputs that made the stream fail.
-        dependencies: What the attempt has read, for its stamp.
+        blames: Maps each stream number to a function that finds which inputs made that stream fail.
+        dependencies: What the attempt has read, which decides whether its outputs can be reused
+            later.
     """
 
     downloads: Downloads
@@ -106,14 +108,14 @@ class Staging:
         self.blames[stream.number] = blame
 
     def take_streams(self) -> tuple[Stream, ...]:
-        """Return the streams that the worker does not know yet, and forget them."""
+        """Remove and return the streams that have not been announced to the worker yet."""
         streams = tuple(self.streams)
         self.streams = []
         return streams
 
 
 class Stager:
-    """Makes the inputs and the job pack of an attempt available on this node.
+    """Makes an attempt's inputs and its serialized job available on this node.
 
     Attributes:
         server: Serves the outputs on this node.
@@ -139,7 +141,7 @@ class Stager:
         self.shuffle = ShuffleClient(me, rpc, self.server, config)
 
     async def blob(self, blob: str, spool: Spool, name: str) -> str:
-        """Return a blob's local path, copying it to the spool if this node has no replica.
+        """Return a blob's local path, downloading a temporary copy if this node has no replica.
 
         Raises blob storage errors and OSError.
         """
@@ -150,21 +152,25 @@ class Stager:
         return file.path
 
     def segment(self, url: str, offset: int) -> AsyncGenerator[bytes, None]:
-        """Stream a segment of any node, unchecked. Raises ValueError for any other URL."""
+        """Stream an intermediate output from any node, without verifying it.
+
+        Raises ValueError if `url` does not name an intermediate output.
+        """
         node, path = split_segment_url(url)
         return self._segments.stream(node, SegmentRead(path, offset))
 
     async def check_segment(self, url: str, digest: str, offset: int = 0) -> None:
-        """Ask a node to verify its segment. Raises SegmentMissing or another OSError."""
+        """Ask a node to verify an intermediate output. Raises SegmentMissing or another OSError."""
         node, path = split_segment_url(url)
         await self._segments.check(node, SegmentRead(path, offset, digest))
 
     async def inputs(
         self, given: Sequence[Input], staging: Staging, first: int = 0
     ) -> list[LocalInput | Unreadable]:
-        """Stage inputs, and return a `LocalInput` or an `Unreadable` for each, in the same order.
+        """Fetch or open inputs, and return a `LocalInput` or an `Unreadable` for each, in order.
 
-        Spool files are numbered from `first`. Raises SpoolFull.
+        Downloaded files are numbered from `first`. Raises SpoolFull if they exceed the attempt's
+        disk limit.
         """
         staged: dict[int, LocalInput | Unreadable] = {}
         by_node: dict[str, list[int]] = {}
@@ -200,7 +206,7 @@ class Stager:
         return [staged[number] for number in range(len(given))]
 
     async def bundles(self, assignment: Assignment, staging: Staging) -> list[Unreadable]:
-        """Open a stream for each of an attempt's bundles, and return the unreadable inputs."""
+        """Open a stream of each node's shuffle outputs for an attempt; return unreadable inputs."""
         bundled = assignment.bundled
         if bundled is None:
             return []
@@ -300,7 +306,7 @@ class Stager:
         return Unreadable(given, tuple(reasons) or ("it has no replica",), is_gone)
 
     async def _open(self, url: str, given: Input, staging: Staging, name: str) -> LocalInput:
-        """Open one replica of an input. `name` names the spool file, if a copy is needed."""
+        """Open one replica of an input. If a local copy is needed, its file is called `name`."""
         prefix = prefix_of(url)
         spool = staging.spool
         if prefix == RAW:
@@ -345,7 +351,7 @@ def why_unreadable(error: Exception) -> str:
 
 
 def sort_nearest_first(urls: tuple[str, ...], me: str = "") -> list[str]:
-    """Sort URLs so that local segments come first, and URLs that only workers can open last."""
+    """Sort URLs with this node's intermediate outputs first, and worker-only URLs last."""
     ours = segment_url(me, "")
     return sorted(urls, key=lambda url: (not url.startswith(ours), prefix_of(url) not in STAGED))
 
@@ -353,7 +359,7 @@ def sort_nearest_first(urls: tuple[str, ...], me: str = "") -> list[str]:
 def _describe_remote_input(
     url: str, given: Input, opened: Stream | SpoolFile, staging: Staging
 ) -> LocalInput:
-    """Describe an input of the job that was opened as a stream or copied to the spool."""
+    """Describe a job input that was opened as a stream or downloaded to a temporary file."""
     if not isinstance(opened, Stream):
         # A blob gets the same size as on a node that has a replica.
         size = given.size if prefix_of(url) == BLOB else opened.size

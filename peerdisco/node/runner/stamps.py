@@ -34,15 +34,17 @@ class Stamp(Message, frozen=True, array_like=True):
     """What a finished task's outputs depend on. It is stored, encoded, in `Finished.stamp`.
 
     Attributes:
-        inputs: A hash of the versions of the inputs that can change; UNKNOWN if one has none.
+        inputs: A hash of the versions of the inputs that can change; UNKNOWN if such an input has
+            no version.
         asked: The attributes of `Task` that the functions have read, with their values.
         task_number: The task's number, if it was passed to a program, which may have used it.
-        side_results: The keys of the side results that the task has read, with their hashes.
+        side_results: The key and hash of each value, stored with `put`, that the task has read.
         output: The place, format and columns of the job's output, if the task writes that.
-        installed: The versions of Python, libraries and the build; set in all and only cache
-            entries.
+        installed: The versions of Python, the libraries and peerdisco's code. Only cache entries
+            have this field, and they always do.
         partitioned_into: The count passed to `partitioned_output`, or 0 if it was not called.
-        warnings: The task's first warnings, which a job that resumes it repeats.
+        warnings: The task's first warnings, which are repeated by any job that resumes from its
+            outputs.
     """
 
     inputs: str = ""
@@ -56,11 +58,11 @@ class Stamp(Message, frozen=True, array_like=True):
 
     @classmethod
     def decode(cls, data: bytes) -> Stamp:
-        """Decode a stamp. Raises BadMessage."""
+        """Decode the record of what a task's outputs depend on. Raises BadMessage."""
         return decode(data, cls) if data else cls()
 
     def encode(self) -> bytes:
-        """Encode the stamp. An empty stamp, which most tasks have, takes no bytes."""
+        """Encode this record of a task's dependencies. An empty record takes no bytes."""
         return b"" if self == Stamp() else encode(self)
 
     @property
@@ -89,7 +91,7 @@ class Dependencies:
             self.versions.note(url, version)
 
     def make_stamp(self, assignment: Assignment, node: str, warnings: tuple[str, ...]) -> Stamp:
-        """Return the stamp that records these dependencies, once the attempt has finished."""
+        """Return a `Stamp`, the stored record of these dependencies, for a finished attempt."""
         known = facts_of(assignment, node) if self.observed.asked else {}
         return Stamp(
             inputs=hash_of_versions(assignment.inputs, self.versions),
@@ -138,5 +140,5 @@ def hash_of_versions(inputs: Sequence[Input], versions: InputVersions) -> str:
 
 
 def hash_of(value: object) -> str:
-    """Return a short hash. Storing hashes also keeps the credentials in URLs out of stamps."""
+    """Return a short hash of a value. Storing a hash also avoids storing credentials in URLs."""
     return blake3(encode(value)).hexdigest(16)

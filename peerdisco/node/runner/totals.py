@@ -20,7 +20,7 @@ class ByteTotals:
     result_bytes: int = 0
 
     def add(self, assignment: Assignment, finished: Finished) -> None:
-        """Count an attempt, unless it has only restored the outputs of an earlier one."""
+        """Add an attempt's bytes to the totals, unless the attempt only restored stored outputs."""
         if finished.made_by:
             return
         written = sum(output.size for output in finished.outputs)

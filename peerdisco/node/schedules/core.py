@@ -70,13 +70,13 @@ class Authors(NamedTuple):
 
 
 class Outcome(NamedTuple):
-    """How a run has ended.
+    """The result of one finished execution of a scheduled program.
 
     Attributes:
         began_at: When the run was submitted.
         has_used_interval: Whether the program has called `run_interval`.
         appended_tables: The tables to which the run may have appended.
-        doubled_tables: Those tables whose rows would be doubled if the run's appends were repeated.
+        doubled_tables: The tables that would contain duplicate rows if the run were repeated.
     """
 
     state: RunState
@@ -92,10 +92,10 @@ class Outcome(NamedTuple):
 
 
 def covered_until(schedule: Schedule, now: Now) -> float | None:
-    """Return the time of the latest run or the schedule's start time, whichever is later.
+    """Return the time up to which a schedule needs no further run.
 
-    No run is needed up to that time. Times too far in the future are ignored, and the result is
-    None if no time remains.
+    That is the time of the latest run or the schedule's start time, whichever is later. Times too
+    far in the future are ignored. Returns None if that leaves no time.
     """
     horizon = now.latest + FUTURE_S_MAX
     times = [run.time for run in schedule.regular_runs if run.time <= horizon][:1]
@@ -135,7 +135,7 @@ def next_time(schedule: Schedule, now: Now) -> float:
 
 
 def _next_new_interval(schedule: Schedule, now: Now) -> float:
-    """Return the time at which the next run is due that is neither a backfill nor a repetition."""
+    """Return when a schedule's next run is due, ignoring backfills and retries of failed runs."""
     definition = schedule.definition
     times = [math.inf]
     if schedule.is_triggered or (schedule.owed and not schedule.paused):
@@ -194,7 +194,10 @@ def begin_run(schedule: Schedule, name: str, now: Now, contents: Contents) -> Sc
 
 
 def _is_turn_of_backfill(schedule: Schedule, now: Now) -> bool:
-    """Let backfills and regular runs take turns, so that neither kind can starve the other."""
+    """Return True if a schedule's next run should be a backfill.
+
+    Backfills and regular runs alternate, so that neither kind can starve the other.
+    """
     if schedule.is_triggered:  # Clients of 0.6.0 would take the backfill for their triggered run.
         return False
     follows_backfill = bool(schedule.runs) and schedule.runs[0].is_backfill
@@ -211,7 +214,10 @@ def _plan_new_interval(schedule: Schedule, now: Now) -> tuple[Cause, float]:
 
 
 def _plan_repeat(schedule: Schedule, now: Now) -> tuple[Cause, float]:
-    """Return the cause and the time of the failed run, unless that run is unknown."""
+    """Return the cause and the scheduled time for retrying a schedule's failed run.
+
+    Both are copied from the failed run. If that run is unknown, the retry counts as triggered now.
+    """
     for failed in schedule.regular_runs[:1]:
         if failed.time <= now.latest + FUTURE_S_MAX:
             return failed.cause, failed.time
@@ -226,7 +232,7 @@ def _add_run(schedule: Schedule, run: Run) -> Schedule:
 
 
 def trim_history(schedule: Schedule) -> Schedule:
-    """Mark the runs that a schedule no longer keeps for purging, and shorten its history."""
+    """Shorten a schedule's history, and mark the runs that it no longer keeps for purging."""
     kept_count = schedule.policy.keep_runs
     # No number of backfills may displace the position. It needs two runs, because the newer run
     # can still be withdrawn.
@@ -244,12 +250,15 @@ def trim_history(schedule: Schedule) -> Schedule:
 
 
 def set_run_state(schedule: Schedule, state: RunState) -> Schedule:
-    """Change the state of the active run."""
+    """Return the schedule with its currently active run set to `state`."""
     return replace(schedule, runs=(replace(schedule.runs[0], state=state), *schedule.runs[1:]))
 
 
 def end_run(schedule: Schedule, outcome: Outcome, now: Now) -> Schedule:
-    """Record the outcome of the active run. After a failure, hold the schedule or plan a repeat."""
+    """Return the schedule with the outcome of its active run recorded.
+
+    After a failure, the schedule may plan a retry, or stop until a person decides how to continue.
+    """
     error = _describe_failure(schedule, outcome)
     run = replace(
         schedule.runs[0],
@@ -277,7 +286,7 @@ def end_run(schedule: Schedule, outcome: Outcome, now: Now) -> Schedule:
 
 
 def _describe_failure(schedule: Schedule, outcome: Outcome) -> str:
-    """Return a run's error, and warn of any appends that the schedule does not guard by a hold."""
+    """Return a failed run's error, with a warning if its appended rows may get duplicated."""
     warning = ""
     if outcome.error and outcome.appended_tables and not must_hold(schedule, outcome):
         tables = few(outcome.appended_tables)[:TABLE_CHARACTERS_MAX]
@@ -334,7 +343,7 @@ def note_contents(schedule: Schedule, contents: Contents, authors: Authors, now:
 
 
 def must_hold(schedule: Schedule, outcome: Outcome) -> bool:
-    """Return True if the next run would double rows that a failed run has appended."""
+    """Return True if a schedule must stop, to avoid duplicating a failed run's appended rows."""
     if outcome.state is RunState.DONE or not schedule.policy.hold:
         return False
     return outcome.has_used_interval and bool(outcome.doubled_tables)
@@ -354,7 +363,10 @@ def _build_hold(run: Run, outcome: Outcome) -> Hold:
 
 
 def release_hold(schedule: Schedule) -> Schedule:
-    """Remove a schedule's hold, if any, and mark the list of the run's appends for deletion."""
+    """Let a schedule continue if a failed run has put it on hold.
+
+    The stored list of that run's appends is marked for deletion.
+    """
     if schedule.hold is None or not schedule.hold.run:
         return replace(schedule, hold=None)
     old_tags = (*schedule.old_tags, run_logs.appends_tag(schedule.hold.run))
@@ -362,7 +374,7 @@ def release_hold(schedule: Schedule) -> Schedule:
 
 
 def may_append(schedule: Schedule) -> bool:
-    """Return True if the recent runs have appended to a table, or if that is unknown.
+    """Return True unless a schedule's recent runs are known to have appended to no table.
 
     Runs of an earlier program count only until the current program has succeeded once.
     """
@@ -378,7 +390,7 @@ def may_append(schedule: Schedule) -> bool:
 
 
 def describe_hold(hold: Hold) -> str:
-    """Return a clause that says why a schedule is held."""
+    """Return a clause that explains why a failed run has stopped its schedule."""
     tables = ", ".join(hold.tables) or "its tables"
     if hold.other_tables:
         tables += f" and {hold.other_tables} more"

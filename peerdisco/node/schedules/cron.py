@@ -40,7 +40,7 @@ def load_zone(timezone: str) -> ZoneInfo:
 
 @lru_cache(CACHED_TIMES_MAX)
 def next_due(cron: str, timezone: str, after: float) -> float:
-    """Return the first due time that is later than `after`. Raises ValueError."""
+    """Return the first time after `after` that matches a cron expression. Raises ValueError."""
     fields = cron.split()
     # With a field for seconds, cronsim would skip or repeat a fixed hour when clocks change.
     if len(fields) == FIELDS_WITH_SECONDS and fields[2] != "*":

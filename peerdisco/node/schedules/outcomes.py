@@ -23,7 +23,7 @@ from peerdisco_common.rest.schedules import RunState
 
 
 class StillWriting(Exception):
-    """A job of a failed run has not ended yet, so the outcome of its append is still open."""
+    """Raised when a job that a failed scheduled program started may still append to a table."""
 
 
 async def find_outcome(
@@ -66,7 +66,7 @@ def _classify(run: JobStatus) -> tuple[RunState, str]:
 
 
 async def _may_be_applied(records: JobRecords, jobs: Jobs, append: TableAppend) -> bool:
-    """Return False only if it is certain that an announced append has changed nothing."""
+    """Return True unless a recorded attempt to append to a table has certainly changed nothing."""
     record = await records.read(append.job) if append.job else None
     if record is None:
         return True
@@ -90,7 +90,7 @@ async def _may_be_applied(records: JobRecords, jobs: Jobs, append: TableAppend) 
 def _has_rolled_back(job: ArchivedJob) -> bool:
     """Return True if the database has refused the only attempt of a write.
 
-    Any other attempt may have lost its connection or its node just after its commit.
+    In any other case, an attempt may have lost its connection or its node just after its commit.
     """
     error = job.status.error
     attempts = sum(group.count for group in job.errors or ())

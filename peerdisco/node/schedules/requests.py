@@ -73,7 +73,10 @@ def _replace_program(schedule: Schedule, new: Definition) -> Schedule:
 
 
 def roll_back(schedule: Schedule, pack: str, command: str, owner: str) -> Schedule:
-    """Exchange the current program and the previous program, which the arguments describe."""
+    """Swap a schedule's current program and its previous program.
+
+    `pack`, `command` and `owner` describe the previous program.
+    """
     current = schedule.definition
     previous = replace(
         current,
@@ -143,7 +146,10 @@ def _refuse_if_held(schedule: Schedule) -> None:
 
 
 def require_hold(schedule: Schedule, run: str) -> Hold:
-    """Return a schedule's hold. If `run` is not empty, that run must have caused the hold."""
+    """Return the `Hold` that records why a failed run has stopped a schedule.
+
+    Raises Conflict if the schedule is not on hold, or if `run` is set and names a different run.
+    """
     if schedule.hold is None:
         raise Conflict("the schedule is not held, so there is nothing to resolve")
     if run not in ("", schedule.hold.run):
@@ -152,12 +158,18 @@ def require_hold(schedule: Schedule, run: str) -> Hold:
 
 
 def begin_undo(schedule: Schedule, run: str) -> Schedule:
-    """Record that rows are about to be removed, so that nobody accepts the interval as done."""
+    """Record in a schedule that a failed run's appended rows are about to be removed.
+
+    From then on, nobody can accept that run's time interval as done.
+    """
     return replace(schedule, hold=replace(require_hold(schedule, run), is_undoing=True))
 
 
 def resolve(schedule: Schedule, decision: Decision, run: str, now: Now) -> Schedule:
-    """Release a hold. For `Decision.UNDO`, the caller has already removed the run's rows."""
+    """Apply a person's decision to a schedule that a failed run has stopped, so that it continues.
+
+    For `Decision.UNDO`, the caller must already have removed the run's rows.
+    """
     hold = require_hold(schedule, run)
     released = core.release_hold(schedule)
     if decision is Decision.ACCEPT:

@@ -107,7 +107,7 @@ class Scheduler:
                 await self.ports.rpc.call(node, WAKE, b"", timeout=WAKE_TIMEOUT_S)
 
     async def pause_for_token(self, token: str) -> list[str]:
-        """Pause the schedules that a revoked token has added, and return their names."""
+        """Pause the schedules that were added with a now revoked token, and return their names."""
         schedules = await self.store.read()
         names = [name for name, schedule in schedules.items() if schedule.token == token]
         for name in names:
@@ -273,7 +273,7 @@ class Scheduler:
     async def _submit(self, name: str, schedule: Schedule) -> None:
         """Submit the job for a schedule's active run.
 
-        Every node builds the same job pack, so repeated submissions create only one job.
+        Every node builds the same serialized job, so repeated submissions create only one job.
         """
         run = schedule.runs[0]
         definition = schedule.active
@@ -326,7 +326,7 @@ class Scheduler:
         return core.end_run(schedule, outcome, now)
 
     async def _record_before_purge(self, run: str) -> None:
-        """Record the outcome of an ended run, if its schedule has not done so yet."""
+        """Record a scheduled run's outcome before its job is purged, unless already recorded."""
         name = run.partition("@")[0]
         for _ in range(RECORD_TRIES_MAX):
             schedule = (await self.store.read()).get(name)

@@ -19,8 +19,9 @@ class Definition(Message, frozen=True, array_like=True):
     """What a schedule runs, and when.
 
     Attributes:
-        pack: The blob ID of the job pack.
-        program_tag: The tag that protects the pack and its wheels from garbage collection.
+        pack: The blob ID of the serialized job.
+        program_tag: The tag that protects the serialized job and its wheels from garbage
+            collection.
         when: The name of the watched tag, if any.
         version: The number of the program, which grows whenever the program is replaced.
     """
@@ -58,7 +59,8 @@ class Run(Message, frozen=True, array_like=True):
     """One run in a schedule's history. See `ScheduledRunView` for the other fields.
 
     Attributes:
-        appends: Whether repeating the run's appends would double rows, or None if that is unknown.
+        appends: Whether repeating the run's appends would duplicate rows, or None if that is
+            unknown.
         is_purged: Whether the run's job is deleted, or is listed in `Schedule.old_runs`.
     """
 
@@ -84,7 +86,7 @@ class Interval(Message, frozen=True, array_like=True):
 
 
 class Hold(Message, frozen=True, array_like=True):
-    """A failed run that has appended rows, so that repeating its interval would double them.
+    """Records why a schedule is stopped: a failed run appended rows that a retry would duplicate.
 
     Attributes:
         run: The name of the run, or "" if the schedule was restored from a backup.
@@ -108,24 +110,25 @@ class Schedule(Message, frozen=True, array_like=True):
     """The whole state of a schedule. See also `ScheduleView`.
 
     Attributes:
-        starts_at: Only later due times count.
+        starts_at: The time up to which no run is due.
         first_since: The start of the first run's interval.
         token: The ID of the access token that has added the schedule, if any.
         runs: The recent runs, newest first.
         active: The definition that the newest run uses, until that run ends.
         is_cancelled: Whether the active run is to be withdrawn unless its job already exists.
-        seen: The contents of the watched tag that need no further run.
-        owed: The cause of a run that is needed whatever the time is.
+        seen: The last version of the watched tag that has been handled.
+        owed: If set, the reason why a run is due regardless of the time.
         owed_at: When the owed run, the triggered run or the backfill became due.
         trigger_id: The ID of the latest trigger request, by which its retries are recognized.
         uncertain_runs: See `UNCERTAIN_RUNS_MAX`.
         old_runs, old_tags: The jobs and the internal tags that remain to be deleted.
-        is_removed: Whether the schedule only waits for its last run and its cleanup.
+        is_removed: True if the schedule was removed, and only awaits its last run and its cleanup.
         chain: How many scheduled runs have triggered each other in a row to cause the newest run.
-        hold: Set while the schedule waits for a person's decision.
+        hold: Set while the schedule is stopped after a failed run, until a person decides.
         repeat_at: When the latest failed interval is to be repeated, or 0.
         repeats: How often the latest interval has been repeated.
-        backfills: The backfills that wait for their start. Only a repeated backfill makes two.
+        backfills: The backfills that wait for their start. There are two only if a backfill is
+            being retried.
         previous_tag, previous_version: The program to which a rollback returns, if any.
         request_id: Like `trigger_id`, for backfills, rollbacks and decisions about a hold.
     """
@@ -161,5 +164,5 @@ class Schedule(Message, frozen=True, array_like=True):
 
     @property
     def regular_runs(self) -> list[Run]:
-        """The recent runs that determine the schedule's position, which backfills never do."""
+        """The recent runs, without backfills. They determine the next run's time interval."""
         return [run for run in self.runs if not run.is_backfill]

@@ -31,18 +31,18 @@ RACE_PAUSE_S = 0.1
 
 
 class CannotUndo(Exception):
-    """The rows of a run cannot be removed. The message is a clause that gives the reason."""
+    """Raised when a failed run's appended rows cannot be removed. The message gives the reason."""
 
 
 class _Removal(NamedTuple):
-    """The entries that are to replace one version of a tag. None deletes the tag."""
+    """A tag version's new entries, without a failed run's rows. None deletes the tag."""
 
     version: int
     entries: Sequence[Urls] | None
 
 
 class Undo:
-    """Removes the appends of the run that holds a schedule.
+    """Removes from tags the rows that a schedule's failed run has appended.
 
     All methods may raise CannotUndo and storage errors. Repeating them is harmless.
     """
@@ -53,7 +53,10 @@ class Undo:
         self._source = f"undo:{hold.run}"[:DETAIL_CHARACTERS_MAX]
 
     async def check(self) -> None:
-        """Raise CannotUndo unless every table allows the removal. This changes nothing."""
+        """Raise CannotUndo unless the failed run's rows can be removed from every table.
+
+        This changes nothing.
+        """
         for tag, authors in (await self._list_tags()).items():
             await self._plan(tag, authors)
 
@@ -63,7 +66,7 @@ class Undo:
             await self._remove_from(tag, authors, Caller(name=user))
 
     async def _list_tags(self) -> dict[str, set[str]]:
-        """Return the changed tags, each with the names under which its history lists the run."""
+        """Return the tags that the failed run changed, with its author names in each history."""
         run = self._hold.run
         _, entries = await self._tags.entries(run_logs.appends_tag(run)) if run else (0, ())
         if not entries:
@@ -100,7 +103,7 @@ class Undo:
         raise CannotUndo(f"other writers keep changing the tag {tag}, so try again later")
 
     async def _plan(self, tag: str, authors: Collection[str]) -> _Removal | None:
-        """Return the change that removes the run's rows from a tag, or None if it has none."""
+        """Return the change that removes the failed run's rows from a tag, or None without rows."""
         try:
             current = await self._tags.get(tag)
         except NoSuchTag:
@@ -130,7 +133,10 @@ class Undo:
         return _Removal(current.version, None if is_own_tag and not entries else entries)
 
     def _is_own_append(self, event: Event, authors: Collection[str]) -> bool:
-        """Return True for an append of the run. A job may append by replacing the whole tag."""
+        """Return True if an event in a tag's history is an append by the failed run.
+
+        A job may also append by replacing the whole tag.
+        """
         is_by_job = event.detail != self._hold.run
         return event.detail in authors and (is_by_job or event.what == "append")
 
@@ -174,7 +180,7 @@ class Undo:
 
 
 def _has_rows(entry: Urls) -> bool:
-    """Return False for the empty part that only preserves the columns of a table."""
+    """Return False if a tag entry is the empty file that only preserves a table's columns."""
     file = file_name(entry)
     part = parsed(file.name) if file else None
     return part is None or not part.keeps_columns

@@ -28,9 +28,10 @@ logger = logging.getLogger(__name__)
 
 @contextmanager
 def maintain_client_file(root: Path) -> Iterator[Callable[[Node], None]]:
-    """Yield a callback that writes the client file once the node is ready.
+    """Yield a callback that saves a connection string for local programs in a file.
 
-    The file is then renewed until the `with` block ends. The callback may raise OSError.
+    Call it once the node is ready. The file is then renewed until the `with` block ends. The
+    callback may raise OSError.
     """
     with ExitStack() as stack:
 

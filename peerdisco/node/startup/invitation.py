@@ -79,7 +79,7 @@ async def read_invitation(
 
 
 async def accept_invitation(invitation: Invitation, machine: Machine, config: NodeConfig) -> None:
-    """Make the data directory belong to the invitation's cluster. Raises PeerdiscoError."""
+    """Make the data directory belong to the cluster in the join options. Raises PeerdiscoError."""
     current_secret = await load_secret(machine.disk)
     if invitation.token is not None:
         await _join(machine, config, invitation.token, current_secret)

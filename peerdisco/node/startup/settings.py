@@ -88,7 +88,7 @@ def _parse_attributes(docstring: str | None) -> Mapping[str, str]:
 
 
 def parse_settings(texts: Sequence[str]) -> Mapping[str, Number]:
-    """Parse strings of the form NAME=VALUE. Raises ConfigurationError, also if they conflict."""
+    """Parse NAME=VALUE strings. Raises ConfigurationError if they are invalid or conflict."""
     known = known_settings()
     overrides = {name: value for text in texts for name, value in parse_setting(text, known)}
     try:

@@ -21,7 +21,7 @@ _LAYOUT = ""
 
 
 class Comparison:
-    """Compares this node's view of the cluster with other nodes' views, and times differences."""
+    """Compares this node's view of the cluster with others, and tracks how long they differ."""
 
     def __init__(self, me: str, name_of: Callable[[str], str]) -> None:
         self._me = me
@@ -30,7 +30,7 @@ class Comparison:
         self._compared_at = -math.inf
 
     def choose_peers(self, own: MembershipView) -> list[str]:
-        """Return the nodes to compare with. They follow this node by ID, so they rarely change."""
+        """Return the nodes to compare views with: the next ones by ID, which rarely change."""
         others = sorted(set(own.living) - {self._me}, key=lambda node: (node < self._me, node))
         return others[:COMPARED_NODES]
 
@@ -83,7 +83,8 @@ class Comparison:
 def _find_differences(own: MembershipView, other: MembershipView) -> dict[str, object]:
     """Return each subject on which two views differ, with a detail that identifies the difference.
 
-    If the detail changes, as it does while a node catches up with the layout, the timer restarts.
+    If the detail changes, the difference counts as new. That happens while a node catches up with
+    the list of storage nodes.
     """
     living = set(own.living)
     differences: dict[str, object] = {

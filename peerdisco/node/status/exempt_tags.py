@@ -31,7 +31,10 @@ REFRESH_EVERY = 15
 
 
 async def announce_exempt_tags(storage: Storage, membership: Membership) -> None:
-    """Keep this node's announcements up to date until cancelled."""
+    """Keep gossiping the names of a few tags that lack the usual fault tolerance, until cancelled.
+
+    Such a tag has requested only one or two replicas, or has already lost a blob.
+    """
     tags = storage.few_copies
     announced: dict[str, list[str]] = {}
 

@@ -34,7 +34,7 @@ class NodeFacts(Message, frozen=True, array_like=True):
         zone: The node's failure domain, or "" if it is unknown.
         capacity: The node's weight when data is placed.
         total_bytes: The size of the file system that contains the data directory.
-        wire: The lowest and the highest wire version that the node supports.
+        wire: The lowest and the highest protocol version that the node supports.
         left_open: Whether the node still admits all local users, as an earlier release did.
         trusts_network: Whether the node serves Disco's clients on other machines.
         memory_bytes: The memory that tasks may reserve.
@@ -78,16 +78,17 @@ class NodeLoad(Message, frozen=True, array_like=True):
         space: The resulting state of the storage, which is `ok`, `low` or `read-only`.
         rebuild_bytes: How much the node must still send before all its blobs are fully replicated.
         rebuild_s: How long that will take at the current speed, or -1 if that is unknown.
-        since: The epoch of the placement for which the node has scanned all its blobs. The value
-            is -1 for a release that reports neither this field nor the following fields.
+        since: The version (epoch) of the data placement against which the node has checked all its
+            blobs. The value is -1 for a release that reports neither this field nor the following
+            fields.
         copies: The lowest replica count among the node's under-replicated blobs, or 0.
         spare: How many more voters the node's weakest Raft group can lose, or -1 if that group has
             lost its majority.
         groups: The names of a few of the weakest groups, if they tolerate fewer failures than the
             blobs do.
         safe_s: How long the node's handover, scan and urgent repairs will take, or -1 if unknown.
-        ended: How many attempts have succeeded, failed transiently and failed permanently since
-            the node started.
+        ended: How many attempts have succeeded, failed transiently and failed permanently since the
+            node started.
         memory_taken_bytes: The memory that the running attempts have reserved.
         gpus_taken: The thousandths of each GPU that the running attempts have reserved.
         is_drained: Whether all data has moved to other nodes, or None if the node is not draining.
@@ -147,7 +148,7 @@ class NodeClock(Message, frozen=True, array_like=True):
 
 @functools.lru_cache(FACTS_MAX)  # Facts rarely change, but are read constantly.
 def facts_of(value: bytes | None) -> NodeFacts:
-    """Decode a node's facts from gossip metadata. An invalid value yields the defaults."""
+    """Decode a node's properties from gossip metadata. An invalid value yields the defaults."""
     try:
         return decode(value, NodeFacts) if value else NodeFacts()
     except BadMessage:
@@ -162,7 +163,8 @@ def says_ephemeral(key: str, value: bytes) -> bool:
 def is_permanent(member: Member, layout: Layout) -> bool:
     """Return True if it is certain that a member is not ephemeral.
 
-    A member's facts arrive shortly after the member joins. Until then, only the layout can tell.
+    A member's metadata arrives shortly after the member joins. Without that metadata, the answer
+    comes from `layout`, the list of storage nodes.
     """
     if FACTS_KEY in member.metadata:
         return not member.is_ephemeral
@@ -170,7 +172,10 @@ def is_permanent(member: Member, layout: Layout) -> bool:
 
 
 def lacks_register_sets(member: Member) -> bool:
-    """Return True if a member's release is known to replicate registers only like blobs."""
+    """Return True if a member's release is known to lack separate replica sets for metadata.
+
+    Such a release places replicated keys, such as tags, in the same way as blobs.
+    """
     facts = member.metadata.get(FACTS_KEY)
     return facts is not None and not supports(facts_of(facts).wire[1], Feature.REGISTER_SETS)
 
@@ -198,7 +203,7 @@ def has_vanished(member: Member) -> bool:
 
 
 def is_drained(member: Member) -> bool | None:
-    """Return whether all of a draining member's data has moved, or None if it is not draining."""
+    """Return whether all data has moved off a member, or None if it is not being drained."""
     return load_of(member.metadata.get(LOAD_KEY)).is_drained
 
 
@@ -213,7 +218,7 @@ def has_left(member: Member, layout: Layout) -> bool:
 
 
 def facts_of_workers(members: Iterable[Member]) -> list[NodeFacts]:
-    """Return the facts of the members that can run tasks."""
+    """Return the announced properties of the members that can run tasks."""
     announced = (facts_of(member.metadata.get(FACTS_KEY)) for member in members)
     return [facts for facts in announced if facts.slots]
 
@@ -238,7 +243,7 @@ def load_of(value: bytes | None) -> NodeLoad:
 
 
 def clock_of(value: bytes | None) -> NodeClock:
-    """Decode a clock's error from gossip metadata. A missing or invalid value yields no error."""
+    """Decode a node's clock offset from gossip metadata. A missing or invalid value means zero."""
     try:
         return decode(value, NodeClock) if value else NodeClock()
     except BadMessage:

@@ -32,7 +32,7 @@ class _EventText(NamedTuple):
 
 
 class _MemberSnapshot(NamedTuple):
-    """The properties of a member whose changes become events."""
+    """A copy of a member's properties, which is compared with the next copy to detect events."""
 
     state: MemberState
     generation: int
@@ -56,7 +56,7 @@ _STORAGE = {
 
 
 class Feed:
-    """Records recent changes of the cluster's members and layout as events for the web UI.
+    """Records recent changes of the cluster's members and storage nodes as events for the web UI.
 
     The caller must subscribe `on_member` to gossip, and `on_layout` to the storage.
     """
@@ -88,7 +88,7 @@ class Feed:
         return list(reversed(self._events))
 
     def since(self, node: str) -> float:
-        """Return when a member entered its current state, or 0 if this node did not see that."""
+        """Return when a member entered its current state, or 0 if this node missed the change."""
         return self._since.get(node, 0.0)
 
     def on_member(self, change: MemberChanged) -> None:

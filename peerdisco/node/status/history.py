@@ -23,7 +23,7 @@ VALUES = Point.__struct_fields__[2:]
 
 
 class SamplesWanted(Message, frozen=True, array_like=True):
-    """A request for a node's usage samples, from the step after `after` up to the step `until`.
+    """A request for a node's usage samples of the time steps after `after`, up to `until`.
 
     Attributes:
         now: The caller's wall time. If the clocks differ, the step numbers are shifted to match.
@@ -42,13 +42,13 @@ class UsageSample(Message, frozen=True, array_like=True):
 
 
 class Samples(Message, frozen=True, array_like=True):
-    """The samples of one node, oldest first."""
+    """The resource usage samples of one node, oldest first."""
 
     samples: tuple[UsageSample, ...] = ()
 
 
 class Sampler:
-    """Samples this node's resource usage once per step, and keeps the last hour's samples.
+    """Samples this node's resource usage at fixed intervals, and keeps the last hour's samples.
 
     Attributes:
         latest: The usage at the last sample, or at the start.
@@ -106,14 +106,17 @@ def _compute_values(before: Usage, after: Usage, seconds: float) -> tuple[float,
 
 
 class Sum:
-    """Adds up the usage samples of several nodes for each step, including nodes that have gone."""
+    """Adds up several nodes' usage samples for each time step, including nodes that have gone."""
 
     def __init__(self) -> None:
         self._totals: dict[int, tuple[int, tuple[float, ...]]] = {}
         self._reached: dict[str, int] = {}
 
     def reached(self, node: str, until: int) -> int:
-        """Return the step of a node's last added sample, or the step an hour before `until`."""
+        """Return the time step of the last sample that was added for a node.
+
+        If the node has none, return the step an hour before `until`.
+        """
         return self._reached.get(node, until - STEPS_MAX)
 
     def add(self, node: str, samples: Iterable[UsageSample]) -> None:

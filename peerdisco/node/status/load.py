@@ -46,7 +46,7 @@ The number is -1 if the groups have lost their majority.
 
 
 class TaskCounts(Protocol):
-    """The counts of this node's task runner."""
+    """Reports the ended attempts and the reserved resources of this node's task runner."""
 
     @property
     def ended(self) -> tuple[int, int, int]:
@@ -57,7 +57,7 @@ class TaskCounts(Protocol):
 
 
 class PolledLoad(NamedTuple):
-    """A node's response to a poll.
+    """A node's response to a direct request for its current load.
 
     Attributes:
         announced: The node's gossiped load at the time of the poll. If gossip now has a different
@@ -69,7 +69,7 @@ class PolledLoad(NamedTuple):
 
 
 class Loads:
-    """Announces this node's load by gossip, and polls the other nodes for theirs on request."""
+    """Announces this node's load by gossip, and polls other nodes for their load on request."""
 
     def __init__(
         self,

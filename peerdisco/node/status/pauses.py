@@ -115,7 +115,10 @@ class Pauses:
             logger.warning("pause_unreadable path=%s error=%s", PATH, error)
 
     async def run(self) -> None:
-        """Resume this node if it has paused itself but too many others have too. Runs forever."""
+        """Keep checking whether too many nodes have paused themselves, until cancelled.
+
+        If so, and this node is among the latest to have paused itself, it resumes accepting tasks.
+        """
         while True:
             await asyncio.sleep(CHECK_INTERVAL_S)
             if self.own is not None and self.own.is_own and not self._may_pause_itself(self.own):
@@ -131,7 +134,7 @@ class Pauses:
         self._set_pause(Pause(reason, self._wall_time(), is_final=True))
 
     def note_success(self) -> None:
-        """Forget earlier faults, since a task has succeeded on this node."""
+        """Reset the record of task failures on this node, because a task has succeeded here."""
         self._faults.clear()
 
     async def order(self, node: str, reason: str) -> None:

@@ -116,7 +116,7 @@ class ReportFetcher:
         return await self._get_cached(request, collect, wait_s) or History(step_s=history.STEP_S)
 
     async def agreement(self, wait_s: float) -> Agreement:
-        """Report whether a few other nodes see the same members and layout as this node."""
+        """Report whether a few other nodes see the same members and storage nodes as this node."""
         request = self._find_request(reports.MEMBERSHIP_VIEW, "")
         return await self._get_cached(request, self._compare_views, wait_s) or Agreement()
 

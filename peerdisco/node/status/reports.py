@@ -39,11 +39,11 @@ CPU_SPAN_S = 2.5
 
 
 class MembershipView(Message, frozen=True, array_like=True):
-    """The members and the layout that one node currently knows.
+    """The live members and the version of the storage node list that one node currently knows.
 
     Attributes:
         living: The IDs of the live members that are not ephemeral.
-        epoch: The version number of the layout.
+        epoch: The version number of the list of storage nodes.
     """
 
     living: tuple[str, ...] = ()
@@ -51,7 +51,7 @@ class MembershipView(Message, frozen=True, array_like=True):
 
 
 class Reports:
-    """Serves other nodes' requests for this node's activity, log, samples and view."""
+    """Serves other nodes' requests for this node's activity, log, usage and view of the cluster."""
 
     def __init__(
         self,
@@ -118,7 +118,7 @@ class Reports:
         return msgpack.encode(activity)
 
     def _measure_cpus(self, usage: Usage) -> float:
-        """Return the average number of cores in use since a snapshot that is old enough."""
+        """Return the average number of CPU cores in use since an earlier usage snapshot."""
         known = sorted(
             (self._sampler.latest, *self._checkpoints), key=lambda snapshot: -snapshot.at
         )

@@ -37,7 +37,7 @@ class RetentionWarning:
         self._due_at = -math.inf
 
     async def update(self, is_wanted: bool) -> None:
-        """Measure the finished jobs if a measurement is due. Raises storage errors.
+        """Measure the disk space of finished jobs if a measurement is due. Raises storage errors.
 
         If `is_wanted` is False, any warning of this node is withdrawn instead.
         """
@@ -83,7 +83,7 @@ class RetentionWarning:
 
 
 def find_retention_warning(living: Iterable[Member]) -> tuple[str, ...]:
-    """Return a tuple with the warning that one of these nodes has announced, or an empty tuple."""
+    """Return a tuple with any node's warning that finished jobs use much disk space, or ()."""
     values = (member.metadata.get(KEY, b"") for member in living)
     job_bytes = max((int(value) for value in values if value.isdigit()), default=0)
     if not job_bytes:

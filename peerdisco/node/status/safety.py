@@ -96,7 +96,8 @@ def find_lost_zones(
 ) -> dict[str, tuple[str, ...]]:
     """Return the zones whose storage nodes are all down, with the names of those nodes.
 
-    A node that the layout has dropped for its silence counts for as long as gossip remembers it.
+    A node that was dropped from the storage nodes because it stopped responding still counts, for
+    as long as gossip remembers it.
     """
     zones = {node.id: node.zone for node in layout.placement.candidates()}
     for member in members:
@@ -113,7 +114,7 @@ def find_lost_zones(
 
 
 def are_all_living(layout: Layout, members: Sequence[Member]) -> bool:
-    """Return True if no node is down that the cluster expects back."""
+    """Return True if every node is running, apart from nodes that have gone for good."""
     living = {member.id for member in members if member.state < MemberState.DEAD}
     expected = [member.id for member in members if not has_left(member, layout)]
     storing = [node.id for node in layout.placement.candidates()]
@@ -121,7 +122,7 @@ def are_all_living(layout: Layout, members: Sequence[Member]) -> bool:
 
 
 def warn_of_limited_replicas(layout: Layout, living: Sequence[Member]) -> tuple[str, ...]:
-    """Return a notice if old nodes keep tags and jobs from getting more replicas."""
+    """Return a notice if nodes of an old release keep tags and jobs from having more replicas."""
     names = [name_of(member) for member in living if lacks_register_sets(member)]
     if not names or not register_replicas_wanted(layout):
         return ()
@@ -129,7 +130,7 @@ def warn_of_limited_replicas(layout: Layout, living: Sequence[Member]) -> tuple[
 
 
 def warn_of_blocked_joins(layout: Layout, living: Sequence[Member]) -> tuple[str, ...]:
-    """Return a notice if old nodes keep new nodes from storing data."""
+    """Return a notice if nodes of an old release keep new nodes from storing data."""
     names = [name_of(member) for member in living if lacks_forgetting(member)]
     if not (names and layout.forgetting.epoch and list_joining_nodes(layout, living)):
         return ()
@@ -165,7 +166,8 @@ def list_stuck_groups(living: Sequence[Member]) -> tuple[str, ...]:
 def unavailable_groups(layout: Layout, living: Sequence[Member]) -> tuple[str, ...]:
     """Return the Raft groups without a majority.
 
-    The layout's group is included if most of its voters are down, even if no node reports it.
+    The group that maintains the list of storage nodes is included if most of its voters are down,
+    even if no node reports it.
     """
     groups = list_stuck_groups(living)
     alive = [member.id for member in living]
@@ -232,6 +234,6 @@ def _collect_groups(loads: Iterable[NodeLoad]) -> tuple[str, ...]:
 
 
 def _find_longest_wait(loads: Iterable[NodeLoad]) -> int:
-    """Return how long the slowest of these nodes still needs, or -1 if any node does not know."""
+    """Return the seconds until all these nodes finish their urgent repairs, or -1 if unknown."""
     times = [load.safe_s for load in loads if load.since != UNREPORTED]
     return -1 if min(times, default=-1) < 0 else max(times)

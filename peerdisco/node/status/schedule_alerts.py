@@ -15,7 +15,8 @@ KEY = "schedules"
 class ScheduleAlerts(Message, frozen=True, array_like=True):
     """Counts the failed, overdue and held schedules, and names the first few of each kind.
 
-    A schedule that is held after a failed run is also counted as failed, but is named only as held.
+    A held schedule is stopped after a failed run, until a person decides how to continue. It is
+    also counted as failed, but is named only as held.
     """
 
     failed: int = 0
@@ -40,7 +41,7 @@ class ScheduleAlerts(Message, frozen=True, array_like=True):
 
 
 def encode_alerts(failed: Sequence[str], overdue: Sequence[str], held: Sequence[str]) -> bytes:
-    """Return the gossip value for these schedules, which is empty if there are none."""
+    """Encode the failed, overdue and stopped schedules for gossip. It is empty without any."""
     alerts = ScheduleAlerts(
         failed=len(failed),
         overdue=len(overdue),
@@ -53,7 +54,7 @@ def encode_alerts(failed: Sequence[str], overdue: Sequence[str], held: Sequence[
 
 
 def find_alerts(living: Iterable[Member]) -> ScheduleAlerts:
-    """Return the alerts that any of these nodes has announced."""
+    """Return the alerts about schedules that any of these nodes has announced."""
     for value in filter(None, (member.metadata.get(KEY) for member in living)):
         with suppress(BadMessage):
             return decode(value, ScheduleAlerts)

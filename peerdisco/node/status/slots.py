@@ -38,7 +38,7 @@ class SavedSlots(Message, frozen=True, array_like=True):
 
 
 class Slots:
-    """Holds the number of tasks that this node runs at once, and lets an operator change it.
+    """Stores how many tasks this node runs at once, and lets an operator change that number.
 
     Args:
         apply: Called after `count` has changed, to resize the runner and announce the new number.

@@ -33,7 +33,7 @@ class Undelivered(Message, frozen=True, array_like=True):
 
 
 def encode_undelivered(failing: int, dropped: int, error: str) -> bytes:
-    """Return the gossip value for these counts, which is empty if both are 0."""
+    """Encode the counts of undelivered notifications for gossip. It is empty if both are 0."""
     undelivered = Undelivered(failing, dropped, error[:ERROR_CHARACTERS_MAX])
     return encode(undelivered) if failing or dropped else b""
 

@@ -76,7 +76,7 @@ class ClusterApi:
 
     Args:
         members: Provides the members of the cluster, and the load of each member.
-        layout: Returns the storage layout.
+        layout: Returns the storage layout, which lists the nodes that store data.
         awaited: Returns the names of the unresponsive nodes that make some tags unavailable.
         now: Returns the time of a monotonic clock, in seconds.
         name_of: Returns the display name for a node ID.
@@ -150,7 +150,7 @@ class ClusterApi:
         return web.Response(body=self.authority_pem, content_type="application/x-pem-file")
 
     async def _handle_status(self, request: web.Request) -> web.Response:
-        """Respond with a summary of the cluster, including the verdict on its health."""
+        """Respond with a summary of the cluster, including an assessment of its health."""
         del request
         await self.refresh()
         return json_response(summarize(self.status(), self.members()))
@@ -236,7 +236,7 @@ class ClusterApi:
         return Health(verdict.can_lose > 0, has_enough_nodes, verdict.headline)
 
     def _find_common_wire(self) -> int:
-        """Return the highest wire version that all live nodes support."""
+        """Return the highest protocol version that all live nodes support."""
         living = (member for member in self._members() if member.state in LIVING)
         announced = (member.metadata.get(FACTS_KEY) for member in living)
         return min((facts_of(facts).wire[1] for facts in announced if facts), default=1)

@@ -155,7 +155,7 @@ class DeploymentsApi:
 
 
 def _apply_output(deployment: Deployment, status: int | None, printed: bytes) -> Deployment:
-    """Update a deployment from its command's output and exit status, which is None until exit."""
+    """Update a deployment from its command's output and exit status (None while it runs)."""
     steps: dict[str, DeployStep] = {}
     last_message = ""
     for line in printed.decode(errors="replace").splitlines():

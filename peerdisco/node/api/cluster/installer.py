@@ -44,7 +44,7 @@ ON_LOOPBACK = (
 
 
 class InstallerApi:
-    """Serves an installer with this node's build to anyone who has a valid join token."""
+    """Serves an installer for this node's version of peerdisco to holders of a join token."""
 
     def __init__(
         self,
@@ -91,7 +91,10 @@ class InstallerApi:
         )
 
     def _build_curl_command(self, grant: str) -> str:
-        """Return the download command. curl verifies the pinned key even with `--insecure`."""
+        """Return the curl command that downloads the installer.
+
+        curl verifies this node's pinned public key even with `--insecure`.
+        """
         key = browser_key(self._identity.private_key).public_key()
         digest = hashlib.sha256(key.public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo))
         pin = f"sha256//{base64.b64encode(digest.digest()).decode()}"

@@ -71,7 +71,10 @@ class MetricsApi:
         return generate_latest(registry)
 
     async def _find_schedules(self, facts: ClusterFacts) -> Sequence[ScheduleView]:
-        """Return the schedules if some need attention. Gossip has room for only a few names."""
+        """Return the schedules if any of them is reported as needing attention.
+
+        They must be read, because gossip carries only a few of their names.
+        """
         if facts.failed_schedules or facts.overdue_schedules or facts.held_schedules:
             with suppress(ApiError, OSError):
                 async with asyncio.timeout(SCHEDULES_TIMEOUT_S):

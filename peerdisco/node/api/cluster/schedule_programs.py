@@ -20,7 +20,7 @@ DESCRIBED_PACKS_MAX = 256
 
 
 class SchedulePrograms:
-    """Stores and reads the job packs that schedules run. The methods may raise StorageError."""
+    """Stores and reads the serialized jobs that schedules run. Methods may raise StorageError."""
 
     def __init__(self, ports: Ports, entropy: Callable[[int], bytes]) -> None:
         self._ports = ports
@@ -28,7 +28,7 @@ class SchedulePrograms:
         self._options: BoundedDict[str, dict[str, str]] = BoundedDict(DESCRIBED_PACKS_MAX)
 
     async def check(self, pack: str, *, is_paused: bool) -> JobSpec:
-        """Return the specification in a pack. Raises BadRequest unless the pack can be run."""
+        """Return a serialized job's specification. Raises BadRequest if the job cannot be run."""
         data = await self._ports.blobs.read(pack, limit_bytes=jobpack.PACK_BYTES_MAX)
         try:
             spec = await self._ports.read_spec(data)
@@ -42,7 +42,7 @@ class SchedulePrograms:
         return spec
 
     async def store(self, schedule: str, pack: str, spec: JobSpec) -> str:
-        """List a pack and its wheels in a new tag, and return the name of that tag."""
+        """Add a serialized job and its wheels to a new tag, and return the name of that tag."""
         tag = f"{SCHEDULE_TAG}{schedule}:{self._entropy(TAG_SUFFIX_BYTES).hex()}"
         wheels = spec.environment.wheels if spec.environment else ()
         entries = [(blob_url(pack),), *((wheel.url,) for wheel in wheels)]
@@ -50,11 +50,11 @@ class SchedulePrograms:
         return tag
 
     async def find_pack(self, tag: str) -> str:
-        """Return the blob ID of the pack that `store` has listed in a tag."""
+        """Return the blob ID of the serialized job that `store` has added to a tag."""
         return blob_id((await self._ports.tags.get(tag)).urls[0][0])
 
     async def list_options(self, pack: str) -> dict[str, str]:
-        """Return the options of a program for display, or none if its pack cannot be read."""
+        """Return a serialized job's options for display, or none if the job cannot be read."""
         if pack not in self._options:
             with suppress(StorageError, ValueError):
                 data = await self._ports.blobs.read(pack, limit_bytes=jobpack.PACK_BYTES_MAX)
@@ -63,7 +63,7 @@ class SchedulePrograms:
 
 
 def _list_run_options(spec: JobSpec) -> Iterator[tuple[str, str]]:
-    """Yield a run's options in the form that the command line accepts, without any `env` values."""
+    """Yield a program's options in command-line form, without any `env` values."""
     options = spec.options
     secrets = (
         name if name == variable else f"{variable}={name}" for variable, name in options.secrets

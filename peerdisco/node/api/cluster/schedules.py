@@ -152,7 +152,7 @@ class SchedulesApi:
         )
 
     async def _undo(self, name: str, hold: Hold, user: str) -> None:
-        """Remove the rows of the run that holds a schedule. Raises ApiError."""
+        """Remove the rows appended by the failed run that stopped a schedule. Raises ApiError."""
         undo = Undo(self._ports.tags, hold)
         has_begun = hold.is_undoing
         try:
@@ -172,7 +172,7 @@ class SchedulesApi:
             ) from None
 
     async def _handle_roll_back(self, request: web.Request) -> web.Response:
-        """Return to the previous program. A second rollback returns to the newer program."""
+        """Return a schedule to its previous program. A second rollback reverses the first."""
         name = _parse_name(request)
         schedule = await self._read(name)
         if _is_retry(request, schedule):
@@ -198,7 +198,7 @@ class SchedulesApi:
         return await self._change(request, "removed", remove)
 
     async def _change_once(self, request: web.Request, action: str, change: Change) -> web.Response:
-        """Like `_change`, but a retry with the same `id` in its query changes nothing."""
+        """Apply a change to a schedule, unless the query's `id` shows that this is a retry."""
 
         def change_once(old: Schedule, now: Now) -> Schedule:
             if _is_retry(request, old):
@@ -271,7 +271,7 @@ class SchedulesApi:
         return token.id if token else ""
 
     def _require_upgrade(self, subject: str) -> None:
-        """Raise Conflict while a node runs 0.6.0, which would silently drop the newer fields."""
+        """Raise Conflict if any node still runs 0.6.0, which would drop newer schedule fields."""
         if not supports(common_wire(self._ports.members.wires()), Feature.HOLDS):
             raise Conflict(f"{subject} need peerdisco 0.7.0 on all nodes. Finish the upgrade")
 
@@ -281,13 +281,19 @@ def _shorten_command(spec: JobSpec) -> str:
 
 
 def _restore_hold(view: HoldView) -> Hold:
-    """Rebuild a hold from a backup. It names no run, because backups contain no run journals."""
+    """Rebuild from a backup the record of why a failed run has stopped a schedule.
+
+    The record names no run, because backups do not contain the details of runs.
+    """
     tables = (table[: core.TABLE_CHARACTERS_MAX] for table in view.tables[: core.HELD_TABLES_MAX])
     return Hold("", view.since, view.time, view.is_backfill, tuple(tables))
 
 
 def _complete_policy(body: NewSchedule, old: Schedule | None) -> Policy:
-    """Return the requested policy. A replacement inherits the values that the request omits."""
+    """Return the policy that a request sets for a schedule.
+
+    If the request replaces the schedule `old`, omitted values are copied from `old`.
+    """
     requested = {
         "hold": body.hold,
         "repeat_failed": body.repeat_failed,
@@ -301,7 +307,10 @@ def _complete_policy(body: NewSchedule, old: Schedule | None) -> Policy:
 
 
 def _complete_timing(body: NewSchedule, old: Schedule | None, now: Now) -> NewSchedule:
-    """Validate when a schedule is to run. A replacement inherits the values that it omits."""
+    """Validate and return the settings that decide when a schedule runs.
+
+    If the request replaces the schedule `old`, omitted values are copied from `old`.
+    """
     url, tag_token = split_token(body.when)
     if tag_token is not None:
         raise BadRequest(_PROTECTED)
@@ -327,7 +336,7 @@ def _complete_timing(body: NewSchedule, old: Schedule | None, now: Now) -> NewSc
 
 
 def _merge(name: str, body: NewSchedule, new: Schedule, old: Schedule | None) -> Schedule:
-    """Return the schedule that results from adding `new` over `old`, if any. Raises Conflict."""
+    """Return the schedule to store when `new` is added or replaces `old`. Raises Conflict."""
     new = replace(new, policy=_complete_policy(body, old))
     if old is None:
         return new

@@ -34,7 +34,7 @@ class SettingsApi:
         return (Route("GET", "/api/v1/settings", self._handle_list, Access.READ),)
 
     def look_up(self, name: str, default: T) -> T:
-        """Look up a setting, and record its default, which may differ on loopback."""
+        """Look up a setting and record its default, which may differ for a node on loopback."""
         assert isinstance(default, int | float)
         self._defaults[name] = default
         return self._machine.setting(name, default)

@@ -46,7 +46,7 @@ logger = logging.getLogger(__name__)
 
 
 class Issuer(Protocol):
-    """Builds complete tokens, by combining a grant with the addresses of the cluster."""
+    """Builds complete tokens, by combining a signed access grant with the cluster's addresses."""
 
     @property
     def web_address(self) -> str:
@@ -173,7 +173,10 @@ class TokensApi:
     async def create(
         self, request: web.Request, kind: TokenKind, options: NewToken
     ) -> tuple[str, TokenEntry]:
-        """Issue a grant and record it in the token list. Return the grant and its list entry."""
+        """Issue a token, and record it in the cluster's token list.
+
+        Returns the token's signed part (its grant) and its entry in the list.
+        """
         grant, entry = self._access.issue(
             kind,
             options.ttl_s or LIFE_S[kind],
@@ -217,7 +220,8 @@ class TokensApi:
     def _warn_of_older_nodes(self, new: TokenEntry | None = None) -> tuple[str, ...]:
         """Return a warning about nodes whose release ignores revocations, or an empty tuple.
 
-        If `new` is given, the warning applies only if that token is strict (see `token_list.py`).
+        If `new` is given, the warning applies only if that token is strict, meaning that it
+        requires a recent revocation check (see `token_list.py`).
         """
         names = []
         for member in self._members():

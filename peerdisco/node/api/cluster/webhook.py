@@ -110,7 +110,7 @@ class WebhookApi:
         return web.Response(status=204)
 
     async def _handle_test(self, _request: web.Request) -> web.Response:
-        """Send a test message directly from this node, bypassing the outbox and its retries."""
+        """Send a test message directly from this node, without queueing or retrying it."""
         now = self._notifier.ports.wall_time()
         report = Report(Event.TEST, id=self._entropy(ID_BYTES).hex(), time=now)
         error = ""

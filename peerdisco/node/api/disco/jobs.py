@@ -114,7 +114,7 @@ class DiscoJobs:
         )
 
     async def _handle_submit(self, request: web.Request) -> web.StreamResponse:
-        """Start a job from a Disco job pack, and return its name.
+        """Start a job from a Disco job pack (a serialized job), and return the job's name.
 
         As in Disco, a job that cannot start is reported with status 200.
         """
@@ -148,7 +148,11 @@ class DiscoJobs:
     async def _start(
         self, request: web.Request, digest: bytes, job: JobSpec, body: bytes
     ) -> web.StreamResponse:
-        """Submit a job. Raises JobRefused if it is rejected, or Refused if that is unknown."""
+        """Submit a job from a Disco client.
+
+        Raises JobRefused if the job is rejected, and Refused if it is unknown whether the job has
+        started.
+        """
         self._unconfirmed.begin(digest, job, request)
         try:
             values = {DISCO_PACK: body, "verbatim_raw": True}
@@ -339,7 +343,7 @@ class DiscoJobs:
                 task.cancel()
 
     async def _read_spec(self, status: JobStatus) -> JobSpec:
-        """Read a job's specification from the header of its pack."""
+        """Read a job's specification from the header of the serialized job."""
         blob = status.pack
         data = b""
         with translate_job_errors():
@@ -366,15 +370,15 @@ class _UnconfirmedJobs:
     """Remembers jobs that may have started although their clients never received the name.
 
     Disco's clients learn a job's name only from the response. After status 503 or a lost
-    connection, they send the same pack again, which must not start a second job. Once the client
-    has received a name, however, the same pack does start a new job.
+    connection, they send the same serialized job again, which must not start a second job. Once the
+    client has received a name, however, the same data does start a new job.
     """
 
     def __init__(self) -> None:
         self._submissions: BoundedDict[bytes, _Submission] = BoundedDict(UNCONFIRMED_MAX)
 
     def begin(self, digest: bytes, job: JobSpec, request: web.Request) -> None:
-        """Record that a job is being submitted for the pack with this digest."""
+        """Record that `job` is being submitted from the serialized job with this digest."""
         self._submissions[digest] = _Submission(job=job, request=request, began=_now())
 
     def end(self, digest: bytes, request: web.Request, *, is_known: bool) -> None:
@@ -385,7 +389,7 @@ class _UnconfirmedJobs:
             self._submissions[digest] = self._submissions[digest]._replace(request=None)
 
     def take(self, digest: bytes) -> JobSpec | None:
-        """Remove and return the job of which this pack is a retry, or return None."""
+        """Remove and return the unconfirmed job with this submission digest, or return None."""
         found = self._submissions.get(digest)
         if found is None or (found.request is not None and not _is_disconnected(found.request)):
             return None  # If the first request is still open, another client sent the same pack.
@@ -404,9 +408,9 @@ def _now() -> float:
 async def _mark_cleaned(storage: Storage, job: str) -> None:
     """Hide a job from Disco's clients, without deleting its results. Raises ApiError.
 
-    The mark is an empty tag, so that all nodes agree on it, and purging the job deletes the tag.
-    While these tags cannot be read, cleaned jobs are visible again, which is better than failing
-    the requests for all other jobs.
+    The job is marked with an empty tag, so that all nodes agree. Purging the job deletes the tag.
+    While these tags cannot be read, hidden jobs are visible again. That is better than failing the
+    requests for all other jobs.
     """
     with translate_storage_errors(f"the tag {CLEANED_TAG}{job}"):
         await storage.tags.replace(CLEANED_TAG + job, ())
@@ -431,7 +435,7 @@ async def _list_cleaned_jobs(storage: Storage) -> set[str]:
 
 
 def _parse_and_adapt(body: bytes) -> DiscoPack:
-    """Parse a Disco job pack, and adapt what only Disco allows, such as an empty pipeline."""
+    """Parse a serialized Disco job, and adapt what only Disco allows, like an empty pipeline."""
     pack = parse_disco(body)
     # This also checks the inputs that are dropped below.
     jobpack.check_no_tokens(job_input.urls for job_input in pack.inputs)
@@ -453,7 +457,7 @@ def _to_url(name: str) -> str:
 
 
 def _extract_disco_pack(data: bytes) -> bytes:
-    """Return the Disco job pack that is embedded in a peerdisco pack, or b"" if there is none."""
+    """Return the serialized Disco job inside a serialized peerdisco job, or b"" if it has none."""
     return jobpack.payload(data, jobpack.parse(data, python=None)).disco_pack
 
 

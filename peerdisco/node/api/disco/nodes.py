@@ -191,7 +191,7 @@ class DiscoNodes:
         return await self._change_layout(request, LayoutAction.DRAIN)
 
     async def _handle_undrain(self, request: web.Request) -> web.StreamResponse:
-        """Store data on a node again."""
+        """Stop moving data off a node, and let it store data again."""
         return await self._change_layout(request, LayoutAction.ADD)
 
     async def _handle_hosted_tags(self, request: web.Request) -> web.StreamResponse:
@@ -291,7 +291,7 @@ def _describe_node(member: MemberView, tasks: Sequence[str]) -> dict[str, object
 
 
 def _expand_ranges(table: Table) -> list[tuple[str, str]]:
-    """Expand the ranges in a table. For example, `node01:30` becomes thirty nodes."""
+    """Expand the host ranges in Disco's node table. `node01:30` becomes thirty nodes."""
     lines: list[tuple[str, str]] = []
     for name, slots in table:
         if len(name) > NAME_CHARACTERS_MAX:

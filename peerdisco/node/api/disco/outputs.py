@@ -136,7 +136,10 @@ class DiscoOutputs:
         return await self._segments.send(request, segment_url(path_parts["node"], path))
 
     async def _locate(self, request: web.Request, kept: re.Match[str]) -> str:
-        """Return the segment URL of a kept output, verified from the start of the byte range."""
+        """Return the URL at which a node currently stores a job's temporary output.
+
+        The output is verified from the start of the requested byte range.
+        """
         refuse_read_only(request)  # Locating a lost output starts its recomputation.
         path_parts = request.match_info
         try:
@@ -281,7 +284,7 @@ def list_result_urls(request: web.Request, status: JobStatus) -> list[str | list
 def _list_client_urls(
     request: web.Request, job: str, stage: str, outputs: Sequence[StageOutput]
 ) -> list[list[str]]:
-    """Return one directory URL for each task, and the URL of each output that has its own."""
+    """Return a directory URL for each task, and the URLs of outputs that are listed separately."""
     host = without_port(request.host)
     folder = f"{DIR}{host}/disco/{host}/{_build_job_directory(job)}/.disco/{stage}"
     urls = (
@@ -320,7 +323,7 @@ def _has_blob_results(status: JobStatus) -> bool:
 
 
 def _build_client_url(host: str, url: str, segment: str) -> str:
-    """Return the URL under which Disco's clients read an output that is kept as a segment."""
+    """Return the URL at which Disco's clients read an intermediate output."""
     node, path = split_segment_url(segment)
     job, stage, task, label, digest, file = output_address(url)
     name = f"{stage}-{task}-{digest}-{file}/{label}" if digest else path.split("/", 2)[2]

@@ -122,7 +122,7 @@ class DiscoTags:
         return _build_tag_response(request, await self._read_tag(request, _parse_tag_name(request)))
 
     async def _handle_get_version(self, request: web.Request) -> web.StreamResponse:
-        """Return a tag by the URL that a write has returned. The next write invalidates it."""
+        """Return a tag by the version URL from a write. The URL is valid until the next write."""
         requested_id = request.match_info["id"]
         tag = await self._read_tag(request, check_name(requested_id.partition("$")[0]))
         # A caller that may write but not read was not given the modification time.

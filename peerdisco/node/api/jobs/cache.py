@@ -77,7 +77,7 @@ class CacheApi:
         return json_response(Dropped(stages=len(dropped), entries=count, bytes=size))
 
     async def _select_stages(self, query: Mapping[str, str]) -> tuple[list[Heading], bool]:
-        """Return the cache tags that a query selects, and whether all tags could be read."""
+        """Return the cache tags that a query selects, and True if all tags could be read."""
         names, is_complete = await self._entries.names()
         found: dict[str, Heading | None] = dict.fromkeys(names)
 

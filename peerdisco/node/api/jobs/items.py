@@ -22,7 +22,7 @@ NUMBER_MAX = 1 << 53
 
 
 class ItemsApi:
-    """Adds items to open jobs, and lists the batches of items that have finished."""
+    """Adds items (arguments of calls) to jobs that accept more, and lists finished batches."""
 
     def __init__(self, jobs: ItemJobs) -> None:
         self._jobs = jobs
@@ -35,7 +35,10 @@ class ItemsApi:
         )
 
     async def _handle_add(self, request: web.Request) -> web.Response:
-        """Add items to an open job, or close the job. Status 409 means that it accepts no more."""
+        """Add items (arguments of calls) to a job, or close the job to further items.
+
+        Status 409 means that the job accepts no more items.
+        """
         name = request.match_info["name"]
         new = await read_json(request, NewItems)
         blocks = tuple(
@@ -54,10 +57,11 @@ class ItemsApi:
         return web.Response(status=204)
 
     async def _handle_list_batches(self, request: web.Request) -> web.Response:
-        """List the finished batches after the first `after`, waiting up to `wait_s` for a new one.
+        """List a job's finished batches of calls, skipping the first `after` batches.
 
-        With `said_after`, the response includes the calls' warnings after that number. With
-        `lines=1`, it also includes the lines that the calls have printed.
+        The request waits up to `wait_s` for a new batch. With `said_after`, the response includes
+        the calls' warnings after that number. With `lines=1`, it also includes the lines that the
+        calls have printed.
         """
         after = query_int(request, "after", 0, most=NUMBER_MAX)
         wait_s = query_seconds(request, "wait_s", 0.0, most=WAIT_S_MAX)

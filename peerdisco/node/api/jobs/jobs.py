@@ -107,8 +107,8 @@ class JobsApi:
     Args:
         directory: Finds jobs by name, and forwards requests to their coordinators.
         name_of: Returns the display name for a node ID.
-        pack: Builds a job pack from the body of a submission.
-        items: Finds the items of a job that have no result.
+        pack: Builds a serialized job from the body of a submission.
+        items: Finds the calls of a job, such as those of `map`, that have no result.
     """
 
     def __init__(
@@ -139,9 +139,10 @@ class JobsApi:
         )
 
     async def _handle_submit(self, request: web.Request) -> web.Response:
-        """Submit a job. The body is a job pack, or JSON that describes a job of shell commands.
+        """Submit a job.
 
-        Submitting the same pack again, to any node, yields the same job.
+        The body is a job pack (a serialized job), or JSON that describes a job of shell commands.
+        Submitting the same job pack again, to any node, yields the same job.
         """
         body = await read_body(request, jobpack.PACK_BYTES_MAX)
         pack = await self._build_pack(body, caller_of(request))
@@ -176,7 +177,7 @@ class JobsApi:
     async def _handle_results(self, request: web.Request) -> web.Response:
         """List the URLs of a job's results, which are empty until the job has succeeded.
 
-        The status is 409 if the results lack an item because its worker was lost.
+        The status is 409 if the results are incomplete because the worker of a call was lost.
         """
         job = await self.status(request.match_info["name"])
         if job.state is JobState.READY and job.items_failed:
@@ -338,7 +339,7 @@ class JobsApi:
         return not is_earlier_query(jobpack.parse(await self.pack(job.name), python=None).spec)
 
     async def pack(self, name: str) -> bytes:
-        """Return a job's pack. Raises NotFound if the pack was never stored."""
+        """Return a job in serialized form. Raises NotFound if that form was never stored."""
         with translate_job_errors(), translate_storage_errors(f"the functions of {name}"):
             pack = await self._directory.pack(name)
         if not pack:
@@ -466,14 +467,15 @@ def _list_warnings(job: JobStatus) -> tuple[str, ...]:
 
 
 def _describe_omitted_events(after: int, number: int, at: float) -> EventView:
-    """Return a placeholder for the dropped events after `after`, up to and including `number`."""
+    """Return a placeholder for the dropped events numbered from `after` + 1 to `number`."""
     return EventView(number=number, at=at, node="", text=f"({number - after} omitted here)")
 
 
 def _list_contributions(job: JobStatus) -> tuple[tuple[int, str, int, str], ...]:
-    """Return (stage, name, size, URL) for each contribution of a finished job's tasks.
+    """List the named values that a finished job's tasks have passed to later stages.
 
-    Only `Job.debug` needs them, so they are not sent again and again to a client that waits.
+    Each is described as (stage, name, size, URL). The list is empty for an active job. Only
+    `Job.debug` needs it, so it is not sent repeatedly to a waiting client.
     """
     if job.status is JobPhase.ACTIVE:
         return ()

@@ -93,7 +93,7 @@ class OutputsApi:
         return json_response(OutputView(path=path))
 
     async def locate(self, url: str, offset: int = 0, *, recomputes: bool = True) -> str | None:
-        """Return the URL of the verified segment that stores an output, or None while it is lost.
+        """Return the URL of an output's verified copy on a node, or None while the output is lost.
 
         Raises BadRequest for an invalid URL, and NotFound if the output no longer exists.
 
@@ -122,7 +122,7 @@ class OutputsApi:
         return await self.send(request, request.query.get("url", ""))
 
     async def send(self, request: web.Request, url: str) -> web.StreamResponse:
-        """Respond with the segment at `url`, or with the byte range that the request asks for."""
+        """Respond with the intermediate output at `url`, or with the requested byte range of it."""
         response = web.StreamResponse()
         response.content_type = "application/octet-stream"
         try:
@@ -154,7 +154,10 @@ class OutputsApi:
     async def _send_by_mover(
         self, request: web.Request, response: web.StreamResponse, url: str, span: Span | None
     ) -> int:
-        """Let a mover process send as much of a large segment as it can. Return the bytes sent."""
+        """Let a data transfer process send as much of a large output as it can.
+
+        Returns the number of bytes that were sent.
+        """
         client = request.transport
         movers = self._peers.movers
         if request.method != hdrs.METH_GET or client is None:
@@ -175,7 +178,7 @@ class OutputsApi:
         return sum([size async for size in moved])
 
     async def _parse_range(self, request: web.Request, url: str) -> Span | None:
-        """Return the byte range that a request asks for, or None for the whole segment."""
+        """Return the byte range that a request asks for, or None for the whole output."""
         if hdrs.RANGE not in request.headers:
             return None
         async with aclosing(self._read_segment(url, 0)) as pieces:
@@ -187,7 +190,7 @@ class OutputsApi:
 async def _send_headers(
     request: web.Request, response: web.StreamResponse, span: Span | None, size: int
 ) -> int:
-    """Send the response headers for a segment, unless already sent. Return the body's length."""
+    """Send an output's response headers, unless already sent. Return the body's length."""
     start, stop = span or (0, size)
     if not response.prepared:
         if span:

@@ -35,7 +35,7 @@ class RerunApi:
     """Submits a copy of an earlier job under a new name.
 
     Args:
-        storage: Stores the packs and the inputs of jobs.
+        storage: Stores serialized jobs and their inputs.
         coordination: Finds the jobs, and the outputs of other jobs that they read.
         unique_name: Generates the name of a new job from a prefix.
     """
@@ -102,7 +102,7 @@ class RerunApi:
         return Submitted(name=new_name)
 
     async def _find_author(self, name: str) -> str:
-        """Return who has submitted a rerun, or an empty string if its pack is not stored yet."""
+        """Return who submitted a rerun, or "" if the serialized job is not stored yet."""
         with suppress(errors.NotFound), translate_job_errors():
             return jobpack.parse(await self._read_pack(name), python=None).spec.rerun_by
         return ""
@@ -143,7 +143,10 @@ class RerunApi:
                 raise errors.Conflict(f"the tag {tag} exists: choose another job name")
 
     async def _check_token(self, name: str, spec: JobSpec, token: str | None) -> None:
-        """Check the token against the job's protected tags, whose entries the pack exposes."""
+        """Check that a token opens the protected tags that a job has read.
+
+        The check is needed because the serialized job exposes the entries of those tags.
+        """
         for tag in spec.protected_tags:
             try:
                 with translate_storage_errors(f"the tag {tag}"):
@@ -177,7 +180,7 @@ class RerunApi:
 
 
 def _list_blob_inputs(spec: JobSpec) -> list[Sequence[str]]:
-    """Return tag entries for all blobs that a job needs: inputs, blocks of items, and wheels."""
+    """Return tag entries for all blobs that a job needs: inputs, call arguments and wheels."""
     entries: list[Sequence[str]] = [
         urls for urls in spec.inputs if any(url.startswith(BLOB) for url in urls)
     ]

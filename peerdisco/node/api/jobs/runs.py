@@ -37,7 +37,10 @@ POLL_S = 0.2
 
 
 class RunsApi:
-    """Reports the jobs and the output of runs, and rejects requests from superseded attempts."""
+    """Reports the jobs and the output of runs (whole programs that execute as jobs).
+
+    It also rejects requests from an attempt of a run that a newer attempt has replaced.
+    """
 
     def __init__(self, jobs: JobsApi, storage: Storage, cluster_id: str) -> None:
         self._jobs = jobs
@@ -55,7 +58,7 @@ class RunsApi:
         return json_response(await self.details(run.name))
 
     async def _handle_output(self, request: web.Request) -> web.Response:
-        """Respond with the output after the position `after`, waiting up to `wait_s` for some."""
+        """Return a program's output after position `after`, waiting up to `wait_s` for more."""
         name = request.match_info["name"]
         after = query_int(request, "after", 0, most=1 << 53)
         loop = asyncio.get_running_loop()
@@ -78,7 +81,7 @@ class RunsApi:
         return json_response(OutputPage(chunks=chunks, next=after + len(records), is_last=is_last))
 
     async def details(self, name: str) -> RunView:
-        """Return the jobs, the number of attempts and the exit status of a run."""
+        """Return the jobs, attempt count and exit status of a program that executes as a job."""
         journal = await self._read_log(run_logs.journal_tag(name))
         output = await self._read_log(run_logs.output_tag(name))
         statuses = filter(str.isdecimal, run_logs.find_markers(output, run_logs.EXIT))
@@ -90,14 +93,17 @@ class RunsApi:
         )
 
     async def output_tail(self, name: str, size: int) -> str:
-        """Return up to `size` bytes from the end of a run's output."""
+        """Return the last `size` bytes, at most, of the output of a program that runs as a job."""
         entries = await self._read_log(run_logs.output_tag(name))
         records = await self._read_records(reversed(entries), size)
         output = b"".join(chunk.data for record in reversed(records) for chunk in record)
         return output[-size:].decode(errors="replace")
 
     def add_fence(self, route: Route) -> Route:
-        """Wrap a route so that it rejects changes from a replaced or killed attempt of a run."""
+        """Wrap a route so that it rejects changes from outdated attempts of a program.
+
+        The program runs as a job. An attempt is outdated once it has been replaced or killed.
+        """
         if route.method == "GET" or route.access is Access.PUBLIC:
             return route
 
@@ -130,7 +136,7 @@ class RunsApi:
         return job
 
     async def _read_log(self, tag: str, after: int = 0) -> list[str]:
-        """Return a log's entries from the oldest, without the first `after` entries."""
+        """Return the entries of a log tag, oldest first, skipping the first `after` entries."""
         tags = self._storage.tags
         with suppress(errors.NotFound), translate_storage_errors(f"the tag {tag}"):
             if not after or (await tags.get(tag, brief=True)).entries > after:
@@ -138,7 +144,7 @@ class RunsApi:
         return []
 
     async def _read_records(self, entries: Iterable[str], size: int) -> list[list[OutputChunk]]:
-        """Return the chunks of each entry, and stop once they amount to `size` bytes."""
+        """Return the output chunks in each log entry, stopping once they total `size` bytes."""
         records: list[list[OutputChunk]] = []
         for entry in entries:
             chunks = await self._read_record(entry) if run_logs.is_record(entry) else []

@@ -63,7 +63,7 @@ class _Files(msgspec.Struct, frozen=True):
 
 
 class Submissions:
-    """Builds job packs for clients that cannot build a pack themselves.
+    """Builds serialized jobs on behalf of clients that cannot serialize a job themselves.
 
     Args:
         entropy: Returns random bytes, which make job names unique.
@@ -78,10 +78,10 @@ class Submissions:
         self._entropy = entropy
 
     async def pack(self, body: bytes, caller: Caller) -> bytes:
-        """Return the job pack for the body of a submission. A body that is not JSON is a pack.
+        """Return the serialized job for the body of a submission.
 
-        Raises BadRequest or TooLarge for an invalid job, and ApiError if a protected input tag
-        cannot be read.
+        A body that is not JSON is assumed to be a serialized job already. Raises BadRequest or
+        TooLarge for an invalid job, and ApiError if a protected input tag cannot be read.
         """
         if not body.lstrip().startswith(b"{"):
             return body
@@ -90,7 +90,7 @@ class Submissions:
     def disco_job(
         self, pack: DiscoPack, inputs: Sequence[PackInput], options: RunOptions
     ) -> JobSpec:
-        """Return the specification of a new job that runs a Disco job pack. Raises BadRequest."""
+        """Return the specification of a job that runs a serialized Disco job. Raises BadRequest."""
         if not pack.stages:
             raise BadRequest("Invalid job pipeline: it has no stages")
         _check_count(len(inputs), sum(len(job_input.urls) for job_input in inputs))

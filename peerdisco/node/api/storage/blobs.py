@@ -125,7 +125,7 @@ class BlobsApi:
         return json_response(await self.uploads.begin(name, request, put), status=201)
 
     async def _handle_relay(self, request: web.Request) -> web.Response:
-        """Hand the TLS connection to a mover, at a client's request before a large upload."""
+        """Pass a client's TLS connection to a data transfer process, before a large upload."""
         await relay_if_large(request, self._movers)
         return web.Response(status=204)
 
@@ -214,9 +214,9 @@ class BlobsApi:
     async def _send_range(
         self, request: web.Request, response: web.StreamResponse, blob: str, start: int, stop: int
     ) -> None:
-        """Send a byte range of a blob, with the help of a mover process if the range is large.
+        """Send a byte range of a blob, using a mover (data transfer process) if it is large.
 
-        This node always sends the first chunk itself, so that it can still respond with an error
+        The daemon always sends the first chunk itself, so that it can still respond with an error
         status if the blob is unreadable. The mover then sends whole chunks.
         """
 
@@ -359,7 +359,7 @@ async def write_piece(response: web.StreamResponse, piece: bytes) -> None:
 
 
 async def flush(request: web.Request, client: asyncio.Transport) -> None:
-    """Wait until all buffered bytes are in the socket, so that a mover can continue the response.
+    """Wait until all buffered bytes are in the socket, so that another process can send the rest.
 
     Raises TimeoutError if the client stops reading, and ConnectionResetError if it disconnects.
     """

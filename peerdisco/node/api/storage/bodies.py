@@ -37,7 +37,7 @@ def read_blob_pieces(
 
 
 def stop_mover(request: web.Request) -> bool:
-    """Stop the mover that receives a request's body. Return False if no mover is involved."""
+    """Stop the data transfer process that receives a request's body. Return False if none does."""
     if not request.get(IS_LAST) or request.transport is None:
         return False
     with suppress(OSError):
@@ -84,10 +84,10 @@ async def _read_with_mover(
 async def _receive_by_mover(
     request: web.Request, movers: Movers, head: bytes, size: int, file: FileWriter | None
 ) -> AsyncGenerator[Moved | bytes, None]:
-    """Let a mover receive the next `size` bytes of a body into `file`, and yield its progress.
+    """Receive `size` more bytes of a body into `file` with a mover (data transfer process).
 
-    `head` contains the first of those bytes, which were already read. If no mover can be used, this
-    yields only the bytes that the HTTP parser has buffered.
+    Yields the progress. `head` contains the first of those bytes, which were already read. If no
+    mover can be used, this yields only the bytes that the HTTP parser has buffered.
     """
     content = request.content
     client = request.transport
@@ -107,7 +107,10 @@ async def _receive_by_mover(
 
 
 def _finish_if_complete(request: web.Request, remaining: int) -> None:
-    """End the request once no bytes remain, or aiohttp would wait for the bytes that it missed."""
+    """Mark a request's body as complete if no bytes remain.
+
+    Otherwise aiohttp would wait for the bytes that another process has read from the socket.
+    """
     if not remaining and request.get(IS_LAST):
         request.protocol.close()
         request.content.feed_eof()

@@ -19,7 +19,7 @@ _ARCHIVE = re.compile(rb"[\x83-\x97](?:[\x83-\x97]|\x98.)([\x61-\x77]|\x78.)", r
 
 
 async def has_pack(storage: Storage, blob: str, size: int) -> bool:
-    """Return True if a blob is a job pack, or a job's archive, which may contain a pack."""
+    """Return True if a blob is a serialized job, or a job archive that may contain one."""
     if size < len(jobpack.MAGIC):
         return False
     async with storage.blobs.get(blob, offset=0, size=min(size, HEAD_BYTES)) as pieces:

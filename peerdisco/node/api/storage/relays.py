@@ -27,18 +27,19 @@ RELAYED_BYTES_MIN = 4 << 20
 
 
 class Relayed(ConnectionResetError):
-    """Raised in a handler whose connection now belongs to a mover, so that it sends no response."""
+    """Ends a handler without a response, after a data transfer process took over its connection."""
 
 
 def offers_relay(request: web.Request) -> bool:
-    """Return True if a request uses TLS, and its client offers to reconnect to a mover."""
+    """Return True if a request uses TLS and offers to reconnect to a data transfer process."""
     return RELAY_HEADER in request.headers and request.get_extra_info("ssl_object") is not None
 
 
 async def relay_if_large(request: web.Request, movers: Movers, size: float = math.inf) -> None:
-    """Hand the connection to a mover and raise Relayed, if a body of `size` bytes justifies it.
+    """Pass the connection to a mover (data transfer process) if a body of `size` bytes is large.
 
-    This returns normally if the client has not offered a relay, or if no mover is available.
+    Raises Relayed once the mover has the connection. Returns normally if the body is small, the
+    client has not offered to reconnect, or no mover is available.
     """
     client = request.transport
     if client is None or not offers_relay(request):

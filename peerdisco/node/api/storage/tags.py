@@ -370,8 +370,9 @@ class TagsApi:
     async def append(self, name: str, change: Append, *, caller: Caller = ANONYMOUS) -> TagView:
         """Add entries to the front of a tag, and create the tag if it does not exist.
 
-        Like the other changes, this returns the brief form of the tag, with the version that the
-        change has created. If the tag cannot be read afterwards, only its name and version are set.
+        Returns the tag with the version that this change has created. A long tag is returned
+        without its entries. If the tag cannot be read afterwards, only its name and version are
+        set.
         """
         op_id = (change.session, change.sequence) if change.session else caller.operation
         storage_caller = _to_storage_caller(caller)
@@ -502,8 +503,8 @@ class TagsApi:
         With `brief`, or if the tag cannot be read, the result has only a name and a version. A
         failed read is not an error, because an error would make the client repeat the write.
 
-        The version is always the one that this write has created. A client that based its next
-        write on a later version would overwrite changes that it has not seen.
+        The returned version is always the version that this write has created. A client that based
+        its next write on a later version would overwrite changes that it has not seen.
         """
         self.changes.put(info.name, (asyncio.get_running_loop().time(), True))
         if not brief:

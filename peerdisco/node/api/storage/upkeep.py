@@ -85,7 +85,7 @@ class StorageApi:
     """Lets operators inspect and maintain the storage of the whole cluster.
 
     Args:
-        layout_group: Commits changes to the layout.
+        layout_group: Commits changes to the layout, which lists the nodes that store data.
         alive: Returns the IDs of the nodes that are alive or suspected, including this node.
         name_of: Returns the display name for a node ID.
     """
@@ -189,7 +189,7 @@ class StorageApi:
         return json_response(await self.change(await read_json(request, LayoutRequest)))
 
     async def layout(self) -> LayoutView:
-        """Return the storage layout, with the amount of data that each node stores."""
+        """Return the list of storage nodes, with the amount of data that each node stores."""
         layout = self._storage.layout
         inventory = await self._storage.health.inventory()
         shares = self._storage.shares()
@@ -231,7 +231,10 @@ class StorageApi:
         return json_response(await self.plan(await read_json(request, LayoutRequest)))
 
     async def plan(self, change: LayoutRequest) -> LayoutPlan:
-        """Predict how much data a layout change would move. Raises Conflict if it is invalid."""
+        """Predict how much data a change to the storage nodes would move.
+
+        Raises Conflict if the change is invalid.
+        """
         command = self._build_command(change)
         plan = await self._storage.movement(command)
         if plan.refused:
@@ -278,7 +281,10 @@ class StorageApi:
         return is_gone or self._layout_group.has_left(node)
 
     async def change(self, change: LayoutRequest) -> LayoutView:
-        """Commit a layout change, and return the new layout. Raises Conflict if it is refused."""
+        """Commit a change to the list of storage nodes, and return the new list.
+
+        Raises Conflict if the change is refused.
+        """
         command = self._build_command(change)
         if change.action is LayoutAction.REMOVE and not change.force:
             node = self._find_node_id(change.node)
@@ -375,7 +381,7 @@ class StorageApi:
         )
 
     async def _handle_start_scrub(self, request: web.Request) -> web.Response:
-        """Start a scrub on every node."""
+        """Start a scan for corrupt blobs on every node."""
         await self._storage.health.scrub()
         return await self._handle_show_scrubs(request)
 

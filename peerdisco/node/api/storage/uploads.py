@@ -81,7 +81,7 @@ class Uploads:
         self._stored: BoundedDict[str, BlobView] = BoundedDict(STORED_MAX)
 
     async def serve(self, _: web.Application) -> AsyncIterator[None]:
-        """Run uploads while the web application runs, and abandon unfinished ones at its end."""
+        """Run uploads while the web application runs. Abandon unfinished uploads at shutdown."""
         async with asyncio.TaskGroup() as self._group:
             yield
             for name in list(self._running):

@@ -51,14 +51,15 @@ class OutputsMissing(OSError):
 
 
 class BundleUnknown(OSError):
-    """The node cannot find a bundle.
+    """Raised when a node cannot find a bundle (that node's shuffle outputs for one stage).
 
-    This does not imply that outputs are lost, because the job may have replaced its bundles.
+    This does not imply that outputs are lost, because the job may have regrouped them into new
+    bundles.
     """
 
 
 class ShuffleClient:
-    """Reads outputs from any node, including this one."""
+    """Reads the shuffle outputs of tasks from any node, including this node."""
 
     def __init__(self, me: str, rpc: Peers, own: ShuffleServer, config: ExecutionConfig) -> None:
         self._me = me
@@ -70,7 +71,7 @@ class ShuffleClient:
     async def open(
         self, node: str, selection: OutputSelection, downloads: Downloads
     ) -> tuple[bytes, Stream]:
-        """Open a selection, and return the table of its outputs and the stream of their bytes.
+        """Start reading a node's selected outputs; return their index table and their byte stream.
 
         Raises OSError. Pass the error to `diagnose` to find its cause.
         """
@@ -103,7 +104,7 @@ class ShuffleClient:
         size: int,
         turns: asyncio.Semaphore | None = None,
     ) -> AsyncGenerator[bytes, None]:
-        """Yield a range of a selection's stream, unchecked. Raises OSError."""
+        """Yield an unverified byte range of the selected outputs, concatenated. Raises OSError."""
         request = ReadRequest(selection, offset, size)
         async with aclosing(self._exchange(node, READ_METHOD, request, turns)) as pieces:
             await _read_head(pieces)
@@ -171,7 +172,10 @@ class ShuffleClient:
     async def _exchange(
         self, node: str, method: str, request: object, turns: asyncio.Semaphore | None = None
     ) -> AsyncGenerator[bytes, None]:
-        """Send a request; yield the response's message, then its other bytes. Raises OSError."""
+        """Send a request, and yield the response's message followed by its remaining bytes.
+
+        Raises OSError.
+        """
         timeout = self._config.fetch_timeout_s
         async with (
             turns or asyncio.Semaphore(),

@@ -27,15 +27,18 @@ INDEXES_BYTES_MAX = 24 << 20
 
 @dataclass(frozen=True, slots=True)
 class MergedFile:
-    """A merged file. `places` contains one packed `PLACE` per reader, which locates its data."""
+    """A file that combines many small task outputs, grouped by the task that reads them.
+
+    `places` contains one packed `PLACE` for each reading task, which locates that task's data.
+    """
 
     path: str
     places: bytes
 
     async def read(self, disk: Disk, reader: int) -> tuple[bytes, Extent] | None:
-        """Return a reader's table and the extent of its data, or None if it was not merged.
+        """Return the index table and the file range of the data for the reading task `reader`.
 
-        Raises OSError.
+        Returns None if that task's data was not merged. Raises OSError.
         """
         offset, size, data_size, checksum = PLACE.unpack_from(self.places, reader * PLACE.size)
         if offset < 0:
@@ -54,7 +57,7 @@ async def merge_outputs(
     indexes: Sequence[bytes],
     starts: Sequence[int],
 ) -> MergedFile | None:
-    """Write a merged file. Raises OSError.
+    """Merge many small task outputs into one file, grouped by reading task. Raises OSError.
 
     Returns None if merging would not help, or would leave less than a tenth of the disk free.
     """
@@ -79,7 +82,7 @@ async def merge_outputs(
 
 
 async def _write(disk: Disk, merge: Merge, indexes: Sequence[bytes], file: FileWriter) -> bytes:
-    """Do on the event loop what `Movers.merge` does."""
+    """Write a merged file on the event loop, as `Movers.merge` would in another process."""
     for index in indexes:
         merge.cut(index)
         await asyncio.sleep(0)

@@ -24,9 +24,11 @@ class OutputSelection(Message, frozen=True, array_like=True):
     """A list of outputs on one node. Concatenated, they always form the same stream of bytes.
 
     Attributes:
-        outputs: The path and digest of each output; tables and `lost` use their positions here.
-        bundle: Instead of `outputs`, the id of a bundle that `stage` of `job` reads.
-        labels: The first and last label in the bundle; None for all.
+        outputs: The path and digest of each output. Responses refer to an output by its position in
+            this list.
+        bundle: An alternative to `outputs`: the ID of a bundle, which is this node's shuffle
+            outputs for `stage` of `job`.
+        labels: The first and last partition to read from the bundle, or None for all.
     """
 
     outputs: tuple[tuple[str, str], ...] = ()
@@ -37,13 +39,14 @@ class OutputSelection(Message, frozen=True, array_like=True):
 
 
 class ReadRequest(Message, frozen=True, array_like=True):
-    """Requests a range of a selection's stream. The stream may end before `size` bytes.
+    """A request for a byte range of concatenated shuffle outputs, which may end before `size`.
 
     Attributes:
-        is_first: Whether the reader still needs the table.
+        is_first: Whether the reader still needs the table that lists the outputs.
         verifies: Whether the node reads the outputs itself, to find the damaged ones.
         was_damaged: Whether the reader has received bytes with a wrong checksum.
-        bulk_bytes: The minimum stream size that the reader fetches with a mover; 0 for never.
+        bulk_bytes: The minimum stream size at which the reader uses a data transfer process, or 0
+            if it never does.
     """
 
     selection: OutputSelection
@@ -56,14 +59,18 @@ class ReadRequest(Message, frozen=True, array_like=True):
 
 
 class Head(Message, frozen=True, array_like=True):
-    """The response to a ReadRequest. No bytes follow if anything is lost or unknown.
+    """The header of the response to a `ReadRequest` for shuffle outputs.
+
+    No data follows if any output is lost or unknown.
 
     Attributes:
         size: The size of the whole stream.
         table: Lists the outputs in the stream; see `peerdisco/spec/output_index.py`.
-        lost: The tasks, or numbers of outputs, that are gone or damaged.
-        is_unknown: The job's coordinator has no such bundle any more, or does not respond.
-        extents: The stream's file ranges, for the reader's mover. If they are set, no bytes follow.
+        lost: The task numbers or list positions of the outputs that are missing or damaged.
+        is_unknown: True if the job's coordinator no longer knows the requested group of outputs, or
+            does not respond.
+        extents: The stream's file ranges, for the reader's data transfer process. If they are set,
+            no bytes follow.
     """
 
     size: int = 0
@@ -74,13 +81,13 @@ class Head(Message, frozen=True, array_like=True):
 
 
 class SumRequest(Message, frozen=True, array_like=True):
-    """Requests the total bytes and records that some tasks have written under each label."""
+    """A request for the total bytes and records that some tasks have written to each partition."""
 
     members: tuple[Member, ...]
 
 
 class Summed(Message, frozen=True, array_like=True):
-    """The response to a SumRequest: `sums`, or the tasks whose index is gone or damaged."""
+    """The response to a `SumRequest`: the totals, or the tasks whose index is lost or damaged."""
 
     sums: Sums = Sums()
     lost: tuple[int, ...] = ()

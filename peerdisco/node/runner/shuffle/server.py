@@ -65,7 +65,7 @@ Returns None if the bundle is unknown."""
 
 @dataclass(slots=True)
 class Selected:
-    """The table and the file extents of selected outputs; see `Head`."""
+    """The index table and the file ranges of the shuffle outputs that a reader has requested."""
 
     sections: list[bytes] = field(default_factory=list)
     extents: list[Extent] = field(default_factory=list)
@@ -73,7 +73,7 @@ class Selected:
     is_unknown: bool = False
 
     def add(self, table: bytes, extent: Extent) -> None:
-        """Append outputs; adjacent ones are read together."""
+        """Add outputs to the selection. Adjacent file ranges are joined into one read."""
         self.sections.append(table)
         last = self.extents[-1] if self.extents else None
         if last and (last.path, last.offset + last.size) == (extent.path, extent.offset):
@@ -90,11 +90,13 @@ class Selected:
 
 @dataclass(slots=True)
 class _Bundle:
-    """A bundle on this node; `prepared` is set once it is found and merged, or known to be missing.
+    """This node's shuffle outputs that one stage reads, which are called a bundle.
+
+    `prepared` is set once the outputs are found and merged, or are known to be missing.
 
     Attributes:
         stage: The stage that reads the bundle.
-        starts: The first label of each task that reads the bundle.
+        starts: The first partition of each task that reads the bundle.
         groups: The bundle's tasks in groups, each with its merged file if it has one.
     """
 
@@ -105,7 +107,7 @@ class _Bundle:
     groups: list[tuple[Sequence[Member], MergedFile | None]] | None = None
 
     def unmerge(self) -> None:
-        """Serve the original outputs from now on."""
+        """Stop using the merged files, and serve the tasks' original output files instead."""
         if self.groups is not None:  # an empty list would mean a found but empty bundle
             self.groups = [(members, None) for members, _ in self.groups]
 
@@ -135,7 +137,7 @@ class ShuffleServer:
         rpc.serve(INDEX_METHOD, self._serve_index)
 
     async def run(self) -> None:
-        """Own the background tasks that prepare bundles, until cancelled.
+        """Run the background tasks that locate and merge shuffle outputs, until cancelled.
 
         Many readers wait for one preparation, so it must survive the reader that requested it.
         """
@@ -143,9 +145,9 @@ class ShuffleServer:
             await asyncio.Event().wait()
 
     def forget(self, job: str, stage: int | None = None) -> bool:
-        """Drop the bundles of a job or a stage, and return True if there were any.
+        """Forget the shuffle outputs that were prepared for a job or a stage.
 
-        Call this before removing their files.
+        Returns True if there were any. Call this before removing their files.
         """
         keys = [
             key
@@ -158,7 +160,7 @@ class ShuffleServer:
         return bool(keys)
 
     def unmerge(self, job: str) -> list[str]:
-        """Stop serving a job's merged files, and return their directories for removal."""
+        """Stop serving a job's merged shuffle files, and return their directories for removal."""
         bundles = [
             bundle for key, bundle in self._bundles.items() if key[0] == job and bundle.groups
         ]
@@ -243,7 +245,10 @@ class ShuffleServer:
                     since = loop.time()
 
     async def _select(self, request: ReadRequest, selected: Selected) -> AsyncGenerator[None, None]:
-        """Fill `selected`, yielding after each step so that the caller can send keepalives."""
+        """Locate the requested outputs and add them to `selected`.
+
+        This yields after each step, so that the caller can send keepalives.
+        """
         selection = request.selection
         for number, (path, digest) in enumerate(selection.outputs):
             directory, _, name = path.rpartition("/")
@@ -301,7 +306,10 @@ class ShuffleServer:
     async def _add_merged(
         self, bundle: _Bundle, merged: MergedFile, label: int, selected: Selected
     ) -> bool:
-        """Add a reader's outputs from a merged file; return False if they are not there."""
+        """Add one partition's outputs from a merged file to `selected`.
+
+        Returns False if the merged file does not contain them.
+        """
         reader = bisect_left(bundle.starts, label)
         if label not in bundle.starts[reader : reader + 1]:
             return False
@@ -317,7 +325,10 @@ class ShuffleServer:
     async def _read_index_part(
         self, member: Member, labels: tuple[int, int] | None, lost: list[int]
     ) -> IndexPart:
-        """Read a task's index entries for some labels, or add it to `lost`. Raises OSError."""
+        """Read a task's index entries for some partitions. Raises OSError.
+
+        If the index is missing or damaged, the task is added to `lost`.
+        """
         if labels is None:
             return IndexPart(0, await self._read_index(member, lost))
         try:
@@ -352,7 +363,10 @@ class ShuffleServer:
         return bundle
 
     async def _prepare(self, selection: OutputSelection, bundle: _Bundle) -> None:
-        """Ask the coordinator which outputs a bundle contains, and merge them if they are many."""
+        """Ask the coordinator which of this node's shuffle outputs belong to `bundle`.
+
+        If there are many outputs, merge them.
+        """
         contents = await self._find_bundle(selection.job, selection.stage, selection.bundle)
         if contents is None:
             return
