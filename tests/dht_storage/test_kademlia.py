@@ -77,7 +77,7 @@ class Network:
             if arriving and arriving[0][0] < deadline:
                 now, _, contact = heapq.heappop(arriving)
                 answering = self.tables[contact.key]
-                answering.seen(me)
+                answering.note_contact(me)
                 table.note_contact(contact)
                 found = answering.nearest(target, BUCKET_SIZE, exclude=me.key)
                 send(crawl.on_response(contact.key, found, now))
