@@ -122,7 +122,7 @@ def job_state(job: JobSummary, *, is_terminal: bool = True) -> str:
 
 
 def with_failures(state: str, job: JobSummary) -> str:
-    """Append a finished job's bad records or failed items to its state: `done, 3 failed`."""
+    """Add the number of bad records or failed calls to a job's state: `done, 3 failed`."""
     if job.state is JobState.READY and job.bad_records:
         return f"{state}, {bad_record_tally(job)}"
     if job.state is not JobState.READY or not (failed := failed_items(job)):
@@ -169,12 +169,15 @@ def call_facts(calls: CallsView, job: JobSummary) -> dict[str, str]:
 
 
 def call_tally(calls: CallsView, job: JobSummary) -> str:
-    """Format the call statistics as one line: `1,200 made, 30 remembered, 0 failed`."""
+    """Format a function's call statistics as one line: `1,200 made, 30 remembered, 0 failed`."""
     return ", ".join(f"{figure} {words}" for words, figure in call_facts(calls, job).items())
 
 
 def call_limits(calls: CallsView) -> str:
-    """Format the call limits: `200 at once, 8.3/s, 50,000 in all, remembered in labels`."""
+    """Format a function's limits on concurrency, rate and total calls: `200 at once, 8.3/s`.
+
+    If the function's results are memoized, the name of their store is added.
+    """
     limits = (
         calls.concurrency and f"{many(calls.concurrency)} at once",
         calls.max_rate and rate(calls.max_rate),

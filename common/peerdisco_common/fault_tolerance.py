@@ -132,9 +132,9 @@ def _base_verdict(
 
 
 def _with_single_copies(verdict: Verdict, tags: Sequence[str]) -> Verdict:
-    """Add a note to a fault tolerance verdict that it does not cover tags with only one copy.
+    """Add a note that an assessment of fault tolerance excludes the tags with only one copy.
 
-    The owners of these tags asked for one copy, so the verdict's severity does not change.
+    The owners of these tags asked for one copy, so the assessment's severity does not change.
     """
     names = _tag_names(tags)
     if verdict.can_lose:
@@ -231,7 +231,7 @@ def _stuck(count: str, groups: Sequence[str]) -> Verdict:
 
 
 def _incomplete(count: str, awaited: Sequence[str]) -> Verdict:
-    """Return the fault tolerance verdict when some tags' latest state is only on missing nodes."""
+    """Return the assessment of fault tolerance when some tags depend on missing nodes."""
     return Verdict(
         level=Level.DANGER,
         headline=f"{count}; some tags are unavailable without {few(awaited)}",

@@ -26,7 +26,7 @@ def keep_importable(package: str, moved: Mapping[str, str]) -> None:
 class _Finder:
     """An import finder that makes renamed modules importable under their old names.
 
-    The module with the old name contains the public names of the renamed module.
+    Importing an old name yields a module with the public attributes of the new one.
     """
 
     def __init__(self, package: str, moved: Mapping[str, str]) -> None:

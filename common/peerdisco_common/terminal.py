@@ -49,8 +49,8 @@ def _escape_sequence(found: re.Match[str]) -> str:
 class EscapingStream:
     """Wraps a terminal stream, and escapes the control characters that are written to it.
 
-    The rich library draws with control characters, so it bypasses the wrapper through
-    `rich_proxied_file`. Text that is passed to rich must therefore be escaped already.
+    The `rich` library needs control characters to draw, so it writes to the unwrapped stream, which
+    is `rich_proxied_file`. Escape any untrusted text before passing it to `rich`.
     """
 
     def __init__(self, terminal: TextIO) -> None:

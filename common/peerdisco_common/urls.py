@@ -72,7 +72,7 @@ def is_internal_tag(tag: str) -> bool:
 
 
 def lists_code(tag: str) -> bool:
-    """Return True if the tag may list code: a serialized job, its pickled items or its wheels."""
+    """Return True if a tag may contain executable code, such as a serialized job or its wheels."""
     is_beside = tag.startswith((OOB_TAG, DISCO_RESULTS_TAG))
     prefixes = (JOB_TAG, INPUT_TAG, PINNED_INPUTS_TAG, RUN_TAG, SCHEDULE_TAG)
     return tag.startswith(prefixes) and not is_beside
@@ -140,8 +140,7 @@ def file_path(url: str) -> str:
 def split_token(url: str) -> tuple[str, str | None]:
     """Split a tag URL into the URL without its access token, and the token or None.
 
-    Every user of a cluster can read every job, so tokens must not be stored in jobs. The code that
-    serializes a job uses the token to read the tag instead.
+    Every user of a cluster can read every job, so a token must never be stored in a job.
     """
     if not url.startswith(TAG):
         return url, None

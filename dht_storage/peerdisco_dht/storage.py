@@ -85,7 +85,7 @@ from peerdisco_dht.versions.versioned_tags import VersionedTags
 
 
 class Storage:
-    """One node's access to the cluster's blobs, tags and key-value store, and its share of them.
+    """Gives access to the cluster's blobs, tags and key-value store, and stores this node's part.
 
     Operations work only while `run` is running.
 
@@ -315,8 +315,8 @@ class Storage:
     async def is_handover_finished(self, since: int | None = None) -> bool:
         """Return True if all metadata has moved to its new nodes, after the storage nodes changed.
 
-        With `since`, the result is False unless the move began with that version of the storage
-        layout. This keeps a leader that knows a newer layout from finishing the wrong move.
+        `since` identifies the move, by the version of the storage layout that began it. If it is
+        given and a different move is in progress, the result is False.
         """
         if since is not None and since != self.layout.since:
             return False
@@ -346,7 +346,8 @@ class Storage:
     ) -> References:
         """Return the blobs that a tag or job record protects from garbage collection.
 
-        This also expires old versions and deleted tags, unless `generation` is 0 for a dry run.
+        As a side effect, a tag's expired versions are dropped, and an expired deleted tag is
+        discarded. Pass a `generation` of 0 for a dry run, which has no side effects.
         """
         # An unknown kind of register may reference blobs too, so it must fail the collection.
         self._kind_of(name)
@@ -389,9 +390,9 @@ class Storage:
 
 
 def _get_low_copy_count(data: bytes) -> int | None:
-    """Return how many copies an encoded tag requests if that is one or two, or else None.
+    """Return how many copies of its blobs a tag requests if that is one or two, or else None.
 
-    A tag whose uploads wait only for the local copy counts as requesting one.
+    A tag also counts as requesting one copy if its uploads are acknowledged after a single copy.
     """
     if RESERVED.encode() not in data:  # most heads need not be decoded
         return None

@@ -159,10 +159,10 @@ def file_name(entry: Sequence[str]) -> FileName | None:
 
 
 def is_file(entry: Sequence[str]) -> bool:
-    """Return True if a tag entry is a file that was uploaded unmodified, and not a chunk.
+    """Return True if a tag entry is a whole uploaded file, rather than a chunk of one.
 
-    The content is not examined. Disco's clients name their chunks like files, but their URLs
-    contain the host that received the chunk.
+    Only the entry's URLs are examined. A chunk from a Disco client has the same kind of name as a
+    file, and is recognized by the host in its URL.
     """
     alias = next(filter(None, map(ALIAS.fullmatch, entry)), None)
     return alias is not None and alias["host"] == HOST and "$" in alias["name"]

@@ -362,7 +362,7 @@ class DoneBatch(View, frozen=True, kw_only=True):
 
 
 class Said(View, frozen=True, kw_only=True):
-    """A warning or a line that a call printed, with the number of that event in its job."""
+    """A warning, or a line that a job's function has printed, with its event number in the job."""
 
     number: int
     text: str

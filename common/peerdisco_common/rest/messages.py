@@ -131,11 +131,11 @@ class SlotsRequest(View, frozen=True, kw_only=True):
 
 
 class Lack(View, frozen=True, kw_only=True):
-    """Pending work that must finish before the cluster can safely lose a node.
+    """Work, such as copying data, that must finish before the cluster can safely lose a node.
 
     Attributes:
-        can_lose: How many nodes may be lost meanwhile without losing anything.
-        seconds: How long the work still takes; -1 while that is unknown.
+        can_lose: How many nodes can fail without any loss of data until the work is done.
+        seconds: The estimated time until the work is done, or -1 if that is unknown.
     """
 
     what: str

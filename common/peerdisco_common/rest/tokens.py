@@ -21,8 +21,10 @@ class TokenKind(enum.StrEnum):
 class NewToken(View, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """The optional body of `POST /api/v1/tokens`, `/join-command` and `/login-links`.
 
-    Setting any field makes the token strict: a node refuses it while the node cannot check for
-    revocations. Unknown fields are refused, since ignoring a typo would give full access.
+    If any field is set, the new token is strict. A node refuses a strict token whenever it cannot
+    check that the token is not revoked.
+
+    Unknown fields are refused, because a misspelled restriction would give full access.
 
     Attributes:
         ttl_s: The token's lifetime in seconds. The default is 30 days, but one day for a join token

@@ -60,8 +60,8 @@ def choose_targets(
 ) -> Targets:
     """Choose the nodes that should receive a new blob, and how many copies to wait for.
 
-    With quorum durability, live nodes stand in for dead replicas, and repair moves the copies
-    later.
+    If only a quorum of copies is required, other live nodes substitute for dead replicas. Repair
+    moves those copies to the right nodes later.
 
     Args:
         blob: The blob's ID.
@@ -72,8 +72,8 @@ def choose_targets(
         zone: Returns a node's zone.
         replicas: The requested number of copies.
         durability: How many copies must be on disk before the upload is acknowledged.
-        survives: How many node failures the blob must survive immediately, if enough nodes are
-            left. A blob that replaces acknowledged data must be as safe as that data was.
+        survives: How many node failures the blob must survive as soon as it is acknowledged. This
+            is used for a blob that replaces existing data, and must be as safe as that data.
     """
     replica_set = tuple(candidates[:replicas])
     if durability is Durability.LOCAL:

@@ -80,7 +80,7 @@ class BlobStore:
         """The size of all copies that were written since the node started."""
 
     async def clean(self) -> None:
-        """Delete the temporary files of the previous run. Call this before any other method."""
+        """Delete temporary files left from before a restart. Call this before any other method."""
         for directory in (SPOOL, INLINE_FILES):
             try:
                 await self._context.disk.remove_tree(directory)
@@ -100,7 +100,7 @@ class BlobStore:
         self._claim_listeners.append(listener)
 
     def row(self, blob: str) -> BlobRow | None:
-        """Return a blob's index entry, or None. The entry may outlive the blob's data."""
+        """Return a blob's index entry, or None. An entry may remain after its data is deleted."""
         data = self._context.index.get(ROWS + blob.encode())
         return self._decode_row(blob, data) if data is not None else None
 
@@ -165,7 +165,7 @@ class BlobStore:
     async def spool(self, *, cached: bool = True) -> Spool:
         """Create a temporary file for an incoming blob.
 
-        With `cached=False`, its contents need not stay in the page cache.
+        Pass `cached=False` if the data should not stay in the operating system's page cache.
         """
         path = f"{SPOOL}/{self._context.make_unique_name()}"
         return Spool(path, await self._context.disk.create(path, durable=True, cached=cached))
@@ -186,8 +186,8 @@ class BlobStore:
     ) -> Stored:
         """Move a file into the store as a blob, and record it durably in the index.
 
-        The file must already be synced, and verified against `chunks`. `lease` is the time until
-        which garbage collection must spare the copy. The default is a full lease period from now.
+        The file must already be synced, and verified against the hashes in `chunks`. `lease` is the
+        time until which garbage collection must keep the copy. By default, a new lease is granted.
         """
         blob = chunks.id
         async with self._locks.hold(blob):
@@ -215,8 +215,8 @@ class BlobStore:
     ) -> Stored:
         """Store a small blob durably inside the index. The caller must have verified `data`.
 
-        `lease` is the time until which garbage collection must spare the copy. The default is a
-        full lease period from now.
+        `lease` is the time until which garbage collection must keep the copy. By default, a new
+        lease is granted.
         """
         async with self._locks.hold(blob):
             content: Write = (INLINE + blob.encode(), data)
@@ -227,12 +227,16 @@ class BlobStore:
     async def hold(
         self, blob: str, pins: Pins, lease: float, replicas: int | None = None
     ) -> Stored:
-        """Keep the local copy of a blob as a replica, and merge another node's metadata into it.
+        """Keep the local copy of a blob as a replica, and merge in another node's metadata for it.
 
-        The metadata consists of `pins` (the claims of the blob's owners), `lease` (the time until
-        which garbage collection must spare the blob) and `replicas` (the requested number of
-        copies). The copy is deleted if all owners have given up their claims. The result says
-        whether this node has the blob.
+        The copy is deleted instead if no owner claims the blob any more. The result says whether
+        this node has the blob.
+
+        Args:
+            blob: The blob's ID.
+            pins: The claims of the owners, such as jobs, that need the blob.
+            lease: The time until which garbage collection must keep the blob.
+            replicas: The requested number of copies.
         """
         async with self._locks.hold(blob):
             row = self.row(blob)
@@ -371,9 +375,10 @@ class BlobStore:
         return BlobFile(self._context.rpc.movers, node, file_path(chunks.id), chunks)
 
     async def verify_in_helper(self, blob: str, chunks: ChunkList, steps: Steps) -> range:
-        """Verify a large local blob in a helper process, and return the chunks it did not verify.
+        """Verify a large local blob in a helper process, and return the chunks left unverified.
 
-        The caller must check those chunks itself. For a small blob, these are all of its chunks.
+        The caller must verify the returned chunks itself. A small blob is not worth a helper
+        process, so all of its chunks are returned.
         """
         is_bulk = self.is_bulk(chunks.size) and chunks.matches(blob)
         if not is_bulk or await self._context.disk.size(file_path(blob)) != chunks.size:
@@ -498,7 +503,7 @@ class BlobStore:
             await self._write_row(blob, row, new)
 
     async def _remove(self, blob: str, row: BlobRow, pins: Pins) -> None:
-        """Delete a blob's data, but keep the index entry that records who dropped it."""
+        """Delete a blob's data, but keep an index entry that says which owners have released it."""
         new = BlobRow(row.size, Where.NOWHERE, row.role, pins, lease=row.lease, touched=row.touched)
         await self._write_row(blob, row, new, _make_content_deletions(blob))
         await self._drop_files(blob, row)

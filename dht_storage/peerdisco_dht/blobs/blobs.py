@@ -68,11 +68,13 @@ class Blobs:
         """Store the data from `source` as a blob, and return its ID and size.
 
         When this returns, as many nodes as `durability` requires have verified and synced their
-        copies. The remaining copies follow in the background. Equal data yields the same blob, and
-        each `owner` holds its own pin on it (see `delete`).
+        copies. The remaining copies follow in the background.
 
-        Set `vital` for a blob that the cluster needs in order to operate. It is buffered in memory,
-        and accepted even if this node's disk is full.
+        Equal data yields the same blob. The blob is kept until every `owner` that has uploaded it
+        has also deleted it.
+
+        Set `vital` for a blob that the cluster needs in order to operate. Such a blob is buffered
+        in memory, and accepted even if this node's disk is full.
 
         Raises:
             StorageFull: This node has no free space.
@@ -162,10 +164,10 @@ class Blobs:
 
     @asynccontextmanager
     async def open(self, blob: str) -> AsyncIterator[BlobReader]:
-        """Open a reader that can copy a large blob to a file or socket outside the event loop.
+        """Open a reader for a blob. Raises NoSuchBlob or Unavailable if no copy can be found.
 
-        Call the reader's `move` first, and then `pieces` for any bytes that `move` did not copy.
-        Raises NoSuchBlob or Unavailable if no copy can be found.
+        The reader's `move` method copies a large blob to a file or socket in a helper process. Call
+        it first, and then read any remaining bytes with the reader's `pieces` method.
         """
         reader = self._make_reader(check_id(blob))
         try:
@@ -178,7 +180,7 @@ class Blobs:
     async def _in_foreground(
         self, pieces: AsyncGenerator[bytes, None]
     ) -> AsyncGenerator[bytes, None]:
-        """Yield the pieces of a download, slowing background transfers while waiting for one."""
+        """Yield the pieces of a download, and slow down repair traffic while it is in progress."""
         async with aclosing(pieces):
             while True:
                 with self._traffic.foreground():
@@ -283,8 +285,9 @@ class Blobs:
     async def release_owners(self, owners: Sequence[str], others: Sequence[str] = ()) -> None:
         """Drop the claims of `owners` on all blobs, and delete the blobs that nobody else claims.
 
-        The names in `owners` must never be used again. `others` lists additional nodes that may
-        have cached copies. Claims that were recorded before version 0.4.0 are not found.
+        Use this only for owners that have ended for good, such as purged jobs. `others` lists
+        further nodes that may have cached copies. Blobs that were stored before version 0.4.0 are
+        not affected.
         """
         await self._pin_releaser.release_owners(owners, others)
 

@@ -79,10 +79,10 @@ class ChunkList:
 
 
 class Chunker:
-    """Splits a stream into 1 MiB chunks and hashes them, buffering less than two chunks.
+    """Splits a stream of bytes into 1 MiB chunks and hashes them.
 
-    Each chunk is returned as a list of the pieces in which it arrived, because joining them would
-    cost more than hashing them.
+    At most two chunks are buffered. Each chunk is returned as a list of byte strings, because
+    joining them would take longer than hashing them.
     """
 
     def __init__(self) -> None:

@@ -40,9 +40,9 @@ class Leases:
         return row.lease if row.lease >= now + self._lease_s / 2 else now + self._lease_s
 
     def touch(self, row: BlobRow, lease: float) -> BlobRow:
-        """Return a blob's index entry, updated so that garbage collection spares the blob.
+        """Return a copy of a blob's index entry that protects the blob from garbage collection.
 
-        The entry gets the expiry time `lease`, loses any mark for deletion, and is exempt from the
-        collection that is running.
+        The blob is protected until the time `lease`, and from any collection that is already
+        running. If it was marked for deletion, the mark is removed.
         """
         return msgspec.structs.replace(row, lease=lease, touched=self.generation, trashed=None)

@@ -46,8 +46,8 @@ class Trashed(Message, frozen=True, array_like=True):
     """Records when garbage collection marked a blob for deletion. The blob is still readable.
 
     Attributes:
-        generation: The number of that garbage collection run.
-        at: This node's wall time when the run began here.
+        generation: The number of the garbage collection that marked the blob.
+        at: The time at which that collection began, by this node's clock.
     """
 
     generation: int
@@ -60,8 +60,8 @@ class BlobRow(Message, frozen=True, array_like=True):
     Attributes:
         pins: The owners that need the blob, and those that have released it.
         lease: The wall time until which garbage collection must keep the copy.
-        touched: The newest garbage collection run that this node knew when the blob was last stored
-            or pinned. That run and earlier ones must keep the copy.
+        touched: The number of the latest garbage collection when the blob was last stored or
+            claimed. Only later collections may delete the copy.
         trashed: When the copy was marked for deletion, or None if it is not marked.
         replicas: The requested number of copies, or 0 for the cluster's default.
     """
@@ -86,7 +86,8 @@ class CheckRequest(Message, frozen=True, array_like=True):
     """Asks a node which of some blobs it has, and to send copies to nodes that lack them.
 
     Attributes:
-        report_only: True if the node should send no copies. It then does not count cached copies.
+        report_only: If True, the node sends no copies, and reports only the blobs that it stores as
+            replicas rather than as caches.
     """
 
     ids: tuple[str, ...]
@@ -201,8 +202,8 @@ class Offer(Message, frozen=True, array_like=True):
     Attributes:
         hashes: The concatenated hashes of the blob's chunks.
         background: True if no client waits for the copy, so that it must not delay other transfers.
-        step_bytes: In a background transfer, how many bytes the receiver may fetch before it asks
-            the sender for permission again.
+        step_bytes: The number of bytes that the receiver may fetch at a time in a background
+            transfer. The receiver must ask for permission before each such step.
     """
 
     id: str
@@ -216,9 +217,9 @@ class Offer(Message, frozen=True, array_like=True):
 
 
 class Permit(Message, frozen=True, array_like=True):
-    """Asks a blob's sender for permission to pull `size` more bytes.
+    """Asks a blob's sender for permission to fetch `size` more bytes.
 
-    The sender returns the message when its rate limit allows the transfer.
+    The sender delays its response until its bandwidth limit allows the transfer.
     """
 
     id: str
@@ -226,11 +227,11 @@ class Permit(Message, frozen=True, array_like=True):
 
 
 class Get(Message, frozen=True, array_like=True):
-    """Asks a node for a blob's Header, followed by the chunks from `first` up to before `end`.
+    """Asks a node for a blob's metadata, followed by its chunks in `range(first, end)`.
 
     Attributes:
-        bulk_bytes: If this is not 0 and the blob is at least this large, only the header is sent,
-            and the reader's transfer process fetches the chunks.
+        bulk_bytes: A blob of at least this size is sent without chunks, because the reader will
+            fetch them in a helper process. 0 means that chunks are always sent.
     """
 
     id: str

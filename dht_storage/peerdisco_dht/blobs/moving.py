@@ -33,10 +33,11 @@ UNPACED = Steps()
 
 @dataclass(slots=True)
 class FileWanted:
-    """An upload's request for its destination file, so that it can write to the file directly.
+    """A request from an upload's data source for the file that the data is written to.
 
-    The upload's generator yields this object between two chunks, and the consumer sets `file`. If
-    `file` stays None, the generator continues to yield bytes.
+    A source normally yields bytes. It may yield this object instead, and the consumer then sets
+    `file`, so that the source can write to the file directly. If `file` stays None, the source goes
+    on yielding bytes.
     """
 
     file: Writer | None = None
@@ -69,10 +70,10 @@ class BlobFile:
     async def copy(
         self, start: int, stop: int, target: Target, steps: Steps = UNPACED
     ) -> AsyncGenerator[int, None]:
-        """Verify the bytes from `start` to `stop`, which are chunk boundaries, and copy them.
+        """Copy the blob's bytes from `start` to `stop` to `target`, verifying their hashes.
 
-        Yields the number of bytes that were newly appended to `target`. After a failure, the
-        iteration ends early without raising.
+        Both offsets must be chunk boundaries. Yields the number of newly copied bytes as the copy
+        progresses. After a failure, the iteration ends early without raising.
         """
         step = max(1, steps.size_bytes // CHUNK_BYTES) * CHUNK_BYTES
         while start < stop:

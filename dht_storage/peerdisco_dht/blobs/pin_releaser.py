@@ -41,8 +41,9 @@ class PinReleaser:
     A blob is deleted when its last claim is dropped.
 
     Args:
-        repair: Called with each blob that this node keeps because another owner claims it. Other
-            nodes may not know of that claim, so their copies may have to be restored.
+        repair: Called with each blob that survives here because another owner still claims it.
+            Nodes that did not know of that claim have deleted their copies, so the blob may need
+            repair.
     """
 
     def __init__(
@@ -59,9 +60,10 @@ class PinReleaser:
         context.serve(DISOWN, self._serve)
 
     async def release_owners(self, owners: Sequence[str], others: Sequence[NodeId] = ()) -> None:
-        """Make every node drop the claims of `owners`. Unresponsive nodes are asked again later.
+        """Make every node drop the claims that `owners`, such as purged jobs, have on blobs.
 
-        `others` are nodes that have only cached copies. They are asked once, because caches expire.
+        Storage nodes that do not respond are asked again later. The nodes in `others` have only
+        cached copies, which expire anyway, so they are asked only once.
         """
         context = self._context
         request = Disown(tuple(owners))
@@ -109,7 +111,7 @@ class PinReleaser:
         return NOTHING
 
     def _on_pinned(self, owner: str) -> None:
-        """Schedule the removal of a claim that has arrived after its owner finished."""
+        """If a blob has just been claimed for a job that is already purged, drop the claim soon."""
 
         async def release_later() -> None:
             await asyncio.sleep(LATE_S)

@@ -65,8 +65,9 @@ class Pinner:
         context.epochs.serve(PIN, self._serve)
 
     def note_put(self, blob: str, owner: str, began: float) -> None:
-        """Record that `owner` has just uploaded a blob, so that the blob needs no protection yet.
+        """Record that `owner` has just uploaded a blob.
 
+        A new blob is safe from garbage collection for a while, so pinning it again can be skipped.
         `began` is the event loop's time at the start of the upload.
         """
         self._recent.put((blob, owner), began)
@@ -156,9 +157,10 @@ class Pinner:
     async def _pin_on_nodes(
         self, nodes_by_blob: dict[str, tuple[NodeId, ...]], name: str, *, read: bool = False
     ) -> tuple[dict[str, int], list[NodeId]]:
-        """Claim blobs on the given nodes. Return each blob's copy count, and the nodes that failed.
+        """Ask the given nodes to protect blobs from garbage collection.
 
-        A blob for which only one replica was requested counts as having a quorum of copies.
+        Returns the number of protected copies of each blob, and the nodes that did not respond. If
+        only one copy of a blob was requested, that copy is counted as a whole quorum.
         """
         blobs_by_node: dict[NodeId, list[str]] = {}
         for blob, nodes in nodes_by_blob.items():

@@ -245,8 +245,8 @@ class Putter:
     ) -> BlobInfo:
         """Send a blob to its target nodes, and return once enough of them have synced it.
 
-        The remaining transfers continue in the background. If `whole` is given, it contains the
-        data, which is not yet on this node's disk. Raises Unavailable if too few nodes succeed.
+        The remaining transfers continue in the background. `whole` holds the blob's data if the
+        blob is not on this node's disk. Raises Unavailable if too few nodes succeed.
         """
         results: _Results = asyncio.Queue()
         spares = deque(targets.spares)

@@ -97,8 +97,11 @@ class BlobReader:
     async def open(self, offset: int, size: int | None, *, moves: bool = False) -> int:
         """Find a copy of the blob, start reading at `offset`, and return the blob's total size.
 
-        With `moves`, a large blob is only located, so that `move` can copy it. Raises NoSuchBlob if
-        no node has the blob, and Unavailable if no copy is readable or some nodes did not respond.
+        Pass `moves=True` if the data will be copied with the `move` method. A large blob is then
+        only located, and not read yet.
+
+        Raises NoSuchBlob if no node has the blob. Raises Unavailable if no copy is readable, or if
+        some nodes did not respond.
         """
         self._next_index = offset // CHUNK_BYTES
         self._uses_mover = moves

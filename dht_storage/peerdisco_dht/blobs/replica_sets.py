@@ -66,10 +66,10 @@ def replicas_of(attributes: Mapping[str, str]) -> int:
 
 
 def raised(attributes: Mapping[str, str] | None, replicas: int, usual: int) -> dict[str, str]:
-    """Return a tag's attributes with its number of copies raised to at least `replicas`.
+    """Return a tag's attributes, changed to request at least `replicas` copies of its blobs.
 
-    `attributes` is None for a new tag, which simply takes the requested number. `usual` is the
-    number of copies of an existing tag that has not set one.
+    `attributes` is None for a new tag, which gets exactly `replicas` copies. `usual` is the
+    cluster's default number of copies.
     """
     current = 0 if attributes is None else replicas_of(attributes) or usual
     changed = {ATTRIBUTE: str(replicas)} if replicas > current else {}

@@ -83,8 +83,8 @@ class Verifier:
     async def may_count(self, blob: str, *, within_s: float = 0.0) -> bool:
         """Return True if the local copy of a blob can be trusted to serve as a replica.
 
-        A cached copy, or one that is marked for deletion, is verified first. An existing replica is
-        verified only if `within_s` is given and its last verification is older than that.
+        The copy's hashes are checked first if it is only a cache, or is marked for deletion. If
+        `within_s` is given, any copy is checked that has not been checked in that many seconds.
         """
         row = self._blob_store.row(blob)
         counts = row is None or (row.role is Role.REPLICA and row.trashed is None)

@@ -167,10 +167,10 @@ class Quotas:
     async def admit(
         self, quotas: Sequence[Quota], *, size: int = 0, tags: int = 0, named: Sequence[str] = ()
     ) -> None:
-        """Charge a write of `size` bytes and `tags` new tags to `quotas`, or raise OverQuota.
+        """Count a write of `size` bytes and `tags` new tags against `quotas`, or raise OverQuota.
 
-        `named` lists existing blobs that the write adds to a tag. Their sizes are charged too,
-        unless a quota has already counted them.
+        `named` lists existing blobs that the write adds to a tag. Their sizes count too, except
+        against a quota whose usage already includes them.
         """
         if not quotas:
             return
@@ -191,7 +191,7 @@ class Quotas:
             count.blobs_since |= dict.fromkeys(sizes)
 
     def note_put(self, quotas: Sequence[Quota], blob: str) -> None:
-        """Record that an uploaded blob was charged, so that tagging it is not charged again."""
+        """Record that an uploaded blob was counted against `quotas`, so it is not counted twice."""
         for _, count in self._get_counts(quotas):
             count.blobs_since[blob] = None
 

@@ -147,11 +147,11 @@ class WritableMembers:
 class Evictor:
     """Deletes cached copies of blobs when this node is low on space.
 
-    On a node that garbage collection does not sweep, it also deletes expired caches. They would
-    otherwise outlive their replicas, and repair would restore the garbage from them.
+    A cached copy may be the last readable one, so it is deleted only if another node has a replica
+    of the blob. That replica is not verified first, because durability never depends on caches.
 
-    A cache may be the last readable copy, so it is deleted only if a replica has the blob. That
-    replica does not verify its copy first, because no promise of durability counts on caches.
+    On a node that takes no part in garbage collection, expired caches are deleted as well.
+    Otherwise, repair could use them to restore blobs that were deleted as garbage.
     """
 
     def __init__(

@@ -107,9 +107,11 @@ class TagTree:
     ) -> Counted:
         """Return the sizes of the tags and folders directly under `prefix`.
 
-        If the cached result is outdated or `refresh` is set, this starts a recount, and waits up to
-        `wait_s` seconds for it. `fresh_factor` multiplies the time for which a result is reused. If
-        the count fails and there is no earlier result, its error is raised.
+        Sizes are cached, and `fresh_factor` multiplies the time for which they stay valid. If they
+        have expired or `refresh` is set, a recount starts, and this waits up to `wait_s` seconds
+        for it.
+
+        If the recount fails, the cached sizes are returned. If there are none, its error is raised.
         """
         if prefix:
             check_name(prefix)

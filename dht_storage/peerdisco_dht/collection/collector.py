@@ -72,9 +72,10 @@ class Collector:
     """Schedules and coordinates the cluster's garbage collection, and reports its progress.
 
     Args:
-        is_low: Returns True if some node is low on disk space, which makes runs more frequent.
-        objection: Returns the reason why releases before 0.6.0 must not run the mark phase, or an
-            empty string if they may.
+        is_low: Returns True if some node is low on disk space, which makes collections more
+            frequent.
+        objection: Returns the reason why nodes older than 0.6.0 must not decide which blobs are in
+            use, or an empty string if they may.
     """
 
     def __init__(
@@ -121,9 +122,10 @@ class Collector:
                     logger.info(f"event=collection_delayed {error=}")
 
     async def object_to_earlier_release(self) -> str:
-        """Return the reason to refuse a collection from a release before 0.6.0, or "" to allow it.
+        """Decide whether a node older than 0.6.0 may coordinate a garbage collection.
 
-        After a refusal, this node starts the collection itself.
+        Returns "" if it may. Otherwise, returns the reason, and this node starts a collection
+        instead.
         """
         reason = await self._objection()
         self._must_take_over = bool(reason)
@@ -133,8 +135,9 @@ class Collector:
         """Start a garbage collection in the background. A dry run only reports what it would do.
 
         Raises:
-            Conflict: A collection is already running on this node, or collection is on hold.
-            Unavailable: The register that numbers the collections has no quorum.
+            Conflict: A collection is already running on this node, or an operator has suspended
+                collection.
+            Unavailable: Too few nodes responded to agree on a number for the new collection.
         """
         generation = await self._claim_generation(dry_run=dry_run)
         self._context.background.start(self._run(generation, dry_run=dry_run))
@@ -220,8 +223,8 @@ class Collector:
     def _has_elapsed(self, began: float, interval_s: float) -> bool:
         """Return True if the wall clock differs from `began` by at least `interval_s` seconds.
 
-        A start time that far in the future comes from a wrong clock. Waiting for it could suspend
-        garbage collection for years.
+        The difference may be in either direction. A `began` far in the future comes from a wrong
+        clock, and waiting for it could suspend garbage collection for years.
         """
         return abs(self._context.wall_time() - began) >= interval_s
 
@@ -377,9 +380,10 @@ class Collector:
     def _assign_partitions(
         self, participants: Sequence[NodeId], markers: Sequence[NodeId]
     ) -> dict[NodeId, list[int]]:
-        """Divide the metadata's partitions among the nodes that run the mark phase.
+        """Divide the work of reading all tags and job records among the nodes in `markers`.
 
-        A node preferably reads the partitions that it stores itself.
+        The unit of work is a partition of the key space. A node preferably gets the partitions that
+        it stores itself.
         """
         partitions_by_set: dict[tuple[NodeId, ...], list[int]] = {}
         for partition in range(PARTITIONS):

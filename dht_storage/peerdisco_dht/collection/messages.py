@@ -12,12 +12,12 @@ IDS_MAX = 4096
 
 
 class Begin(Message, frozen=True, array_like=True):
-    """Tells a storage node that a garbage collection run begins.
+    """Tells a storage node that a garbage collection begins.
 
     Attributes:
-        generation: The number of the run.
-        knows_versions: True if the coordinator ensures that earlier versions of tags are marked.
-            Releases before 0.6.0 do not.
+        generation: The number of the collection.
+        knows_versions: True if the collection will keep the blobs that only earlier versions of
+            tags refer to. Releases before 0.6.0 do not keep them.
     """
 
     generation: int
@@ -69,11 +69,12 @@ class Marks(Message, frozen=True, array_like=True):
 
 
 class Ack(Message, frozen=True, array_like=True):
-    """A storage node's response to a Begin or Marks message.
+    """A storage node's response to a message of garbage collection's mark phase.
 
     Attributes:
         refused: The reason for refusing the message, or empty if it was accepted.
-        knows_versions: In response to Begin, True if the node can mark earlier versions of tags.
+        knows_versions: True if the node can find the blobs that earlier versions of tags refer to.
+            It is set only in the response to `Begin`.
     """
 
     refused: str = ""
@@ -81,7 +82,9 @@ class Ack(Message, frozen=True, array_like=True):
 
 
 class Sweep(Message, frozen=True, array_like=True):
-    """Asks a storage node to trash or delete the unused blobs in one page of its index.
+    """Asks a storage node to collect the garbage among the next page of its blobs.
+
+    Unused blobs are marked for deletion, or deleted if they were marked long enough ago.
 
     Attributes:
         after: The blob ID after which the page starts.
@@ -93,13 +96,13 @@ class Sweep(Message, frozen=True, array_like=True):
 
 
 class Swept(Message, frozen=True, array_like=True):
-    """A storage node's report on sweeping one page of its blobs.
+    """A storage node's report on collecting the garbage among one page of its blobs.
 
     Attributes:
-        counts: The number of copies and their total bytes, by verdict, such as "keep" or "trash".
+        counts: The number of copies and their total bytes for each decision, such as "keep".
         after: The blob ID after which the next page starts, or empty after the last page.
-        sample: In a dry run, (ID, bytes, verdict, reason) for some blobs that would be collected.
-        refused: The reason why the node did not sweep the whole page, or empty.
+        sample: In a dry run, (ID, bytes, decision, reason) for some blobs that would be collected.
+        refused: The reason why the node did not finish the page, or empty.
     """
 
     counts: dict[str, tuple[int, int]]
@@ -109,12 +112,12 @@ class Swept(Message, frozen=True, array_like=True):
 
 
 class CollectionResult(Message, frozen=True, array_like=True):
-    """The outcome of a finished garbage collection run.
+    """The outcome of a finished garbage collection.
 
     Attributes:
-        finished: The wall time at which the run ended.
-        counts: The number of copies and their total bytes on all nodes, by verdict.
-        failed: The reason why the run ended early, or empty if it was complete.
+        finished: The wall time at which the collection ended.
+        counts: The number of copies and their total bytes for each decision, such as "keep".
+        failed: The reason why the collection ended early, or empty if it was complete.
     """
 
     generation: int
@@ -124,15 +127,15 @@ class CollectionResult(Message, frozen=True, array_like=True):
 
 
 class CollectionState(Message, frozen=True, array_like=True):
-    """The cluster-wide state of garbage collection, which is stored in a register.
+    """The replicated, cluster-wide state of garbage collection.
 
     Attributes:
-        generation: The number of the latest run.
-        began: The wall time at which the latest run began, ignoring dry runs.
-        collector: The node that coordinates the latest run.
+        generation: The number of the latest collection.
+        began: The wall time at which the latest collection began, ignoring dry runs.
+        collector: The node that coordinates the latest collection.
         held: True if an operator has suspended garbage collection.
-        last: The result of the last finished run, ignoring dry runs.
-        dry_run: True if the latest run is a dry run.
+        last: The result of the last finished collection, ignoring dry runs.
+        dry_run: True if the latest collection is a dry run.
     """
 
     generation: int = 0
@@ -144,19 +147,19 @@ class CollectionState(Message, frozen=True, array_like=True):
 
 
 class CollectionProgress(Message, frozen=True, array_like=True):
-    """The progress of the garbage collection run that a node is coordinating, or coordinated last.
+    """The progress of the latest garbage collection that one node has coordinated.
 
     Attributes:
-        generation: The number of the run, or 0 if the node has not coordinated any.
+        generation: The number of the collection, or 0 if the node has not coordinated any.
         phase: "begin", "mark", "sweep" or "done".
-        partitions: The number of partitions that have been marked, out of 4,096.
-        registers: The number of registers that have been read.
-        references: The number of blob references in those registers.
+        partitions: The number of metadata partitions that have been read, out of 4,096.
+        registers: The number of metadata records, such as tags, that have been read.
+        references: The number of blob references in those records.
         nodes: The number of nodes that have been swept.
         participants: The number of nodes that take part.
-        counts: The number of copies and their total bytes so far, by verdict.
-        failed: The reason why the run ended early, or empty.
-        sample: In a dry run, (ID, bytes, verdict, reason) for some blobs that would be collected.
+        counts: The number of copies and their total bytes for each decision, such as "keep".
+        failed: The reason why the collection ended early, or empty.
+        sample: In a dry run, (ID, bytes, decision, reason) for some blobs that would be collected.
     """
 
     generation: int = 0
@@ -209,10 +212,10 @@ class Erase(Message, frozen=True, array_like=True):
     """Asks a node to erase the tombstones of deleted metadata records.
 
     Attributes:
-        ballots: For each record, the Paxos ballot at which the tombstone was written. A record with
-            another ballot is left alone.
-        removes: True to delete the whole record. False to clear its value but keep its Paxos
-            promise.
+        ballots: For each record, the Paxos ballot at which the tombstone was written. A record that
+            has been written since then is left alone.
+        removes: True to delete each record completely. False to clear only its value, and keep its
+            Paxos promise.
     """
 
     ballots: dict[str, Ballot]

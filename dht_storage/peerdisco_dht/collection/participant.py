@@ -55,7 +55,8 @@ class _OpenGeneration:
     Attributes:
         since: The version of the assignment of data to nodes when the collection began.
         marks: The referenced blobs that need the default number of copies.
-        owners: The active jobs. Each maps to the last collection before the job existed, if known.
+        owners: The active jobs. Each maps to the number of a collection that ran before the job was
+            submitted, if one is known.
         requested: The blobs whose tags set their own number of copies, with that number.
         reported: The partitions of the metadata whose references have all arrived.
     """
@@ -241,9 +242,10 @@ class Participant:
         return latest
 
     async def _set_replicas(self, blob: str, row: BlobRow, current: _OpenGeneration) -> BlobRow:
-        """Store the highest number of copies that any tag requests for a blob, and return its row.
+        """Record in a blob's index entry the most copies that any tag requests for the blob.
 
-        If the number has changed, repair is asked to add or remove copies.
+        Returns the updated entry. If the number has changed, repair is asked to add or remove
+        copies.
         """
         if self._context.me not in self._context.layouts.replica_set(partition_of_blob(blob)):
             return row

@@ -65,13 +65,13 @@ TRASH_S_LOW = 3600.0
 
 @dataclass(frozen=True, slots=True)
 class Generation:
-    """The parameters of one garbage collection run on one node.
+    """The parameters of one garbage collection on one node.
 
     Attributes:
-        number: The run's number, which increases across the whole cluster.
-        began: This node's wall time when the run began here.
+        number: The collection's number, which increases across the whole cluster.
+        began: The time at which the collection began, by this node's clock.
         trash_s: The minimum time that an unused copy stays in the trash before it is deleted.
-        released_s: How long after its lease the index row of an already deleted copy is kept.
+        released_s: How long the index entry of a deleted copy is kept after its lease has expired.
     """
 
     number: int
@@ -151,11 +151,13 @@ def _decide_unused_copy(trashed: Trashed | None, generation: Generation) -> Deci
 
 
 def may_be_pinned(row: BlobRow, last_absences: Iterable[Generation | None]) -> bool:
-    """Return True if an active job may need a blob whose owners are too many to be listed.
+    """Return True if some active job may need a blob, although the blob does not list that job.
 
-    `last_absences` has one item per active job: a garbage collection at which the job did not exist
-    yet, or None if that is unknown. A job cannot have stored a copy that has been unused since that
-    collection.
+    A blob lists only a limited number of owners. Beyond that limit, any job may own it, unless the
+    job was submitted after the blob was last stored or claimed.
+
+    `last_absences` has one item for each active job. The item is the number of a garbage collection
+    that ran before the job was submitted, or None if none is known.
     """
     return any(
         absence is None or row.touched >= absence.number or row.lease >= absence.began
@@ -164,9 +166,10 @@ def may_be_pinned(row: BlobRow, last_absences: Iterable[Generation | None]) -> b
 
 
 def _decide_extra_copy(row: BlobRow, generation: Generation, *, is_replicated: bool) -> Decision:
-    """Decide whether to keep a copy on a node that is outside the blob's replica set.
+    """Decide whether to keep a copy of a blob on a node that is not one of its replicas.
 
-    Such a node is not told whether the blob is referenced, so it may delete only redundant caches.
+    Such a node is not told whether the blob is in use. It therefore deletes a copy only if that
+    copy is a cache, and a replica has the blob too.
     """
     # A misplaced replica is left to repair, which moves it to the replica set. It must not be in
     # the trash, which repair skips. If it is garbage, the replica set will trash it again.

@@ -106,10 +106,12 @@ class TombstoneCollector:
             last_round_at = loop.time()
 
     async def collect(self, commit: Commit) -> int:
-        """Mark new tombstones, remove those marked earlier, and return the number removed.
+        """Run one round of removing tombstones, and return the number that were removed.
 
-        Raises Unavailable if a storage node is down, the layout is changing or garbage collection
-        is on hold. A failed remote call raises one of the exceptions in FAILURES.
+        Removal takes two rounds: the first marks a tombstone, and the second removes it.
+
+        Raises Unavailable if a storage node is down, data is moving between nodes, or an operator
+        has suspended garbage collection. Errors of remote calls propagate.
         """
         layout = self._context.layouts.layout
         storage_nodes = [node.id for node in layout.placement.candidates()]

@@ -34,10 +34,10 @@ DUE_ENOUGH = 200
 
 
 class Tombstones:
-    """Marks and removes this node's tombstones at the request of a `TombstoneCollector`.
+    """Marks and removes this node's tombstones (records of deletions) when a peer asks.
 
     Args:
-        is_dead: Given a register's name and value, returns True if the register may be removed.
+        is_dead: Given a metadata record's name and value, returns True if it may be removed.
     """
 
     def __init__(
@@ -72,7 +72,10 @@ class Tombstones:
                 await self._layout_changed.wait()
 
     async def _mark(self, _peer: NodeId, request: Rows) -> RowsMarked:
-        """Mark one page of tombstones for removal, and delete records that belong elsewhere."""
+        """Mark one page of this node's tombstones for removal.
+
+        Records that this node no longer replicates are deleted along the way.
+        """
         layouts = self._context.layouts
         epoch = layouts.epoch
         after = request.after
@@ -108,7 +111,7 @@ class Tombstones:
         return RowsMarked(after=after, tombstones=tombstones, version=highest_version)
 
     def _decode_tombstone(self, name: str, row: AcceptorRow) -> RegisterValue | None:
-        """Return a row's value if the row is a tombstone or is marked as one, or else None."""
+        """Return a record's value if the record is deleted or marked for removal, or else None."""
         with suppress(BadMessage):
             value = decode(row.value, RegisterValue) if row.value else RegisterValue()
             if acceptor.get_mark_epoch(row.promised) or self._is_dead(name, value):

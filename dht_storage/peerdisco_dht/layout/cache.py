@@ -35,10 +35,11 @@ SETS_MAX = 8192
 
 @functools.lru_cache(SETS_MAX)
 def distinct(replica_sets: QuorumSets, lost: tuple[NodeId, ...] = ()) -> QuorumSets:
-    """Return the groups of nodes in each of which a metadata operation needs a majority.
+    """Return the groups of nodes that must each approve a metadata operation by majority.
 
-    There are several groups while metadata moves to new nodes. `replica_sets` lists the current
-    group first. The older groups are adjusted for the `lost` nodes, and duplicates are removed.
+    There is normally one group. While metadata moves to new nodes, the old groups must approve too.
+    `replica_sets` lists the current group first. The `lost` nodes are taken out of the old groups
+    (see `remaining_of`), and duplicate groups are removed.
     """
     needed = (
         replica_sets[0],
@@ -51,10 +52,11 @@ def distinct(replica_sets: QuorumSets, lost: tuple[NodeId, ...] = ()) -> QuorumS
 
 
 def remaining_of(replica_set: tuple[NodeId, ...], lost: tuple[NodeId, ...]) -> QuorumSets:
-    """Return the groups of nodes that replace an old replica set after some of its nodes are lost.
+    """Return the groups of nodes that stand for an old replica set once some of its nodes are lost.
 
-    If a majority remains, the result is the same set with ABSENT in place of each lost node.
-    Otherwise each remaining node becomes a group of its own, so that all of them must respond.
+    An operation needs a majority of every returned group. If a majority of the set remains, the
+    result is that set with a placeholder for each lost node. Otherwise, each remaining node forms
+    its own group, so that all of them must respond.
     """
     left = [node for node in replica_set if node not in lost]
     if len(left) <= len(replica_set) // 2:
@@ -124,9 +126,10 @@ class LayoutCache:
         return self.replica_set(partition_of_key(key))
 
     def quorum_sets(self, partition: int) -> QuorumSets:
-        """Return the groups of nodes of which a partition's metadata needs a majority each.
+        """Return the groups of nodes that must each approve an operation on a partition's metadata.
 
-        The current group comes first. There are others only while the partition moves to new nodes.
+        Each group approves by majority. The current replicas are the first group. Former replicas
+        follow only while the partition is moving to new nodes.
         """
         replica_sets = tuple([table[partition] for table in self._joint_register_tables])
         return distinct(replica_sets, self.layout.lost)
@@ -169,7 +172,7 @@ class LayoutCache:
         return [(LAYOUT_ROW, encode_layout(self.layout))]
 
     async def save(self) -> None:
-        """Write the current layout to disk, and wait for all earlier commits to the store too."""
+        """Write the current layout to disk. Earlier writes to the store become durable too."""
         epoch = self.layout.epoch
         await self._store.commit(self.list_unsaved_writes())
         self.note_saved(epoch)

@@ -40,7 +40,7 @@ class Status(enum.StrEnum):
 
 
 class EpochRequest(Message, frozen=True, array_like=True):
-    """An encoded request, together with the version of the layout by which it was routed.
+    """An encoded request, with the version of the storage layout that its sender has used.
 
     `layout` contains the sender's whole layout if the receiver has asked for it.
     """
@@ -103,7 +103,11 @@ class EpochRpc:
         raise ConnectionError(f"{peer} refused {method.name}")
 
     def serve(self, method: Method[Q, A], handler: Callable[[NodeId, Q], Awaitable[A]]) -> None:
-        """Register `handler` for a remote method. It runs only for callers with this layout."""
+        """Register `handler` for a remote method.
+
+        The handler runs only if the caller uses the same version of the storage layout as this
+        node.
+        """
 
         async def handle(peer: NodeId, data: bytes) -> bytes:
             try:

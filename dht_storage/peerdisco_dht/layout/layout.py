@@ -142,14 +142,15 @@ class Placement(Message, frozen=True, array_like=True):
 class Forgetting(Message, frozen=True, array_like=True):
     """Records how far the cluster has got in removing tombstones (records of deleted metadata).
 
+    Removal happens in rounds. Each round marks the new tombstones, and removes those that the
+    previous round has marked. A round is identified by a version of the storage layout.
+
     Attributes:
-        epoch: The latest version of the storage layout in which all nodes marked their tombstones
-            for removal, or 0.
-        before: The previous such version. Tombstones that were marked by then may have been
-            removed.
+        epoch: The latest round in which all nodes marked their tombstones, or 0.
+        before: The round before that one. The tombstones that it marked may be gone.
         version: An upper bound on the version numbers of all removed tombstones.
-        nodes: The nodes that took part in the latest marking. Any other node may still have deleted
-            values.
+        nodes: The nodes that took part in the latest round. Any other node may still store values
+            that have been deleted.
     """
 
     epoch: int = 0
@@ -204,7 +205,7 @@ class Layout(Message, frozen=True, array_like=True):
 
     @property
     def has_register_sets(self) -> bool:
-        """True if metadata is replicated on more nodes than blobs, now or before a pending move."""
+        """True if metadata has more copies than blobs, or had more before a pending data move."""
         return any(placement.register_replicas for placement in (self.placement, *self.previous))
 
     def node(self, node: str) -> StorageNode | None:
@@ -214,8 +215,8 @@ class Layout(Message, frozen=True, array_like=True):
 def encode_layout(layout: Layout) -> bytes:
     """Encode the list of storage nodes and replication settings, to send it or to store it.
 
-    If metadata has more copies than blobs, the encoding is deliberately unreadable for older
-    releases. They would ignore the extra copies, and could mistake a minority for a quorum.
+    If metadata has more copies than blobs, an encoding is used that older releases cannot read.
+    Those releases do not know about the extra copies, so they would accept too small a quorum.
     """
     return encode(_Wrapped(layout) if layout.has_register_sets else layout)
 
@@ -301,7 +302,8 @@ class FinishHandover(Message, frozen=True, array_like=True, tag="finish"):
 class Forget(Message, frozen=True, array_like=True, tag="forget"):
     """A command that records that all storage nodes have marked their tombstones for removal.
 
-    It is refused if the layout has changed since the marking.
+    The command is refused if the set of storage nodes or their settings have changed in the
+    meantime.
     """
 
     forgetting: Forgetting

@@ -84,7 +84,7 @@ def movement(layout: Layout, command: Command, sizes: Mapping[int, Size]) -> Mov
 
 
 def between(before: Table, after: Table, sizes: Mapping[int, Size]) -> Movement:
-    """Compute what moves when one table of replica sets is replaced by another."""
+    """Compute how much data must move when partitions are reassigned to other nodes."""
     partitions_before = shares_of(before)
     partitions_after = shares_of(after)
     blobs_in: Counter[NodeId] = Counter()

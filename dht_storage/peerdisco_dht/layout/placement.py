@@ -122,10 +122,10 @@ class _TableBuilder:
         return tuple([replica_sets[turn] for turn in _TURNS])
 
     def _choose_next(self, limits: Mapping[int, int]) -> None:
-        """Add one more replica to every partition.
+        """Add one more node to the replica set of every partition.
 
-        Each partition takes its nearest node that has room and is in a zone that it does not use
-        yet.
+        A partition takes the nearest node by XOR distance that is below its load limit. Nodes are
+        skipped if the partition already has a replica in their zone.
         """
         in_unused_zones = self._in_unused_zones
         in_other_zones = self._in_other_zones
@@ -146,7 +146,7 @@ class _TableBuilder:
                 self._with_room ^= node
 
     def _search_further(self, turn: int, eligible: int) -> int:
-        """Return the nearest eligible node beyond those already ranked for a partition."""
+        """Search distant nodes for a partition's next replica, if no nearby node is eligible."""
         while True:
             self._distance[turn] += 1
             more = self._ring.rank(_PARTITION_ORDER[turn], self._distance[turn])
@@ -239,10 +239,11 @@ _TURNS = tuple(sorted(range(PARTITIONS), key=_PARTITION_ORDER.__getitem__))
 
 
 class _Ring:
-    """Finds the nodes whose virtual IDs are nearest to a partition by XOR distance.
+    """Finds the nodes that are nearest to a partition by XOR distance.
 
-    The IDs are grouped into blocks by prefix. The nearest IDs are in the partition's own block,
-    then in the block whose number differs by XOR 1, and so on. So only a few IDs need sorting.
+    Each node has many virtual IDs, which are grouped into blocks by their leading bits. A search
+    starts in the partition's own block, and moves on to other blocks in order of XOR distance. Only
+    the few IDs in each block then need sorting.
     """
 
     def __init__(self, nodes: Sequence[Candidate]) -> None:
@@ -258,7 +259,10 @@ class _Ring:
         self._partition_bits = PARTITION_BITS - bits
 
     def rank(self, partition: int, distance: int) -> list[int]:
-        """Return the nodes in the block at XOR `distance` from a partition's own, nearest first."""
+        """Return the nodes in one block of the key space, sorted by XOR distance from a partition.
+
+        The block's number is the number of the partition's own block XOR `distance`.
+        """
         block = partition >> self._partition_bits ^ distance
         point = _PARTITION_POINTS[partition]
         orders = self._orders[block]

@@ -75,11 +75,11 @@ class PlannerConfig:
 
 
 class LostNodes:
-    """Remembers which nodes were recently removed from the layout because they were dead.
+    """Remembers which dead nodes were recently removed from the list of storage nodes.
 
-    This limits how many nodes are removed before their data has been rebuilt. The record is kept in
-    memory by each voter. A restarted voter has none, but must wait `dead_after_s` before it removes
-    any node.
+    This limits how many nodes are removed before their data has been rebuilt. The record is kept
+    only in memory. Losing it in a restart is safe, because the restarted node then waits
+    `dead_after_s` before it removes any node.
     """
 
     def __init__(self) -> None:
@@ -197,9 +197,10 @@ def _find_joining(
 
 
 def _with_zone(layout: Layout, node: StorageNode) -> StorageNode:
-    """Fill in a node's missing zone with its previous zone, or the one that all others share.
+    """Choose a zone for a storage node that has not declared one.
 
-    Otherwise the node would count as a second zone, and be assigned a copy of everything.
+    The node keeps its previous zone. If it has none and all other nodes share one zone, it joins
+    that zone. Otherwise it would form a second zone alone, and be assigned a copy of everything.
     """
     if node.zone:
         return node
@@ -241,10 +242,11 @@ def _choose_nodes_to_remove(
 def _is_tolerable(
     lost: Sequence[StorageNode], all_nodes: Sequence[StorageNode], promised: int
 ) -> bool:
-    """Return True if all `lost` nodes may be removed automatically.
+    """Return True if few enough nodes are `lost` to remove them all automatically.
 
-    The limit is `promised` nodes, a fifth of all nodes, or one zone out of at least three. More
-    failures suggest a network partition, and the remaining nodes could not store all the data.
+    Any of these may be lost: `promised` nodes, a fifth of all nodes, or one zone out of three or
+    more. A larger loss suggests a network partition, and the other nodes could not store all the
+    data.
     """
     if len(lost) <= max(promised, len(all_nodes) // AUTO_REMOVED_SHARE):
         return True

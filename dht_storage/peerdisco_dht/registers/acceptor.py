@@ -31,7 +31,7 @@ MARK = "!"
 
 
 def prepare(row: AcceptorRow, request: Prepare) -> tuple[AcceptorRow, AcceptorResponse]:
-    """Handle phase one of Paxos, and return the updated row and the response.
+    """Handle phase one of Paxos, and return the acceptor's new state and its response.
 
     The acceptor promises the ballot only if it is higher than every earlier promise. A refusal
     reports the current promise, so that the proposer can retry with a higher ballot.
@@ -43,9 +43,10 @@ def prepare(row: AcceptorRow, request: Prepare) -> tuple[AcceptorRow, AcceptorRe
 
 
 def accept(row: AcceptorRow, request: Accept) -> tuple[AcceptorRow, AcceptorResponse]:
-    """Handle phase two of Paxos, and return the updated row and the response.
+    """Handle phase two of Paxos, and return the acceptor's new state and its response.
 
-    An acceptor that accepts the value also promises the proposer's next ballot.
+    An acceptor that accepts the value also promises the proposer's next ballot. The proposer's next
+    write can then skip phase one.
     """
     # A proposer in round 0 has not read the register, so it must not overwrite anything.
     is_taken = request.ballot.round == 0 and row != BLANK
@@ -67,11 +68,11 @@ def peek(row: AcceptorRow) -> AcceptorResponse:
 
 
 def mark(row: AcceptorRow, epoch: int) -> AcceptorRow:
-    """Return an acceptor's state with a mark that allows its removal later.
+    """Return a deleted key's Paxos state, marked so that the key can be erased later.
 
-    The mark records `epoch`, the current version of the storage layout. An existing mark is kept. A
-    mark is stored as a promise for a ballot that nobody proposes. Any later Paxos round replaces
-    that promise, so a state that still has its mark has not been written since.
+    The mark is a promise for a special ballot that contains `epoch`, the version of the storage
+    layout. Any later write replaces that promise, and so cancels the erasure. An existing mark is
+    kept.
     """
     if get_mark_epoch(row.promised):
         return row
@@ -88,9 +89,9 @@ def get_mark_epoch(promised: Ballot) -> int:
 
 
 def is_due(promised: Ballot, before: int) -> bool:
-    """Return True if a record may be removed, given the ballot that its acceptor has promised.
+    """Return True if a key's Paxos state may be erased, judging by its promised ballot.
 
-    That is the case if the record is blank, or was marked for removal while the storage layout had
-    the version `before` or an earlier one.
+    The state may be erased if it is blank, or if it was marked for removal long enough ago.
+    `before` is the latest version of the storage layout whose marks are old enough.
     """
     return promised == ZERO or 0 < get_mark_epoch(promised) <= before

@@ -126,8 +126,7 @@ class Acceptors:
         """Read a replicated key from its acceptors, and return the successful responses by node.
 
         This returns when a quorum agrees on a value, or when every acceptor has responded or
-        failed. With `hurry`, it also returns once a quorum has responded and only dead nodes are
-        missing, because calls to a dead machine last until their timeout.
+        failed. With `hurry`, it does not wait for dead nodes once a quorum has responded.
         """
         responses: dict[NodeId, AcceptorResponse] = {}
 

@@ -98,10 +98,10 @@ async def list_names(
 
 
 def _find_truncated(pages: Mapping[NodeId, NamesPage], limit: int) -> list[NodeId]:
-    """Return the nodes whose page of names may be too short to contribute to the merged page.
+    """Return the nodes that must be asked for more names before their lists can be merged.
 
-    The merged page has the first `limit` names. A node whose page ends before the last of these may
-    have further names that belong on it.
+    The merged list consists of the first `limit` names. If a node's list was cut off before the
+    last of those names, the node may have more names that belong in the merged list.
     """
     ends = {node: page.names[-1] for node, page in pages.items() if page.more and page.names}
     if not ends:

@@ -16,8 +16,8 @@ NAME_BYTES_MAX = 1024
 class Ballot(Message, frozen=True, array_like=True, order=True):
     """A Paxos proposal number. Ballots are ordered by round, and then by the proposer's node ID.
 
-    Round 0 is a shortcut for creating a key. In that round, `node` is a unique name for the
-    proposal, which begins with the version of the storage layout.
+    Round 0 is reserved for creating a key without phase one. In that round, `node` is not a node
+    ID, but a unique name that starts with the version of the storage layout.
     """
 
     round: int = 0
@@ -118,7 +118,7 @@ class Session(Message, frozen=True, array_like=True):
     """The record of one client's recent operations on a key, which is used to detect retries.
 
     Attributes:
-        floor: Operations up to this sequence number may have been dropped from the record.
+        floor: Operations with a sequence number up to this value are too old to be recorded.
         sequences: The sequence numbers of the recent successful operations, in ascending order.
         versions: The key's version after each of those operations.
         refusals: The refused operations, oldest first. Older releases ignore this field.

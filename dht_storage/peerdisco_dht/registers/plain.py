@@ -46,7 +46,7 @@ class PlainKind:
         return False
 
     def first_version(self, forgotten: int) -> int:
-        """Return 0, so that version 1 always identifies a register that was never updated."""
+        """Return 0, so that a new key starts at version 1 even if its name was used before."""
         del forgotten
         return 0
 

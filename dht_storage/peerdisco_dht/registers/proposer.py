@@ -101,7 +101,7 @@ _Outcome = asyncio.Future[tuple[OperationResponse, ...]]
 
 
 class _TooFewReachable(Exception):
-    """A round failed because too few acceptors responded, although none refused."""
+    """A Paxos round failed because too few acceptors responded, although none refused."""
 
 
 class _Submission(NamedTuple):
@@ -269,7 +269,10 @@ class Proposer:
         raise Unavailable(f"no quorum for {name} among {sets}", unknown=was_proposed)
 
     def _is_valid(self, promise: Promise, partition: int) -> bool:
-        """Return True if a promise came from the current acceptors, and they still remember it."""
+        """Return True if a cached Paxos promise can still be used for the key's next write.
+
+        The promise is void if the key's acceptors have changed, or may have erased the key since.
+        """
         layouts = self._context.layouts
         # Removing a tombstone erases the acceptors' promises. Using an older promise afterwards
         # could overwrite a new register of the same name.
@@ -291,7 +294,7 @@ class Proposer:
     def _make_round_0_promise(self, sets: QuorumSets) -> Promise:
         """Return a Paxos promise for creating a new key, without asking any acceptor.
 
-        The promise is for round 0, which is reserved for creations that skip phase one.
+        The promise is for round 0. No earlier round exists, so phase one could not find any value.
         """
         epoch = self._context.layouts.epoch
         # Equal ballots must mean equal values, so every proposal gets a unique name.

@@ -74,8 +74,8 @@ def find_chosen(
 ) -> AcceptorResponse | None:
     """Return a response with a key's committed value, or None if no quorum agrees on a value.
 
-    If a quorum reports the same ballot and value, that value is committed. It is also current: a
-    later value that was committed before the read began would be on one of these acceptors.
+    A value is committed if a quorum reports it with the same ballot. The value is also current,
+    because any newer committed value would be stored on at least one node of that quorum.
     """
     newest = find_newest(responses) if responses else AcceptorResponse(granted=True)
     if not newest.granted or newest.value == CORRUPT:

@@ -75,8 +75,8 @@ class Router:
     def make_operation(self, action: bytes, at: int = 0) -> Operation:
         """Wrap `action` in an operation with a unique ID, so that it is applied at most once.
 
-        `at` is the current wall time in seconds. It tells the replicas that this node is still
-        active, so that they keep its recent IDs.
+        `at` is the current wall time in seconds. Replicas use it to decide when to forget this
+        node's IDs.
         """
         self._sequence += 1
         return Operation(action=action, session=self._session, sequence=self._sequence, at=at)
@@ -91,8 +91,9 @@ class Router:
     ) -> OperationResponse:
         """Commit an operation on a replicated key, and return its result.
 
-        Set `is_sole` if other nodes rarely write the key at the same time. There is nothing to
-        batch then, so a node that stores the key saves a call by proposing the write itself.
+        Operations are normally forwarded to the key's first replica, which batches them. Set
+        `is_sole` if other nodes rarely write the key at the same time. This node then commits the
+        operation itself if it is a replica, which saves a call.
 
         Raises Unavailable if no replica could commit the operation in time.
         """

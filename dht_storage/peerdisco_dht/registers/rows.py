@@ -109,7 +109,7 @@ class AcceptorRows:
         return any(node.id == self._me for node in self._layouts.layout.placement.candidates())
 
     def check_current(self) -> None:
-        """Raise ConnectionError if this node's rows are outdated and must not be served."""
+        """Raise ConnectionError if this node may still store keys that the cluster has erased."""
         if self.is_outdated:
             raise ConnectionError("this node is deleting the registers that it had before it left")
 
@@ -181,10 +181,10 @@ class AcceptorRows:
         return self._get_row(row_key(name))
 
     def scan(self, after: bytes) -> tuple[list[tuple[str, AcceptorRow | None]], bytes]:
-        """Read one page of committed rows, starting after the storage key `after`.
+        """Read one page of this node's Paxos states, starting after the database key `after`.
 
-        Returns a list of (name, row) pairs, and the key at which to continue, which is empty after
-        the last page. A corrupt row is returned as None.
+        Returns a list of (name, state) pairs, and the database key at which to continue. That key
+        is empty after the last page. A corrupt state is returned as None.
         """
         found = self._store.scan(max(ROWS, after + b"\0"), ROWS_END, limit=SCAN_ROWS)
         rows = []
@@ -207,10 +207,10 @@ class AcceptorRows:
         await self._commit_with_epoch(writes)
 
     async def wipe_if_outdated(self) -> None:
-        """Delete all of this node's Paxos state if the cluster erased deleted keys without it.
+        """Delete all of this node's Paxos state if deleted keys were erased while it was away.
 
-        The node might otherwise bring deleted values back. If it has missed nothing, this records
-        that on disk, so that a restart keeps the state.
+        Its old values could otherwise bring those keys back. If the node has missed no erasure,
+        that fact is saved on disk instead.
         """
         if not self.is_outdated:
             written_epoch = self._written_epoch
@@ -352,10 +352,11 @@ def encode_row(key: bytes, row: AcceptorRow) -> bytes:
 
 
 def decode_row(key: bytes, data: bytes | None) -> AcceptorRow:
-    """Deserialize and verify the row stored under `key`. Missing data yields a blank row.
+    """Deserialize a Paxos acceptor's state for one key, and verify its checksums.
 
-    Raises BadMessage if the ballots are corrupt, because one wrong bit could break a promise. If
-    only the value is corrupt, it is returned as CORRUPT, and the next write replaces it.
+    Missing data yields a blank state. Raises BadMessage if the ballots are corrupt, because one
+    wrong bit could break a promise. If only the value is corrupt, it is returned as CORRUPT, and
+    the next write replaces it.
     """
     if data is None:
         return acceptor.BLANK

@@ -82,11 +82,10 @@ Decision = Change | NoChange | Refuse
 
 
 def is_past(expected: int, version: int) -> bool:
-    """Return True if a conditional write that has failed can never succeed on a retry.
+    """Return True if a write that is conditional on the version `expected` can never succeed.
 
-    The write expects the version `expected`, and `version` is the current version, which only
-    grows. An expected version of 0 means "does not exist", which can become true again after a
-    deletion.
+    `version` is the key's current version, which only grows. An `expected` of 0 means "the key does
+    not exist", which can become true again after a deletion.
     """
     return 0 < expected <= version
 
@@ -107,9 +106,10 @@ class Kind(Protocol):
         """Return True if users should see a key with this content as deleted."""
 
     def first_version(self, forgotten: int) -> int:
-        """Return the version from which a newly created key starts counting.
+        """Return the version number from which a newly created key starts counting.
 
-        `forgotten` is the highest version of any deleted key that was erased without a trace.
+        An earlier key of the same name may have been deleted and erased. `forgotten` is the highest
+        version that any such key can have had.
         """
 
     def apply(self, content: object | None, version: int, action: bytes) -> Decision:
@@ -233,7 +233,7 @@ def _record_result(
 
 
 def _evict_sessions(sessions: Sequence[Session], now: int) -> Sequence[Session]:
-    """Make room for one more session, and return the sessions that remain."""
+    """Drop the records of some clients' past operations, to make room for one more client."""
     excess = len(sessions) - SESSIONS_KEPT + 1
     if excess <= 0:
         return sessions

@@ -51,7 +51,7 @@ class Watch(Generic[T]):
 
     @property
     def found(self) -> Mapping[str, T]:
-        """A mapping from each register's name, without the prefix, to the data selected from it."""
+        """A mapping from each watched key's name, without the prefix, to its selected data."""
         changed = self._changed
         self._changed = {}
         for name in changed:

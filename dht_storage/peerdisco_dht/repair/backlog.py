@@ -162,7 +162,7 @@ class Backlog:
             self._bytes_sent += transfer.size
 
     def progress(self, now: float) -> RepairProgress:
-        """Return the counts and speed of the transfers, without the fields that describe scans."""
+        """Return how many blob transfers are done and how many are left, and their speed."""
         elapsed_s = (now if self._known else self._latest) - self._began
         speed = self._bytes_sent / elapsed_s if elapsed_s > 0 else 0.0
         return RepairProgress(

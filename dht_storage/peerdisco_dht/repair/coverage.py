@@ -22,10 +22,10 @@ NAMED_MAX = 3
 
 
 class ScarceBlobs:
-    """Tracks the blobs that are dangerously under-replicated.
+    """Tracks the blobs that have dangerously few copies.
 
-    A blob counts if it has at most half of its copies. It also counts if it lacks copies, and could
-    be lost to as few node failures as the cluster is meant to survive.
+    A blob is tracked if it has at most half of its wanted copies. A blob with more is tracked if a
+    copy is missing, and the node failures that the cluster should survive could destroy the rest.
     """
 
     def __init__(self) -> None:
@@ -111,7 +111,10 @@ class Coverage:
         self._passed = (partition_of_blob(blob) + 1) / PARTITIONS
 
     def end_scan(self) -> None:
-        """Record that the scan has ended. It is complete unless too many blobs were at risk."""
+        """Record that the scan of all blobs has ended.
+
+        The scan counts as incomplete if it found more endangered blobs than can be tracked.
+        """
         self._scanning = False
         self._unlisted_before = 0
         if not self._overflowed:
@@ -150,11 +153,10 @@ class Coverage:
     def complete(
         self, progress: RepairProgress, now: float, matters: Callable[[str], bool], lost: int = 0
     ) -> RepairProgress:
-        """Return a repair's `progress`, extended by the state of the scan and the blobs at risk.
+        """Return a repair's `progress`, with the state of the scan and the endangered blobs added.
 
-        `lost` concerns the blobs whose copy on this node was lost. It is the lowest number of
-        copies that any of them has left, or 0. Blobs for which `matters` returns False are no
-        longer tracked.
+        `lost` is the fewest remaining copies of any blob that this node has lost, or 0 if it has
+        lost none. Blobs for which `matters` returns False are no longer tracked.
         """
         left_s = 0.0
         if self._scanning:

@@ -91,7 +91,7 @@ class ExcessCopies:
                     group.create_task(self._remove_all(replica, list(rows.items())))
 
     def _on_layout(self, layout: Layout) -> None:
-        """Record when the replica sets changed, because earlier verifications no longer count."""
+        """Record when blobs were last reassigned to nodes, so that copies are verified anew."""
         if layout.since != self._since:
             self._since = layout.since
             self._settled_at = asyncio.get_running_loop().time()

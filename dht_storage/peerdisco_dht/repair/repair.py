@@ -177,9 +177,10 @@ class Repair:
     # Finding missing copies.
 
     async def _scan_periodically(self) -> None:
-        """Check all local blobs at startup, after each layout change, and periodically.
+        """Check that all local blobs have enough copies, at startup and then periodically.
 
-        A scan after a layout change skips caches, because such a change destroys no replica.
+        A scan also runs whenever the storage nodes change. That scan skips cached copies, because
+        such a change destroys no replica.
         """
         pause_s = 0.0
         while True:
@@ -293,10 +294,10 @@ class Repair:
         scanning: bool = False,
         take_over: bool = False,
     ) -> None:
-        """Ask the replicas of a batch of blobs whether they have them, and queue any transfers.
+        """Ask the replicas of some blobs whether they have them, and queue any missing copies.
 
-        While `scanning`, caches of safely replicated blobs are skipped. With `take_over`, this node
-        sends the copies even if another node was chosen to send them.
+        During a full scan (`scanning`), a cached copy is skipped if its blob has enough replicas.
+        With `take_over`, this node sends the missing copies even if that is another node's turn.
         """
         repairable = {
             blob: row
@@ -373,8 +374,11 @@ class Repair:
     ) -> bool:
         """Send, keep or give up the local copy of a blob, depending on what its replicas report.
 
-        `state` has each replica's response, or None if it failed. Returns True if a copy is missing
-        that `sender`, another node, should send. Raises OSError if a local write fails.
+        `state` has each replica's response, or None if the replica did not respond. `sender` is the
+        node that is responsible for sending missing copies.
+
+        Returns True if a copy is missing and `sender` is another node. Raises OSError if a local
+        write fails.
         """
         if None in state.values():
             self._try_again(blob)
@@ -426,10 +430,10 @@ class Repair:
         )
 
     async def _adopt_replica_count(self, blob: str, state: Mapping[NodeId, Stored | None]) -> bool:
-        """Copy a blob's requested number of copies from other nodes. Return True if it changed.
+        """Learn from other nodes how many copies a blob should have. Return True if that changed.
 
-        Only a node that is not one of the blob's replicas does this, because garbage collection
-        tells the number to the replicas alone.
+        Garbage collection tells this number only to the blob's replicas. A node that has a copy
+        without being a replica must therefore learn the number from them.
         """
         replica_set = self._context.layouts.replica_set(partition_of_blob(blob))
         if self._context.me in replica_set:
@@ -444,10 +448,10 @@ class Repair:
     async def _delete_if_garbage(
         self, blob: str, row: BlobRow, state: Mapping[NodeId, Stored | None]
     ) -> bool:
-        """Delete a misplaced copy of garbage, instead of repairing it. Return True if deleted.
+        """Delete a misplaced copy of a blob if the blob is garbage. Return True if it was deleted.
 
-        The blob counts as garbage if at least one replica reports a copy, and all reported copies
-        are in the trash. Those copies still wait for a second collection before they are deleted.
+        The blob is garbage if some replica has it, and all replicas that have it have marked it for
+        deletion. Without this check, repair would keep spreading the blob.
         """
         trashed = [stored.trashed for stored in _select(state, Copy.HELD).values()]
         if self._context.me in self._list_replicas(blob, row) or not trashed or not all(trashed):
@@ -607,9 +611,9 @@ class Repair:
         self._add(replace(transfer, node=node, stand_in=True) for node in free[:1])
 
     async def _wait_or_take_over(self) -> None:
-        """Wait for more transfers, or take over blobs that other nodes have not sent yet.
+        """Wait until there is a blob to send, or help other nodes with the blobs they must send.
 
-        Other nodes work through their blobs from the start, so this node begins at the end.
+        Those nodes send their blobs in order, so this node starts with the last ones.
         """
         now = asyncio.get_running_loop().time()
         delay_s = 2 * self._context.config.retry_s

@@ -86,7 +86,7 @@ class ReplicaRequests:
             del self._newest[register]
 
     def _drop_notified_segments(self, head: TagHead, replicas: int) -> TagHead:
-        """Return a copy of a long tag without the parts whose blobs were handled earlier."""
+        """Return a copy of a long tag without the entries whose replicas were already notified."""
         sent = dict.fromkeys(blob for blob in segments(head) if (blob, replicas) in self._sent)
         for blob in sent:
             # A forgotten segment would have to be read again.

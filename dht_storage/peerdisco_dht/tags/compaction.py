@@ -89,9 +89,10 @@ class Compactor:
             del self._busy[register]
 
     async def _merge(self, behind: int, run: Sequence[Segment]) -> Compact:
-        """Write adjacent segments to one blob, and return the action that swaps it into the tag.
+        """Combine several blobs that store a long tag's entries into one blob.
 
-        If their URLs are too long for one blob, only the oldest segments are merged.
+        Returns the action that makes the tag use the new blob. If the entries do not all fit, only
+        the oldest blobs are combined.
         """
         contents: list[tuple[Urls, ...]] = []
         characters = 0
@@ -108,7 +109,7 @@ class Compactor:
         return Compact(behind=behind, run=(), segment=segment, merged=merged)
 
     async def _read(self, blob: str, deadline: float) -> tuple[Urls, ...]:
-        """Return the entries in a segment blob. An unreadable blob is skipped for a while."""
+        """Return the tag entries that a blob stores. A failed read is not retried for a while."""
         try:
             async with asyncio.timeout_at(deadline):
                 data = await self._segments.read(blob, limit_bytes=SEGMENT_BYTES_MAX)
@@ -125,10 +126,11 @@ class Compactor:
 
 
 def find_entries_to_compact(head: TagHead) -> Run | None:
-    """Return the oldest consecutive entries of a tag that should move into a blob, or None.
+    """Choose the entries to move out of a tag's record into a blob, to keep the record small.
 
-    Entries move when the tag's own record holds more than TAIL_MAX of them, or their URLs are long.
-    The result is the number of older items, and the entries.
+    Entries are moved if the record has more than TAIL_MAX of them, or if their URLs are long.
+    Returns their position, counted from the tag's oldest item, and the entries. Returns None if
+    nothing needs to move.
     """
     tail = [item.urls for item in head.items if isinstance(item, Entry)]
     if len(tail) <= TAIL_MAX and sum(map(len, chain.from_iterable(tail))) <= TAIL_CHARACTERS_MAX:
@@ -149,11 +151,13 @@ def find_entries_to_compact(head: TagHead) -> Run | None:
 
 
 def find_segments_to_merge(head: TagHead, unreadable: Container[str] = ()) -> Run | None:
-    """Return the oldest adjacent segments (blobs of a long tag's entries) to merge, or None.
+    """Choose adjacent segments (blobs that store a long tag's entries) to merge into one.
 
-    Segments are merged only once the next segment would no longer fit, so that no entry is merged
-    twice. Full and `unreadable` segments are skipped. The result is the number of older items, and
-    the segments.
+    Segments are merged only once they fill a blob, so that no entry is rewritten twice. Full and
+    `unreadable` segments are skipped.
+
+    Returns the position of the segments, counted from the tag's oldest item, and the segments.
+    Returns None if nothing needs merging.
     """
     run: list[Item] = []
     entries = 0

@@ -40,7 +40,7 @@ async def subtract(old: Sequence[Urls], new: Sequence[Urls]) -> tuple[list[Urls]
 class Rewinder:
     """Reconstructs an earlier version of a tag's entries by undoing one change at a time.
 
-    Undoing an append only narrows a window into the list, so it does not copy the entries.
+    An append is undone in constant time, without copying the entries.
     """
 
     def __init__(self, entries: Sequence[Urls]) -> None:
@@ -52,7 +52,11 @@ class Rewinder:
         return tuple(self._entries[self._window.start : self._window.stop])
 
     def undo(self, removed: Sequence[Urls], ranges: Sequence[Range]) -> None:
-        """Go back one version, to the given slices of `[*removed, *current entries]`."""
+        """Undo one change to a tag's entries.
+
+        `removed` lists the entries that the change removed. The earlier version consists of the
+        slices `ranges` of the list `[*removed, *current entries]`.
+        """
         if not removed and len(ranges) == 1:
             self._window = self._window[slice(*ranges[0])]
             return

@@ -178,14 +178,14 @@ class VersionLog(Message, frozen=True, array_like=True):
 
     Attributes:
         first: The number of the oldest version that is kept.
-        first_deleted: The same limit for the last versions of deleted tags. The space budget does
-            not apply to them, so it may be lower than `first`.
-        recent: The versions that are stored directly in the tag's register.
+        first_deleted: Like `first`, but for the last version before each deletion of the tag. Those
+            versions are exempt from the space limit, so this number may be lower.
+        recent: The versions that are stored directly in the tag's record.
         recent_bytes: The estimated size of `recent`.
         pages: The blobs that store the older versions.
-        due_before: Versions below this number will be dropped if another garbage collection
-            confirms that they have expired.
-        due_in: The garbage collection run that set `due_before`.
+        due_before: Versions below this number have expired. They are dropped once a second garbage
+            collection confirms that.
+        due_in: The number of the garbage collection that set `due_before`.
     """
 
     first: int
@@ -217,17 +217,18 @@ class Comparison(Message, frozen=True, array_like=True):
 
 
 class TagHead(Message, frozen=True, array_like=True):
-    """The replicated state of a tag, as it is stored in the tag's register.
+    """The replicated state of a tag.
 
     Attributes:
-        items: The entries, newest first. Segments stand for entries that are stored in blobs.
+        items: The entries, newest first. In a long tag, references to blobs replace the older ones.
         modified: The wall time of the last change that users can see.
         owner: The tag's creator, as given by the caller.
         read_token: The token that readers need, or None if anyone may read.
         write_token: The token that writers need, or None if anyone may write.
         history: The latest changes, newest first.
         deleted: True if the tag was deleted at the time `modified`, and can still be restored.
-        over_in: The last garbage collection run that found the deleted tag expired, or 0.
+        over_in: The number of the last garbage collection which found that the time to restore the
+            deleted tag is over, or 0.
         log: The earlier versions, or None if none are kept.
     """
 
@@ -350,14 +351,14 @@ class Compact(Message, frozen=True, array_like=True, tag="seal"):
 
 
 class EndQuarantine(Message, frozen=True, array_like=True, tag="end"):
-    """An action by which garbage collection reports that a deleted tag has expired.
+    """An action by which garbage collection reports that a deleted tag is too old to restore.
 
-    The tag is discarded when a second, later run reports the same, so that one jump of a clock
-    cannot destroy it.
+    The tag is discarded only when a second collection reports the same. A single jump of a clock
+    therefore cannot destroy it.
 
     Attributes:
-        version: The action applies only while the tag's register has this version.
-        generation: The number of the garbage collection run.
+        version: The action applies only if the tag still has this version.
+        generation: The number of the garbage collection.
     """
 
     version: int
@@ -370,7 +371,7 @@ Action = WriteAction | Compact | EndQuarantine
 
 
 class _Request(Message, frozen=True, array_like=True):
-    """Wraps an action for decoding, because the codec would analyze a bare union on every call."""
+    """A wrapper around an action on a tag. Decoding the wrapper is faster than decoding a union."""
 
     action: Action
 
@@ -427,9 +428,10 @@ class TagKind:
         return isinstance(content, TagHead) and content.deleted
 
     def first_version(self, forgotten: int) -> int:
-        """Start a new tag above every version that an erased tag of the same name may have had.
+        """Return a first version for a new tag that is higher than that of any erased tag.
 
-        Otherwise a conditional write that was meant for the old tag could succeed on the new one.
+        An erased tag may have had the same name. A conditional write that was meant for that tag
+        must not succeed on the new one.
         """
         return forgotten
 
@@ -561,7 +563,10 @@ def _end_quarantine(head: TagHead | None, version: int, request: EndQuarantine) 
 
 
 def is_over(head: TagHead, generation: int) -> bool:
-    """Return True if a recent garbage collection before `generation` found this tag expired."""
+    """Return True if an earlier garbage collection recently found this deleted tag expired.
+
+    `generation` is the number of the current collection.
+    """
     return 0 < head.over_in < generation <= head.over_in + GENERATIONS_APART_MAX
 
 
@@ -656,11 +661,12 @@ def segments(head: TagHead) -> list[str]:
 
 
 def entry_name(entry: Urls) -> object:
-    """Return the key that identifies duplicate entries when a tag is appended to with `unique`.
+    """Return the key by which duplicate entries of a tag are recognized in a `unique` append.
 
-    For a Disco blob URL, the key is the file's name without directories or timestamp, so a second
-    upload of the same file is a duplicate, as in Disco. For another blob or a tag, the key is the
-    first URL. Any other entry is a duplicate only if all its URLs are equal.
+    For a blob that has a Disco URL, the key is the file's name without directories or timestamp. A
+    second upload of the same file is then a duplicate, as in Disco.
+
+    For any other blob or tag, the key is the first URL. For anything else, it is all of the URLs.
     """
     for url in entry:
         blob = _DISCO_BLOB.fullmatch(url)

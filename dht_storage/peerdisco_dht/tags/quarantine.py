@@ -29,8 +29,9 @@ class Quarantine:
     ) -> TagHead | None:
         """Return the tag whose blobs garbage collection must keep, or None if the tag is gone.
 
-        If a deleted tag has expired, this also records that in its register, unless `generation`
-        is 0 for a dry run. Raises Unavailable if the register cannot be read or written.
+        If a deleted tag is too old to be restored, that fact is written to the tag. Pass a
+        `generation` of 0 for a dry run, which writes nothing. Raises Unavailable if the tag cannot
+        be read or written.
         """
         head = open_content(register, value)
         if head is None or not head.deleted or not generation:

@@ -284,8 +284,9 @@ class Tags:
     ) -> TagInfo:
         """Replace all entries of a tag, and create the tag if it does not exist.
 
-        With `as_append`, the history shows the change as an append if it removes nothing. That is
-        the default if `if_version` is a positive version. The other arguments are as for `append`.
+        With `as_append`, the tag's history shows the change as an append if no entry is removed.
+        `as_append` defaults to True if `if_version` is greater than 0. The other arguments are as
+        for `append`.
         """
         check_name(name)
         claim = self._make_claim(caller)
@@ -485,9 +486,10 @@ class Tags:
         return TagPage(names, following, page.missing)
 
     async def list_blob_ids(self, head: TagHead) -> Sequence[str]:
-        """Return the IDs of the blobs in a tag's entries, and of the blobs that store the entries.
+        """Return the IDs of all blobs that a tag needs.
 
-        Raises StorageError if some of the entries cannot be read.
+        These are the blobs that its entries refer to, and the blobs in which a long tag stores its
+        entries. Raises StorageError if some of the entries cannot be read.
         """
         blobs: list[str] = []
         for start in range(0, len(head.items), SEGMENTS_AT_A_TIME):
@@ -623,7 +625,11 @@ class Tags:
         return value.version, head if head is not None and not head.deleted else None
 
     async def _store_items(self, entries: Sequence[Urls]) -> tuple[Item, ...]:
-        """Convert entries to the items of a tag, storing them in blobs if they are many or long."""
+        """Return entries in the form that a tag's record stores them.
+
+        If there are many entries or their URLs are long, they are written to blobs, and references
+        to those blobs are returned.
+        """
         characters = sum(len(url) for entry in entries for url in entry)
         if len(entries) <= TAIL_MAX and characters <= TAIL_CHARACTERS_MAX:
             return tuple(Entry(entry) for entry in entries)

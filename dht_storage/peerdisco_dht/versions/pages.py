@@ -85,7 +85,11 @@ class Pages:
             del self._busy[register]
 
     async def _merge(self, log: VersionLog) -> tuple[list[KeptVersion], int]:
-        """Return the versions for a new page, and the number of existing pages that it replaces."""
+        """Choose the versions of a tag to write to a new blob of earlier versions.
+
+        The new blob may absorb some small existing ones. Returns the versions, and the number of
+        blobs that are absorbed.
+        """
         versions = list(log.recent)
         size = log.recent_bytes
         merged = 0

@@ -206,5 +206,5 @@ class Retention:
 
 
 def _make_removed_head(kept: KeptVersion) -> TagHead:
-    """Return a temporary tag that lists the entries that were removed after the version `kept`."""
+    """Return a temporary tag with the entries that the change after the version `kept` removed."""
     return TagHead(kept.delta.items if kept.delta is not None else ())

@@ -89,9 +89,10 @@ class AddPage(Message, frozen=True, array_like=True, tag="page"):
 
 
 class Expire(Message, frozen=True, array_like=True, tag="expire"):
-    """An action by which garbage collection reports that the versions below `before` are too old.
+    """An action by which garbage collection reports that a tag's versions have expired.
 
-    They are dropped only when a later run agrees, so one jump of a clock cannot drop anything.
+    This covers the versions below `before`. They are dropped only when a second collection reports
+    the same, so that a single jump of a clock cannot destroy them.
     """
 
     before: int
@@ -105,7 +106,7 @@ class Release(Message, frozen=True, array_like=True, tag="release"):
 
 
 class _Request(Message, frozen=True, array_like=True):
-    """Wraps an action for decoding, because the codec would analyze a bare union on every call."""
+    """A wrapper around an action on a tag. Decoding the wrapper is faster than decoding a union."""
 
     action: Action | Revert | DropVersions | AddPage | Expire | Release
 
@@ -114,8 +115,9 @@ class VersionedKind(TagKind):
     """Applies actions to a tag, and keeps the tag's earlier versions.
 
     Args:
-        starts_logs: Returns True if a tag that has no earlier versions should begin keeping them. A
-            tag that has some always continues, because each is stored relative to the next.
+        starts_logs: Returns True if tags should begin to keep earlier versions. A tag that already
+            keeps them always continues, because each version is stored as a difference from the
+            next.
     """
 
     def __init__(self, starts_logs: Callable[[], bool]) -> None:
@@ -149,10 +151,10 @@ class VersionedKind(TagKind):
 
 
 def latest_versions(head: TagHead, version: int, until: float) -> list[KeptVersion]:
-    """Return the versions whose entries are the tag's current entries, newest first.
+    """Return records of the versions of a tag that have the tag's current entries.
 
-    For a live tag, this is the current version. For a deleted tag, it is the deletion and the
-    version before it. `until` is recorded as the time at which they were superseded.
+    For a live tag, this is only the current version. For a deleted tag, it is the deletion and the
+    version before it. `until` is the time at which a change replaces these versions.
     """
     unrecorded = Event(version, head.modified, head.owner, "replace")
     events = head.history[: 2 if head.deleted else 1] or (unrecorded,)
@@ -160,7 +162,10 @@ def latest_versions(head: TagHead, version: int, until: float) -> list[KeptVersi
 
 
 def is_kept(log: VersionLog, kept: KeptVersion) -> bool:
-    """Return True if a version is still retained. A page may contain versions that are not."""
+    """Return True if an earlier version of a tag has not been dropped.
+
+    A dropped version can remain in a blob that also stores newer versions.
+    """
     return kept.event.version >= (log.first if kept.deleted is None else log.first_deleted)
 
 

@@ -82,9 +82,10 @@ class VersionedTags(Tags):
     async def versions(
         self, name: str, *, before: int = 0, caller: Caller = ANONYMOUS
     ) -> VersionListing:
-        """List a tag's latest changes, or with `before`, its retained versions below that number.
+        """List a tag's latest changes. With `before`, list the kept versions below that number.
 
-        The versions of a deleted tag of the same name are listed only if the caller has its token.
+        The tag may have been deleted and created again. Versions from before the deletion are
+        listed only if the caller has the token of the deleted tag.
         """
         version, head = await self._read_head(name)
         _check_reader(name, head, caller)
@@ -298,7 +299,10 @@ def _list_latest(head: TagHead, version: int) -> VersionListing:
 
 
 def _find_origin(path: Sequence[KeptVersion]) -> DeletedTag | None:
-    """Return the deleted tag that the oldest version in `path` belonged to, or None."""
+    """If the oldest version in `path` is from before a deletion, return the deleted tag.
+
+    Returns None if that version belongs to the current tag of this name.
+    """
     return next((kept.deleted for kept in reversed(path) if kept.deleted is not None), None)
 
 

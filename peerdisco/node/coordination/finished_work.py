@@ -63,9 +63,9 @@ class FinishedWork:
             await self._job_records.add_keepers(job, tuple(job_keepers))
 
     async def _read_inherited(self, spec: JobSpec, stage: int) -> dict[bytes, StoredTask]:
-        """Return the saved tasks of the earlier job that the job `spec` resumes.
+        """Return the finished tasks that were saved by the earlier job which `spec` resumes.
 
-        They are saved again with this job's own tasks, so that a second failure loses no work.
+        The new job saves them again beside its own tasks, so that no work is lost if it fails too.
         """
         if spec.reuse is None or not spec.reuse.resumes or stage >= spec.reuse.resumed_stages:
             return {}

@@ -40,10 +40,11 @@ logger = logging.getLogger(__name__)
 
 
 class GroupFormer:
-    """Chooses the voters of new jobs, and asks them to join the jobs' Raft groups.
+    """Creates the Raft group of each new job, by choosing its voters and inviting them.
 
     Attributes:
-        spawn: Starts the calls that may outlive a submission. Set it before forming a group.
+        spawn: A function that starts a background task. It is used for invitations that are still
+            pending when the submission returns. Set it before calling `form`.
     """
 
     def __init__(self, ports: Ports, job_records: JobRecords, config: CoordinationConfig) -> None:
@@ -53,10 +54,10 @@ class GroupFormer:
         self.spawn: Spawn | None = None
 
     async def form(self, spec: JobSpec, digest: bytes) -> JobRecord:
-        """Create the job record and form the Raft group if necessary, and return the record.
+        """Create a job's record and its Raft group unless they exist, and return the record.
 
-        Only the job's original voters may be asked to form the group. Once a membership change has
-        begun, the group has had a leader, and new voters must read the configuration from its log.
+        Only the job's original voters are ever asked to create the group. Voters that are added
+        later must read the group's membership from its log.
         """
         name = spec.name
         async with asyncio.timeout(self._config.submit_timeout_s):
@@ -115,15 +116,15 @@ class GroupFormer:
             await asyncio.sleep(backoff.next())
 
     async def invite_voters(self, name: str, voters: tuple[str, ...], wire: int) -> bool:
-        """Ask the voters to form the group, and return True if a majority has joined.
+        """Ask a job's voters to create its Raft group, and return True if a majority has joined.
 
-        The first voter starts an election immediately. If this node is the first voter, all voters
-        join in parallel. The others then store their vote for this node in the same disk sync as
-        the new group. Otherwise, the first voter joins last, so that the others exist when it asks
-        for votes.
+        The first voter in the list is the intended leader, and starts an election as soon as it
+        joins. The other voters must exist by then, so the first voter is invited last.
 
-        If the first voter does not respond, the others must form a majority without it, and elect a
-        leader a little later.
+        If this node is the first voter, all voters join at once. The others store their vote for
+        this node together with the new group, which saves a disk sync.
+
+        If the first voter does not respond, the others elect a leader a little later.
         """
         followers_needed = len(voters) // 2
         form = Form(name, voters, campaign=False, wire=wire)

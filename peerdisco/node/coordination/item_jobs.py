@@ -60,7 +60,7 @@ class ItemJobs:
         return _require_items(request.job, found)
 
     async def first_lost(self, job: str) -> DoneBatch | None:
-        """Return the first reported item whose worker was lost, or None if there is none."""
+        """Return the first call of a map job that failed because its worker was lost, or None."""
         after = 0
         while True:
             page = await self.done(DoneRequest(job, after))

@@ -275,10 +275,11 @@ class JobGroups:
         return _Role.VOTER if self._ports.me in record.voters else _Role.NON_VOTER
 
     async def _sweep(self) -> None:
-        """Periodically delete the Raft groups whose jobs are over or have moved to other nodes.
+        """Periodically delete the Raft groups whose jobs have ended or moved to other nodes.
 
-        To save reads, a group's job record is only checked in two cases: the group seemed
-        leaderless in two consecutive sweeps, or its `JobGroup.doubtful_at` has passed.
+        Reading a job's record costs network calls, so it is read only if there is a reason for
+        doubt. Either the group had no leader in two checks in a row, or the job may have been
+        killed while its voters were unreachable.
         """
         loop = asyncio.get_running_loop()
         while True:
@@ -315,14 +316,15 @@ class JobGroups:
             await self._leave(hosted.job)
 
     async def _invite_missing_voters(self, hosted: _HostedGroup) -> None:
-        """Ask the other voters to join a group that cannot elect a leader.
+        """Ask the other voters to join a Raft group that cannot elect a leader.
 
-        The group may have been formed by a bare majority, of which one node is now permanently
+        This repairs a group that only a bare majority ever joined, if one of those nodes is now
         lost.
 
-        This is only safe if the job record lists all of the group's voters, and none of them was
-        ever removed. A node without the group has then never voted in it, so it cannot vote twice.
-        The voters include both configurations, because a leader may have died during a change.
+        The repair is safe only if no voter was ever removed from the group. A voter without the
+        group has then never voted in it, so it cannot vote twice in one term. The job's record must
+        also list all voters. That includes the old and the new ones, if a leader died while
+        changing them.
         """
         record = await self.job_records.read(hosted.job)
         group = hosted.group
@@ -387,9 +389,9 @@ class JobGroups:
             logger.info("event=ending_failed job=%s error=%s", hosted.job, failure)
 
     async def _announce_over(self, hosted: _HostedGroup, nodes: Sequence[str]) -> None:
-        """Notify nodes that the job is archived.
+        """Notify nodes that the job is archived, so that they delete its files.
 
-        A node that misses the notification finds out in its periodic cleanup.
+        A node that misses the notification deletes the files in its next periodic cleanup.
         """
         request = Over(hosted.job, may_keep=bool(compute_resume_deadline(hosted.replica.state)))
         others = dict.fromkeys(nodes)

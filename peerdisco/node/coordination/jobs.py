@@ -107,7 +107,7 @@ class Jobs:
         """A hook that is called with a run's name before its purge. An error aborts the purge."""
 
     async def run(self) -> None:
-        """Host the background tasks that must outlive individual requests, until cancelled."""
+        """Run the background tasks that requests have started, until cancelled."""
         async with background() as spawn:
             self._spawn = spawn
             self._former.spawn = spawn
@@ -193,7 +193,11 @@ class Jobs:
         return refusal or await self._explain_refusal_beside_run(spec, nodes)
 
     async def _explain_refusal_beside_run(self, spec: JobSpec, nodes: Sequence[str]) -> str:
-        """Explain why a job cannot start until the program that submitted it ends, or return ""."""
+        """Return an error message if the job would deadlock with the program that submitted it.
+
+        That happens if the program has reserved resources that the job needs. Otherwise, the result
+        is an empty string.
+        """
         members = self._ports.members
         capacities = members.capacities()
         stages = find_sole_nodes(spec, nodes, capacities) if spec.parent_run else {}
@@ -434,10 +438,10 @@ class Jobs:
             raise failures[0]
 
     async def _defer_purge(self, name: str, record: JobRecord, by: str) -> bool:
-        """Postpone a purge if the program that submitted the job is active and still needs it.
+        """Postpone deleting a job if the running program that submitted it may still need it.
 
-        In that case the job is only killed, and the result is True. `end_run` deletes the job
-        later.
+        Returns True if the deletion is postponed. The job is then only killed now, and `end_run`
+        deletes it when the program ends.
         """
         if not record.needed_by_run or record.state is RecordState.PURGED:
             return False
@@ -462,8 +466,8 @@ class Jobs:
     ) -> tuple[int, JobRecord] | None:
         """Kill a job and wait until it is archived.
 
-        `read` is the job record as it was last read. It is returned if the job was already
-        archived. Otherwise `read` is stale, and the result is None.
+        `read` is the job's record as the caller has read it. Returns `read` if it is still current,
+        because the job was already archived. Otherwise returns None.
         """
         if self._groups.route(name) is None and read and read[1].state is RecordState.DONE:
             return read
@@ -472,7 +476,11 @@ class Jobs:
         return None
 
     async def _delete(self, name: str, *, is_alone: bool) -> Sequence[str]:
-        """Delete an ended job's tags and files, and return the owner names of its blobs."""
+        """Delete an ended job's tags and files.
+
+        Returns the names under which the job has claimed blobs, so that the caller can release
+        them.
+        """
         owners = [name, PINNED_INPUTS_TAG + name]
         job = await self._read_unless_purged(name)
         if job is not None:

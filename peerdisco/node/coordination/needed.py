@@ -82,9 +82,10 @@ class Needed:
         return needed
 
     async def by_jobs(self, names: Sequence[str]) -> dict[str, str]:
-        """Return the jobs among `names` that are read or resumed by a job that is not archived.
+        """Return the jobs among `names` that an active job is reading from or resuming.
 
-        If the reading job is itself among `names`, it counts only if it is needed too.
+        `names` are the jobs that are about to be purged. A reader that is among them counts only if
+        something else needs that reader.
         """
         live, is_complete = await self._jobs.listing.live_names()
         if not is_complete:

@@ -68,10 +68,12 @@ class OutputFolders:
         calls.serve(self._ports.rpc, calls.DISCARD, respond)
 
     async def clear(self, job: ArchivedJob) -> None:
-        """Remove a purged job's output files, unless tasks saved for resuming refer to them.
+        """Delete the files that a purged job has left in its output directory.
 
-        This includes the files of purged jobs that this job resumed. Call it after the job's own
-        saved tasks were dropped. Raises storage errors.
+        Files are kept if another job could still reuse them to resume the work. If this job resumed
+        other purged jobs, their files are deleted too.
+
+        Call this after deleting the job's own saved tasks. Raises storage errors.
         """
         spec = job.spec
         if spec is None or not is_folder(spec.output):
@@ -112,11 +114,11 @@ class OutputFolders:
         return not await self._finished.needed_until(record)
 
     async def _is_forgotten(self, writer: str, resumer: JobStatus) -> bool:
-        """Return True if `writer`, which has no job record, was purged from this cluster.
+        """Return True if the unknown job `writer` is a purged job of this cluster.
 
-        It might instead belong to another cluster, whose files must not be removed. It is known to
-        have run here if `resumer` ran here and reused its files. A job that was only restored from
-        a backup has no record, and did not run here.
+        An unknown job could also belong to another cluster, whose files must not be deleted. The
+        job `writer` is known to be ours if the job `resumer` ran here and reused its files. A job
+        that was restored from a backup does not count as having run here.
         """
         return (
             resumer.stages[-2].reused > 0

@@ -191,7 +191,8 @@ class OutputReader:
     async def side_result(self, assignment: Assignment, key: str) -> bytes | None:
         """Read the value that a task has stored under `key` with `put`.
 
-        Returns the `records` for a `SideResultFound` message, or None. Raises storage errors.
+        Returns the encoded records that contain the value, or None if there are none. Raises
+        storage errors.
         """
         if key.startswith(MARK):
             return await self._read_contribution(assignment, Wanted.of(key))
@@ -268,10 +269,11 @@ class OutputReader:
     async def _locate_all(
         self, urls: Sequence[str], *, recomputes: bool = True
     ) -> list[tuple[str, Input]] | None:
-        """Return (URL, location) pairs for outputs, or None while any is being recomputed.
+        """Return a (URL, location) pair for each of the task outputs in `urls`.
 
-        Each location's producer number is its index in the result, so that an attempt can report
-        which ones it could not read. Raises LookupError.
+        The locations are numbered by position, so that an attempt can report which of them it could
+        not read. Returns None while any output is being recomputed. Raises LookupError if an output
+        is gone for good.
         """
         wanted: dict[tuple[str, int], dict[str, OutputAddress]] = {}
         for url in urls:

@@ -87,10 +87,10 @@ class JobReplica:
         self._on_change = on_change
 
     def entries(self, events: Sequence[LogEvent]) -> list[bytes]:
-        """Encode events as Raft log entries.
+        """Encode a job's events as Raft log entries.
 
-        If the job has restarted on a newer release, the events are hidden from voters of older
-        releases.
+        After a job has restarted on a newer release, the events are wrapped so that voters of older
+        releases do not try to decode them.
         """
         restarts = (event.wire for event in events if isinstance(event, JobRestarted))
         wire = max(restarts, default=self._restarted_on)

@@ -177,7 +177,10 @@ class Retention:
             pause_s = min(factor * (loop.time() - began), PAUSE_S_MAX)
 
     async def sweep(self) -> bool:
-        """Purge the expired jobs and record the outcome. Return False if the sweep was idle."""
+        """Purge the jobs that the retention policy has expired, and record the outcome.
+
+        Returns True if any job was purged, or if a problem prevented the purging.
+        """
         state = await self.state()
         loop = asyncio.get_running_loop()
         if state.limits == OFF:

@@ -26,8 +26,10 @@ _OUTCOMES = {JobPhase.READY: "done", JobPhase.DEAD: "failed"}
 async def end_run(ports: Ports, jobs: Jobs, run: str, phase: JobPhase) -> None:
     """Clean up after a run (a job that executes a whole program) has ended.
 
-    This closes the run's journal, stops the jobs that it submitted, and performs postponed purges.
-    It is idempotent, and raises storage errors.
+    This marks the run's history as finished, and stops the jobs that the program submitted. It also
+    deletes those jobs whose deletion was postponed while the program ran.
+
+    The function is idempotent, and raises storage errors.
     """
     tag = run_logs.journal_tag(run)
     if not await ports.tags.exists(tag):
@@ -61,10 +63,7 @@ async def end_run(ports: Ports, jobs: Jobs, run: str, phase: JobPhase) -> None:
 
 
 async def _keep_summaries(ports: Ports, jobs: Jobs, run: str, names: list[str]) -> None:
-    """Save summaries of a program's jobs before they are purged.
-
-    They go into the journal of the program's run, so that the web UI can still list the jobs.
-    """
+    """Save summaries of a program's jobs, so that the web UI can list them after a purge."""
     markers: list[list[str]] = []
 
     async def summarize(name: str) -> None:

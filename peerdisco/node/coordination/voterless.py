@@ -51,9 +51,9 @@ class VoterlessJobs:
         self._active = ports.registers.watch(PREFIX, active_record)
 
     async def run(self) -> None:
-        """Keep refreshing the records of jobs that have lost most voters, until cancelled.
+        """Keep rereading the records of jobs that have lost most voters, until cancelled.
 
-        This node's copies of these records may be stale.
+        This node's own copy of such a record may be stale, so the job may have ended already.
         """
         await self._active.load()
         changed = asyncio.Event()

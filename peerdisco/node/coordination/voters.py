@@ -54,14 +54,15 @@ def choose_voters(
     size: int,
     rng: random.Random,
 ) -> tuple[str, ...]:
-    """Choose up to `size` voters for a new group, with the intended leader first.
+    """Choose up to `size` Raft voters for a new job, with the intended leader first.
 
-    This node leads, unless it stores no data and other nodes do. `zones` contains the nodes that
-    store data. The caller must omit ephemeral nodes from `alive` and `known`, including this one.
+    This node is the intended leader, unless it stores no data and other nodes do. `zones` maps each
+    node that stores data to its zone. Leave ephemeral nodes out of `alive` and `known`, even if
+    this node is one.
 
-    Nodes that currently seem dead are chosen if there are not enough others, and the group forms as
-    soon as a majority is reachable. Falling back to a single voter would be worse: one failure
-    would lose the job, and no other node could start the job while that voter is unreachable.
+    If too few nodes are alive, known nodes that seem dead are chosen too. The group then forms as
+    soon as a majority is reachable. That is safer than a group with a single voter, which one
+    failure would destroy.
     """
     own = [me] if me in alive or me in known else []
     others = [node for node in alive if node != me]
@@ -82,13 +83,13 @@ def plan_voters(
     size: int,
     rng: random.Random,
 ) -> tuple[str, ...] | None:
-    """Return the voters that a group should have, or None if no change is needed or possible.
+    """Return the voters that a Raft group should have, or None to leave the group as it is.
 
-    `missing` lists the voters that are considered dead. They are normally replaced, and are only
-    removed without replacement if the group is larger than both `size` and the cluster.
+    The dead voters in `missing` are replaced by live nodes. A dead voter is removed without a
+    replacement only if the group has more voters than `size`, and more than the cluster has nodes.
 
-    If one zone has a majority of the voters, some of them are replaced too, once other zones have
-    enough nodes. Otherwise, the loss of that zone would stop the job.
+    Live voters are replaced too if one zone holds a majority and other zones have enough nodes.
+    Otherwise, losing that zone would stop the job.
     """
     target = _limit_size(size, len(alive))
     voters_by_zone = Counter(zones.get(node, node) for node in voters)
@@ -175,8 +176,8 @@ class VoterUpkeep:
     def _seems_complete(self) -> bool:
         """Return True if the group has enough voters, all alive now and at the previous check.
 
-        This shortcut matters because a node may lead hundreds of groups, and a full check examines
-        the protocol versions of all nodes.
+        This quick test avoids a full check, which is too slow for a node that leads hundreds of
+        groups.
         """
         voters = self._group.voters
         alive = self._ports.members.alive()
@@ -214,11 +215,10 @@ class VoterUpkeep:
         return not self._is_record_current
 
     async def _change(self, voters: tuple[str, ...]) -> bool:
-        """Change the group's voters, and return True if the job record matches them afterwards.
+        """Change the Raft group's voters, and return True if the job's record then lists them.
 
-        Voters from an earlier change that failed stay in the record until this change is committed.
-        As long as no voter was removed, a group that loses its leader can still be repaired by
-        `JobGroups._invite_missing_voters`.
+        If an earlier change failed, the voters that it added stay in the record until this change
+        is committed. They are needed to repair the group if it loses its leader in the meantime.
         """
         logger.info("event=change_voters job=%s voters=%s", self._job, ",".join(voters))
         # The record must list the old voters until the change is committed. Otherwise, one that
@@ -239,7 +239,11 @@ class VoterUpkeep:
             return False
 
     async def _invite(self, node: str, voters: tuple[str, ...] = ()) -> bool:
-        """Ask a node to join. Pass `voters` only while the group has its original voters."""
+        """Ask a node to join the job's Raft group.
+
+        Pass `voters` only if the group's voters have never changed. Otherwise, the node must learn
+        them from the log.
+        """
         group = self._group
         floor = group.known_commit
         wire = self._wire

@@ -193,7 +193,7 @@ class Agent:
     def _follow_limits(
         self, job: TrackedJob, task: Assignment, request: CallRequest, grant: CallGrant
     ) -> None:
-        """Let other jobs use an attempt's slots while it is only waiting for its call limits."""
+        """Let other jobs use an attempt's slots while a rate limit keeps the attempt waiting."""
         now = asyncio.get_running_loop().time()
         is_lending = self._slot_queue.loans.is_lending(task.job, task.attempt)
         if is_held_back(request, grant) and not is_lending:
@@ -234,7 +234,10 @@ class Agent:
         self._forget(name, may_keep=may_keep)
 
     def _forget(self, name: str, *, may_keep: bool = False) -> None:
-        """Stop a job's attempts and delete its files. The job may come back to this node later."""
+        """Stop a job's attempts and delete its files on this node.
+
+        The job may still be active elsewhere, so this node may receive its tasks again later.
+        """
         job = self._jobs.pop(name, None)
         if job is not None:
             for task in list(job.running.values()):
@@ -245,7 +248,7 @@ class Agent:
             self._spawn(self._leftovers.delete(name, may_keep=may_keep))
 
     def _withdraw(self, job: TrackedJob) -> None:
-        """Cancel a dropped job's heartbeats, its environment setup and its demand for slots."""
+        """Stop sending a job's heartbeats, building its environment and requesting slots for it."""
         for task in filter(None, (job.heartbeats, job.preparing)):
             task.cancel()
         for claim in job.claims.values():
@@ -304,7 +307,7 @@ class Agent:
     def _prepare(self, job: TrackedJob, requirements: Requirements | None) -> None:
         """Start setting up the libraries or environment that a job requires.
 
-        If that has been started before, check again for whatever was missing.
+        A repeated call checks whether missing libraries have been installed in the meantime.
         """
 
         def on_change() -> None:
@@ -346,7 +349,7 @@ class Agent:
                 job.wake.set()
 
     def _update_claims(self, job: TrackedJob) -> None:
-        """Decide whether the job may request slots, and pass its demand to `Shares`."""
+        """Decide whether the job may request slots, and update its demand for this node's slots."""
         if self._jobs.get(job.name) is job:
             is_held_up = (
                 job.is_unreachable or job.is_paused or job.is_declined or self._lacks_memory(job)
@@ -387,7 +390,7 @@ class Agent:
     def _count_attempts_to_request(self, job: TrackedJob) -> int:
         """Return how many attempts the job may request now.
 
-        This also sets `job.claim`, which determines the resource need of the requested attempts.
+        This also sets `job.claim`, which says what resources each requested attempt will get.
         """
         kept_until = job.kept_until
         if kept_until is None:
@@ -478,7 +481,7 @@ class Agent:
                     return self._count_attempts_to_request(job)
 
     def _compute_interval_s(self, job: TrackedJob) -> float:
-        """Return how long after the last response a heartbeat is due if nothing else happens."""
+        """Return the seconds between a job's heartbeats when there is nothing new to report."""
         if len(job.reports) > len(job.uncommitted):
             return self._config.gather_s
         # Persistent processes stop when their stage ends, and only a response reports that.
@@ -567,7 +570,7 @@ class Agent:
         )
 
     def _describe_progress(self, job: TrackedJob) -> tuple[tuple[LiveAttempt, ...], int]:
-        """Return the progress of the job's attempts, and the number of other attempts in slots."""
+        """Return the progress of the job's attempts, and the number of other jobs' attempts."""
         live = []
         others = 0
         for attempt in self._ports.execution.running():
@@ -595,18 +598,20 @@ class Agent:
         return self._slot_queue.loans.holders(job.name, only_runs=self._waits_for_runs(job))
 
     def _waits_for_runs(self, job: TrackedJob, only: Container[str] | None = None) -> bool:
-        """Return True if runs (whole-program jobs) leave no room for the job's next tasks.
+        """Return True if the job's next tasks do not fit because programs occupy this node.
 
-        If `only` is given, only the runs with these names are counted.
+        A run is a job that executes a whole program. If `only` is given, only the runs with these
+        names are counted.
         """
         return bool(job.needs) and all(
             self._slot_queue.waits_for_runs(need, only) for need in job.needs
         )
 
     def _is_deadlocked(self, job: TrackedJob) -> bool:
-        """Return True if the job waits for resources that blocked programs have reserved.
+        """Return True if the job waits for resources that will never become free.
 
-        Such a program (a run) cannot end, because its own jobs cannot start. See `starvation.py`.
+        That happens if users' programs hold the resources, and are themselves waiting for jobs that
+        cannot start. See `starvation.py`.
         """
         if not job.blocked_run:
             return False
@@ -749,10 +754,12 @@ class Agent:
     def _set_width(
         self, claim: SlotClaim, last: Assignment, outcome: Outcome, took_s: float
     ) -> None:
-        """Set how many attempts to request per slot, based on the last attempt's duration.
+        """Choose how many attempts to queue for each slot, from the last attempt's duration.
 
-        The number at most doubles each time, because a slow attempt delays the attempts that are
-        queued behind it. It stays 1 for batches of items, which already have the right length. It
+        Short tasks are requested several at a time, which saves round trips. The number at most
+        doubles with each call, because a slow attempt delays the attempts behind it.
+
+        The number stays 1 for batches of items, which are already sized to last long enough. It
         also stays 1 for tasks with GPUs, because GPUs are counted per attempt.
         """
         fitting = self._config.slot_work_s / max(took_s, self._config.slot_work_s / WIDTH_MAX)
@@ -769,10 +776,11 @@ class Agent:
                     self._shares.update(claim)
 
     def _back_off(self, job: TrackedJob, outcome: Outcome) -> None:
-        """Pause the job with exponential backoff if this node caused the attempt to fail.
+        """Stop requesting the job's tasks for a while if a fault of this node failed an attempt.
 
-        A node with a full disk fails tasks faster than other nodes finish them, and would soon have
-        failed them all. Other jobs are not paused, because they may not need what is broken.
+        The pause grows exponentially. Without it, a node with a full disk would fail tasks faster
+        than other nodes finish them. Other jobs are not paused, because the fault may not affect
+        them.
         """
         if isinstance(outcome, Finished):
             self._ports.pauses.note_success()

@@ -44,7 +44,7 @@ class Leftovers:
         self._is_full = asyncio.Event()
 
     async def sweep(self) -> None:
-        """Periodically delete expired files, and the files of jobs that ended unnoticed."""
+        """Periodically delete expired files, and the files of ended jobs that are still on disk."""
         while True:
             await asyncio.sleep(self._config.garbage_interval_s)
             await self._delete_unneeded()

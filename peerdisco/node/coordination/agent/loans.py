@@ -27,9 +27,9 @@ class Seat:
     """The resources that are reserved for one attempt.
 
     Attributes:
-        attempt: The attempt's number, or None until the waiting attempt has woken up.
-        slots: One stack for each slot that the attempt occupies. A stack lists the seats that share
-            the slot because it was lent.
+        attempt: The attempt's number. It is None until the attempt starts to use the resources.
+        slots: One list for each slot that the attempt occupies. The list holds this reservation,
+            and those of any attempts that have lent or borrowed the same slot.
     """
 
     job: str
@@ -42,11 +42,10 @@ class Seat:
 class Loans:
     """Tracks which attempts occupy one node's slots, and which slots are lent.
 
-    A task that waits for jobs that it has submitted lends its slots to those jobs.
+    A task can submit jobs and wait for them. While it waits, those jobs may use its slots.
 
     Attributes:
-        borrowed: The number of slots that are borrowed. This is the sum of all attempts' slots,
-            minus the node's occupied slots.
+        borrowed: The number of slots that attempts have borrowed from waiting tasks.
     """
 
     def __init__(self) -> None:
@@ -55,7 +54,7 @@ class Loans:
         self._awaited: dict[Seat, tuple[str, ...]] = {}
 
     def waits(self, job: str, attempt: int, awaited: tuple[str, ...]) -> None:
-        """Record that an attempt now waits for exactly these jobs."""
+        """Record the jobs that an attempt is now waiting for, replacing any earlier record."""
         for seat in self._seats:
             if (seat.job, seat.attempt) == (job, attempt):
                 self._awaited.pop(seat, None)
@@ -70,7 +69,7 @@ class Loans:
         return [job for jobs in self._awaited.values() for job in jobs]
 
     def offered(self, job: str) -> int:
-        """Return how many slots the job could borrow now from the tasks that wait for it."""
+        """Return how many slots a job could borrow from tasks that are waiting for it to end."""
         return len(self._find_lendable_slots(job))
 
     def _find_lendable_slots(self, job: str) -> list[list[Seat]]:
@@ -78,9 +77,9 @@ class Loans:
         return [stack for seat in lenders for stack in seat.slots if stack[-1] is seat]
 
     def enter(self, seat: Seat) -> int:
-        """Assign slots to an attempt (`seat`), and return how many of them are borrowed.
+        """Assign slots to an attempt (`seat`), and return how many of the slots are borrowed.
 
-        Where possible, slots are borrowed from tasks that wait for the attempt's job.
+        A task that waits for a job lends its slots to that job. Such slots are assigned first.
         """
         lent = self._find_lendable_slots(seat.job)[: seat.need.slots]
         seat.slots = lent + [[] for _ in range(seat.need.slots - len(lent))]
@@ -93,7 +92,7 @@ class Loans:
     def leave(self, seat: Seat) -> int:
         """Remove an attempt (`seat`), and return how many of its slots stay occupied.
 
-        A slot stays occupied if it is shared with a lender or a borrower.
+        A slot stays occupied if another attempt shares it, because one lent the slot to the other.
         """
         del self._seats[seat]
         self._awaited.pop(seat, None)

@@ -45,10 +45,12 @@ class Preparation:
         self.has_news = asyncio.Event()
 
     async def run(self) -> None:
-        """Prepare this node for the job, and keep any environment in use until cancelled.
+        """Check the job's libraries or build its environment on this node, until cancelled.
 
-        During a retry, the node continues to report that it cannot run the job. Otherwise, nodes
-        that fail in alternation could keep a job waiting forever.
+        A built environment is protected from deletion while this method runs.
+
+        After a failure, the node reports that it cannot run the job until a retry succeeds. If it
+        reported "preparing" during each retry, the job might wait forever instead of failing.
         """
         while True:
             environment = self._requirements.environment
@@ -92,7 +94,10 @@ class Preparation:
             self._set_readiness(Readiness(ReadyState.READY, missing=modules, versions=versions))
 
     async def _build(self, environment: Environment) -> None:
-        """Build the job's environment and keep it in use. Return only if the build fails."""
+        """Build the job's Python environment, and then protect it from deletion until cancelled.
+
+        This method returns only if the build fails.
+        """
         try:
             await self._hold_environment(environment)
         except NoEnvironment as error:

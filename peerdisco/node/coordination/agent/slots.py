@@ -104,11 +104,11 @@ class SlotClaim:
 
     @property
     def tasks(self) -> int:
-        """The number of tasks for which this claim occupies or has requested resources.
+        """The number of tasks for which this job occupies or has requested resources.
 
-        Attempts that are queued for the same slot share resources, so every `width` attempts count
-        as one task. A remainder of at most half the width is ignored, so that a slot's queue is
-        refilled before it runs empty.
+        Up to `width` short attempts are queued for one slot, so every `width` attempts count as one
+        task. A remainder of at most half of `width` is not counted. The job can then request more
+        attempts before the slot's queue is empty.
         """
         return (len(self.running) + self.asking + (self.width - 1) // 2) // self.width
 
@@ -125,10 +125,10 @@ class SlotClaim:
 
 
 class _Line:
-    """A priority queue of the jobs' slot claims that wait with the same resource need.
+    """A priority queue of the jobs that are waiting for slots with the same resources.
 
     Attributes:
-        equals: The number of waiting claims for each value of `Policy.place`.
+        equals: How many of the waiting jobs have each rank (see `Policy.place`).
     """
 
     def __init__(self) -> None:
@@ -166,9 +166,9 @@ class _Line:
             heappop(self._queue)
 
     def turn(self) -> tuple[float, int, int, float, int]:
-        """Return the key by which this queue is ordered among the other queues.
+        """Return the sort key that decides which of the node's queues of jobs is served first.
 
-        Tied queues alternate, so that tasks of every size eventually run.
+        Queues of equal rank are served in rotation, so that tasks of every size eventually run.
         """
         rank, claim = self.first()
         return *rank[:-1], claim.ticket
@@ -264,17 +264,17 @@ class Shares:
         return any(len(line.claims) > (job in line.claims) for line in self._lines.values())
 
     def is_holding(self, claim: SlotClaim) -> bool:
-        """Return True if resources are set aside for this claim's waiting task.
+        """Return True if free resources are being saved up for this job's next task.
 
-        The result reflects the last call of `next` or `free_for`.
+        The result is updated by `next` and `free_for`.
         """
         return claim in self._holding
 
     def next(self) -> list[SlotClaim]:
-        """Return the jobs' slot claims that may request tasks now or have resources set aside.
+        """Return the demands of the jobs that may request tasks now, or have resources reserved.
 
-        Claims with the same resource need wait in one queue. If the resources do not suffice for
-        all claims of equal priority in a queue, only its first claim is returned.
+        Jobs whose tasks need the same resources wait in one queue. If there are not enough
+        resources for all jobs of equal priority in a queue, only the first job is returned.
         """
         found: list[SlotClaim] = []
         for line, free in self._divide().items():
@@ -288,7 +288,10 @@ class Shares:
         return found + self._holding
 
     def _divide(self) -> dict[_Line, int]:
-        """Divide the free resources, and return how many more tasks each queue may start."""
+        """Divide the free resources among the queues of waiting jobs.
+
+        Returns how many more tasks each queue may start.
+        """
         self._holding = []
         if not self._lines or (self._free_slots <= 0 and not self._runs_waiting):
             return {}
@@ -345,9 +348,9 @@ class Shares:
         return free
 
     def _may_request(self, claim: SlotClaim) -> bool:
-        """Return True if the claim may request tasks, and its tasks can run on this node.
+        """Return True if the job may request tasks, and this node is large enough to run them.
 
-        The capacity is checked here because the coordinator may not know that the node has shrunk.
+        The size is checked here because the coordinator may not know that the node has shrunk.
         """
         if (claim.need.is_run or claim.throttled) and self._is_saturated(claim):
             return False
@@ -391,7 +394,7 @@ class Shares:
             del self._lines[claim.need]
 
     def _compute_rank(self, claim: SlotClaim) -> Rank:
-        """Return the claim's sort key under the node's policy. The smallest key goes first."""
+        """Return a waiting job's sort key under the scheduling policy. The smallest goes first."""
         place = self._policy.place(claim.priority, claim.submitted)
         slots = len(claim.running) * claim.need.slots
         return (place, slots, claim.turn.position, claim.submitted, claim.name)
@@ -434,9 +437,9 @@ class SlotQueue:
         self._admit()
 
     def add_slots(self, slots: int) -> None:
-        """Add free slots that an attempt has given up while call limits delay it.
+        """Add `slots` to the number of free slots, or subtract if the number is negative.
 
-        A negative number takes the slots back.
+        An attempt frees its slots in this way while it waits for a rate limit.
         """
         self._free.slots += slots
         self._admit()
@@ -545,14 +548,14 @@ class SlotQueue:
                 following.set_result(self._take(key[1]))
 
     def _find_borrower(self) -> _Key | None:
-        """Return the first waiting claim that could begin an attempt on a borrowed slot."""
+        """Return the first waiting job that could borrow a slot from a task that waits for it."""
         keys = self._waiting if self.loans.awaited() else ()
         return next((key for key in keys if self.on_loan(key[1])), None)
 
     def _find_next(self) -> _Key | None:
-        """Return the first waiting job's claim whose attempt fits now.
+        """Return the first waiting job whose next attempt fits in the free resources.
 
-        Resources that are set aside for claims earlier in the queue do not count as free.
+        Resources that are being saved up for jobs earlier in the queue do not count as free.
         """
         if self._free.slots <= 0 and not any(claim.need.is_run for _, claim in self._waiting):
             return None

@@ -23,10 +23,10 @@ def is_held_back(request: CallRequest, grant: CallGrant) -> bool:
 
 
 class ThrottledTasks:
-    """Tracks the attempts on one node that have given up their slots due to call limits.
+    """Tracks the attempts on one node that have freed their slots to wait for a rate limit.
 
     Attributes:
-        slots: The total number of slots that these attempts have given up.
+        slots: The total number of slots that these attempts have freed.
     """
 
     def __init__(self) -> None:
@@ -45,7 +45,7 @@ class ThrottledTasks:
         return is_new
 
     def has_recovered(self, task: Assignment, now: float) -> bool:
-        """Return True if call limits have not recently delayed an attempt that gave up slots."""
+        """Return True if an attempt that freed its slots is no longer delayed by a rate limit."""
         return now - self._held_back_at.get((task.job, task.attempt), now) > THROTTLED_S
 
     def remove(self, task: Assignment) -> bool:

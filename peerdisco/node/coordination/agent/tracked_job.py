@@ -110,9 +110,10 @@ class TrackedJob:
         return bool(self.running or self.reports) or self.state is ReadyState.PREPARING
 
     def add_printed(self, attempt: int, new_lines: tuple[str, ...]) -> None:
-        """Keep an attempt's last PRINTED_MAX lines until a coordinator acknowledges them.
+        """Buffer the lines that an attempt has printed, until a coordinator acknowledges them.
 
-        The number of the first kept line shows how many lines were dropped.
+        Only the last PRINTED_MAX lines are kept. Lines are numbered, so the coordinator can tell
+        how many were dropped.
         """
         known = self.printed.get(attempt) or Printed(attempt, 0, ())
         lines = known.lines + new_lines

@@ -58,7 +58,7 @@ class Turns:
     def note_start(self, turn: JobTurn, attempt: int, now: float) -> None:
         """Record the start of an attempt.
 
-        If the job is taking over a slot, the attempt begins a new time slice (turn).
+        If the attempt takes over a slot from another job, a new time slice begins for its job.
         """
         was_away = not turn.running and now - turn.last_ended_at > self._config.stage_gap_s
         takes_over = self._last_ended is not turn

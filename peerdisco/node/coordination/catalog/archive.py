@@ -165,9 +165,10 @@ class Archive:
             return ""
 
     async def has_nothing_beside(self) -> bool:
-        """Return True only if it is certain that no job has an optional extra tag.
+        """Return True if it is certain that the cluster has none of the optional tags of jobs.
 
-        The extra tags are those with the prefixes `OOB_TAG` and `CLEANED_TAG`.
+        Clients create these tags, whose names start with `OOB_TAG` or `CLEANED_TAG`. If there are
+        none, deleting a job need not look for them.
         """
         for prefix, deleted in product((OOB_TAG, CLEANED_TAG), (False, True)):
             try:
@@ -181,11 +182,13 @@ class Archive:
     async def delete(self, name: str, *, disowns: bool = False, is_alone: bool = False) -> None:
         """Delete a job from the archive, with its results and the tags that clients added for it.
 
-        Blobs that another owner or tag refers to are kept, such as saved results. After a failure,
-        call this again to delete the rest.
+        A blob is kept if another job or tag still refers to it. After a failure, call this method
+        again to delete the rest.
 
-        Set `disowns` if the caller itself removes the job's ownership of its blobs. Pass the result
-        of `has_nothing_beside` as `is_alone`, to skip looking for tags that cannot exist.
+        Args:
+            name: The job's name.
+            disowns: True if the caller will itself release the job's blobs for deletion.
+            is_alone: True if clients have added no tags for the job, so that none are looked for.
         """
         if name.startswith(AMBIGUOUS) and await self._read_owner(name) not in (None, name):
             # The tag is not an archive. It holds another job's extra values.
@@ -225,11 +228,11 @@ class Archive:
             await self._tags.delete(tag, now=True)
 
     async def _forget_tag(self, name: str, owner: str, *, last: int = 0) -> None:
-        """Delete a tag, and remove `owner` as an owner of the blobs that the tag lists.
+        """Delete a tag, and release the blobs that the tag lists so that they can be deleted.
 
-        The blobs of the first `last` entries are handled only after the tag is deleted, because a
-        retry needs to read those blobs while the tag exists. If that final step fails, garbage
-        collection eventually deletes the blobs of the purged job.
+        Most blobs are released before the tag is deleted. The blobs of the first `last` entries are
+        released afterwards, because a retry must be able to read them while the tag exists. If that
+        last step fails, garbage collection deletes those blobs later.
         """
         try:
             urls = (await self._tags.get(name)).urls

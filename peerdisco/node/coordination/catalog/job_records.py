@@ -39,9 +39,9 @@ CREATED_REMEMBERED_MAX = 1000
 
 
 class _VersionedRecord(Message, frozen=True, array_like=True):
-    """Wraps an active job's record, so that the first release cannot decode it.
+    """An envelope for the record of an active job that needs protocol version 2 or later.
 
-    This is used for jobs whose protocol version is greater than 1.
+    Nodes that support only version 1 cannot decode the envelope, so they leave the job alone.
     """
 
     wire: int
@@ -89,9 +89,9 @@ class JobRecords:
         return record is None or record.state is not RecordState.ACTIVE
 
     async def founders(self, job: str) -> tuple[str, ...]:
-        """Return the initial voters of a job's Raft group, or () if its record has changed since.
+        """Return the initial voters of a job's Raft group, or () if the voters may have changed.
 
-        A voter that joins late needs them, because the Raft log contains only changes of voters.
+        A voter that joins late needs this list, because the Raft log records only later changes.
         """
         register = await self._registers.read(PREFIX + job)
         if register is None or register.version != CREATED:
@@ -99,7 +99,10 @@ class JobRecords:
         return self._decode(register.value).voters
 
     async def admit(self, job: str, voters: tuple[str, ...]) -> tuple[str, ...]:
-        """Add future Raft voters to a job's record. Return all voters, or () if the job is over."""
+        """Add nodes that are about to become Raft voters to a job's record.
+
+        Returns all voters in the updated record, or () if the job has ended.
+        """
         all_voters: tuple[str, ...] = ()
 
         def add_voters(record: JobRecord) -> JobRecord | None:

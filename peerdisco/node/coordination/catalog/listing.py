@@ -104,9 +104,9 @@ class Listing:
             ports.on_forgetting(cache.clear)
 
     async def run(self) -> None:
-        """Run the background tasks that job listings rely on, until cancelled.
+        """Run the background tasks that speed up job listings, until cancelled.
 
-        They read archived jobs, and long-poll the nodes that have no jobs to report.
+        They read archived jobs, measure their sizes, and watch idle nodes for new jobs.
         """
         async with asyncio.TaskGroup() as group:
             group.create_task(self._reader.run())
@@ -223,8 +223,9 @@ class Listing:
     async def live(self) -> tuple[Sequence[ListedJob], bool]:
         """Return the jobs that are not archived, and whether the list is complete.
 
-        A job without a coordinator is reported by its voters, which may lack its start time after a
-        restart. A job whose voters are down is reported by the nodes that store its record.
+        Each job is normally reported by its coordinator. Otherwise its Raft voters report it, and
+        its start time may be missing. If the voters are down too, only the job's stored record is
+        used.
         """
         jobs, has_all = _merge_reports(await self._collect_reports())
         return jobs, has_all and _are_detailed(jobs)
@@ -314,7 +315,10 @@ class Listing:
         return [key[-1] for key in sorted(keys)], is_whole
 
     async def _drop_purged(self, live: dict[str, ListedJob]) -> None:
-        """Remove purged jobs from `live`. Nodes report them until their groups are deleted."""
+        """Remove purged jobs from `live`.
+
+        Nodes go on reporting a purged job until they have deleted its Raft group.
+        """
 
         async def check(name: str) -> None:
             with contextlib.suppress(*STORAGE_ERRORS):

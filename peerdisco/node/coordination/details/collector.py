@@ -146,9 +146,10 @@ class _StageCollector:
         self._failed: list[int] = []
 
     def catch_up(self, tasks: Sequence[JobTask]) -> Iterator[list[Span]]:
-        """Count the attempts that have ended since the last call.
+        """Add the attempts that have ended since the last call to the stage's statistics.
 
-        This works in steps, and yields the timeline bars (spans) of each step's attempts.
+        This generator handles a limited number of tasks at a time. For each such group, it yields
+        the attempts' bars for the job's timeline chart.
         """
         for step, start in enumerate(range(0, len(tasks), STEP_TASKS)):
             if step == len(self._seen_tasks):

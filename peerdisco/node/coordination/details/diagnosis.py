@@ -151,9 +151,10 @@ class _StageAnalysis:
         return self._to_wall_time(sum(map(_loading_s, slow)))
 
     def measure_waiting(self) -> tuple[float, str]:
-        """Return the wall time lost to waiting and a description, if most finished tasks waited.
+        """Estimate the time that a stage has lost by waiting instead of computing.
 
-        Running tasks are ignored, because the CPU time of their programs is not known yet.
+        Returns the seconds and a description, but only if most finished tasks waited. Running tasks
+        are ignored, because their CPU time is not known yet.
         """
         waiting_attempts = 0
         other_attempts = 0

@@ -117,7 +117,7 @@ class DetailReader:
             return Description(None)
 
     async def _read_archive(self, job: str) -> TaskArchive:
-        """Return an ended job's task details. They are empty if an earlier release omitted them."""
+        """Return an ended job's task details, which are empty if an old release archived it."""
         if (cached := self._cache.use(job)) is not None:
             return cached
         record = await self._jobs.archived(job)

@@ -83,7 +83,7 @@ class InputLister:
     async def _list_pieces(
         self, core: CoordinatorCore, inputs: Iterator[Input], commit: Callable[[], Awaitable[None]]
     ) -> None:
-        """Pass the inputs to the coordinator core in chunks. An empty list is one empty chunk."""
+        """Add the inputs to the job's state in chunks. An empty list becomes one empty chunk."""
         piece = list(islice(inputs, PIECE_INPUTS))
         pieces = 0
         while piece or not pieces:
@@ -97,7 +97,7 @@ class InputLister:
             pieces = pieces + 1
 
     def list_some(self, core: CoordinatorCore, inputs: Sequence[Input], *, is_last: bool) -> None:
-        """Pass some of the job's inputs to the coordinator core, which commits them later."""
+        """Add some inputs to the job's state. They are committed to the Raft log later."""
         wall = self._ports.wall_time()
         if not supports(self._wire, Feature.LONG_INPUT_LISTS):
             core.inputs.set_all(inputs, places(inputs, self._locate), wall)

@@ -30,8 +30,8 @@ logger = logging.getLogger(__name__)
 class InputPins:
     """Protects one job's input blobs from garbage collection, by listing them in a tag.
 
-    Pass `is_new` if no earlier coordinator can have written that tag. `release` can then avoid
-    deleting a tag that does not exist.
+    Pass `is_new=True` for the job's first coordinator. The tag cannot exist yet in that case, so
+    `release` deletes the tag only if this object has written it.
     """
 
     def __init__(self, job: str, ports: Ports, *, is_new: bool) -> None:
@@ -64,9 +64,9 @@ class InputPins:
             await asyncio.sleep(after_s)
 
     async def _choose_owner(self, spec: JobSpec | None) -> str:
-        """Return the owner to record for the input blobs that the job protects.
+        """Return the name under which the job claims its input blobs, so that they are kept.
 
-        If the job refers to any blob directly, the owner is the name of the protecting tag.
+        If the job names any blob by its URL, this is the name of the tag that lists the inputs.
         """
         async for urls in in_steps(spec.inputs if spec else ()):
             if any(url.startswith(BLOB) for url in urls):

@@ -49,7 +49,7 @@ def names_tag(urls: Sequence[str]) -> bool:
 
 
 def named_inputs(spec: JobSpec) -> list[Input]:
-    """Return a job's inputs as submitted, each with the name (origin) that the user knows."""
+    """Return a job's inputs as submitted, each paired with a name to show to the user."""
     return _fit_size_limit(list(spec.listed_inputs()))
 
 
@@ -90,9 +90,9 @@ async def resolve(inputs: Sequence[Input], get_tag: GetTag) -> Iterator[Input]:
 def _expand(inputs: Iterable[Input], contents: Sequence[_Level]) -> Iterator[Input]:
     """Replace the tags among the inputs with their entries, recursively.
 
-    `contents` contains the tags at this nesting depth and at all greater depths. A tag that occurs
-    twice at one depth is expanded twice. A tag that occurs again at a greater depth is skipped
-    there.
+    Tags can contain other tags. `contents` holds the tags that were read at this nesting depth and
+    below it. A tag that is named twice at the same depth is expanded twice. A tag that is named
+    again at a greater depth is skipped there, which also stops cycles.
     """
     for given in inputs:
         if names_tag(given.urls):
@@ -218,8 +218,8 @@ def locator(replica_set: Callable[[str], Sequence[str]]) -> Callable[[Input], Se
 def places(inputs: Sequence[Input], locate: Callable[[Input], Sequence[str]]) -> list[str]:
     """Assign each input to a node, for a stage that groups its inputs by node.
 
-    The choice rotates through the replicas, so that such a stage uses all nodes. An input outside
-    the cluster belongs to the host in its URL, as in Disco.
+    Successive inputs use different replicas, so that the stage uses all nodes. An input from
+    outside the cluster is assigned to the host in its URL, as in Disco.
     """
     chosen = []
     for number, item in enumerate(inputs):

@@ -58,7 +58,7 @@ class ClientView:
         )
 
     def has_new_batches(self, request: DoneRequest) -> bool:
-        """Return True if a request for finished batches has no reason to wait any longer."""
+        """Return True if a client that is waiting for finished batches should be answered now."""
         state = self._replica.state
         if state.items is None:
             return state.spec is not None or state.ended
@@ -84,10 +84,10 @@ class ClientView:
         return replace(page, warnings=(*page.warnings, *waiting_reasons))
 
     def _may_replace_results(self) -> bool:
-        """Return True if the job's temporary results are incomplete and from an older release.
+        """Return True if the job may restart on a newer release, and so change its result URLs.
 
-        Such a job may restart on this release, which changes the URLs of its results. It is not
-        shown as ready in the meantime, because clients could not use the old URLs.
+        This applies to a job from an older release whose temporary results are incomplete. Such a
+        job is not shown as ready, because clients would receive URLs that soon stop working.
         """
         state = self._replica.state
         return state.keeps_results and not state.complete and state.wire < self._own_wire

@@ -95,9 +95,10 @@ OWN_STEPS_MAX = 50
 
 
 class Deposed(Exception):
-    """This node no longer coordinates the job, or cannot respond yet. A message may say why.
+    """Raised when a request reaches a node that cannot act as the job's coordinator now.
 
-    The request may have taken effect nevertheless.
+    The node has lost the Raft leadership, or is not ready to respond yet. The request may still
+    have taken effect.
     """
 
 
@@ -161,10 +162,11 @@ class Coordinator:
     # Request handlers.
 
     async def start(self, request: Start) -> Nothing:
-        """Accept the job, and return once its submission is committed. This may be repeated.
+        """Accept the job, and return once its submission is committed. This is idempotent.
 
-        Raises Deposed if this node no longer coordinates the job. Deposed is also raised if the job
-        ended before its specification arrived. The job record tells the two cases apart.
+        Raises Deposed if this node no longer coordinates the job, or if the job was abandoned
+        before this request arrived. Callers can tell the two cases apart by reading the job's
+        record.
         """
         core = await self._wait_for_core()
         if core.has_ended and not core.is_submitted:
@@ -185,10 +187,10 @@ class Coordinator:
         return NOTHING
 
     async def _offer_to_own_node(self, core: CoordinatorCore) -> None:
-        """Invite this node to request a new job's tasks first, and briefly await its heartbeat.
+        """Invite this node to request a new job's tasks, and wait briefly for the request.
 
-        The first assignments can then be committed together with the submission. A small job needs
-        no other node, and can run before anything is committed (`scheduling/commit_batcher.py`).
+        The first tasks can then be assigned in the same Raft commit as the submission. A small job
+        may even finish on this node before that commit (`scheduling/commit_batcher.py`).
         """
         me = self._ports.me
         await self._offer(me, self._group.voters, core)
@@ -212,8 +214,8 @@ class Coordinator:
     async def kill(self, cause: str = "") -> Nothing:
         """Kill the job, and return once clients no longer see it as active. Raises Deposed.
 
-        If the job has already ended, its outcome does not change. Any outputs that it still keeps
-        on the nodes can then be deleted.
+        If the job has already ended, its outcome does not change. The call then only allows nodes
+        to delete the outputs that they were keeping for the job.
         """
         self._finalizer.released.set()
         core = await self._wait_for_core()
@@ -423,10 +425,10 @@ class Coordinator:
         return self._core is not None
 
     def may_concern(self, node: str) -> bool:
-        """Return True if `node` may know of the job.
+        """Return False if it is certain that `node` has never heard of the job, or else True.
 
-        Only the group's first leader can rule that out, because later leaders do not know which
-        nodes their predecessors contacted.
+        Only the job's first coordinator can be certain. Later coordinators do not know which nodes
+        the earlier ones contacted.
         """
         return not self._is_new_job or self._core is None or self._core.has_contacted(node)
 
@@ -497,11 +499,12 @@ class Coordinator:
         return await self._run_turns(core, partial(self._archive, pins, stored_outputs), spawn)
 
     async def _commit_barrier(self) -> bool:
-        """Commit a `CoordinatorElected` event as a barrier, and return False if that fails.
+        """Commit a `CoordinatorElected` event, so that this node's state is known to be current.
 
-        The log may end with events whose commit timed out for an earlier coordinator, on this node
-        or another. Once the barrier is applied, those events are applied too, and no other node can
-        add any. A working copy of the state that is made afterwards therefore misses nothing.
+        Returns False if the commit fails.
+
+        An earlier coordinator may have left uncommitted events at the end of the Raft log. Raft
+        applies entries in order, so all of those events have been applied once the new event has.
         """
         entry = command([self._make_election_event()])
         try:
@@ -601,9 +604,10 @@ class Coordinator:
         await calls.notify(self._ports.rpc, node, calls.OFFER, offer, self._config.call_timeout_s)
 
     async def _report_fault(self, node: str) -> None:
-        """Tell a node that it failed a task which then succeeded elsewhere.
+        """Tell a node that it failed a task which then succeeded on another node.
 
-        The message is not retried, because a node only pauses itself after many such reports.
+        A node stops taking tasks after many such reports. One lost report does not matter, so the
+        message is not retried.
         """
         fault = Fault(self._job)
         await calls.notify(self._ports.rpc, node, calls.FAULT, fault, self._config.call_timeout_s)
@@ -714,7 +718,7 @@ class Coordinator:
     async def _start_services(
         self, core: CoordinatorCore, stored_outputs: StoredOutputs, spawn: Spawn
     ) -> None:
-        """Start enforcing call limits and load reusable outputs, once the job is submitted."""
+        """Wait for the job's submission, then enforce its call limits and load cached outputs."""
         while core.spec is None:
             await self._changed.wait(self._config.upkeep_interval_s)
         if core.spec.calls and not core.has_ended:

@@ -111,20 +111,21 @@ class Finalizer:
 
     @cached_property
     def _may_be_killed(self) -> bool:
-        """True if the job may have been killed from outside while its voters were unreachable.
+        """True if a user may have killed the job while its Raft voters were unreachable.
 
-        The job record must then be checked before the job is shown as ready. The value is cached,
-        so that a job that was shown as ready does not become doubtful later.
+        Such a kill is stored only in the job's record, which must then be read before the job is
+        shown as ready. The value is computed once, so that a job never stops being ready.
         """
         is_doubtful = asyncio.get_running_loop().time() >= self._doubtful_at
         return is_doubtful and not self._replica.state.temporary.ready_at
 
     @property
     def is_status_unknown(self) -> bool:
-        """True if this coordinator cannot yet confirm a success that clients may have seen.
+        """True if this coordinator must not report the job's status yet.
 
-        An earlier coordinator may have shown the job as ready. No status can be reported in that
-        case, because "active" could contradict what a client has seen.
+        An earlier coordinator may have told clients that the job is ready, and this one has not
+        confirmed that yet. Reporting "active" in the meantime would contradict what clients have
+        seen.
         """
         return self._was_ready and self.is_saving
 
@@ -167,7 +168,8 @@ class Finalizer:
     async def kill(self, cause: str) -> None:
         """Kill a job that has finished its tasks, but whose results could not be stored yet.
 
-        This applies only after `ResultsWithheld`. Raises Raft errors if the commit fails.
+        This applies only if no client has seen the job as ready. Raises Raft errors if the commit
+        fails.
         """
         if self._replica.state.is_withheld:
             wall = self._ports.wall_time()
@@ -187,8 +189,8 @@ class Finalizer:
 
         Pass `is_new=True` if there was no earlier coordinator that could have archived the job.
 
-        Returns False if committing `ResultsWithheld` failed. The event may still take effect, so
-        this coordinator must stop reporting the job's status.
+        Returns False if a Raft commit failed. The job's state is then unknown, so this coordinator
+        must stop reporting the job's status.
         """
         state = self._replica.state
         task_details = await encode_task_archive(state, progress)
@@ -290,9 +292,9 @@ class Finalizer:
             await self._archive.delete(self._job)
 
     async def _withhold_results(self) -> bool:
-        """Keep a successful job active while its results cannot be stored (`ResultsWithheld`).
+        """Record in the Raft log that a finished job stays active until its results are stored.
 
-        Nothing is committed if a client may already have seen the job as ready. Returns False only
+        Nothing is recorded if a client may already have seen the job as ready. Returns False only
         if the commit failed.
         """
         state = self._replica.state

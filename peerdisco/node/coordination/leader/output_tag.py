@@ -25,15 +25,15 @@ Entries = Sequence[Sequence[str]]
 
 
 async def replace_output_tag(state: JobState, ports: Ports) -> TaskError | None:
-    """Update a job's output tag atomically. Return None, or the error if it fails permanently.
+    """Write a job's results to its output tag in one atomic update.
 
-    Every coordinator of the job uses the same operation id, and the tag applies or refuses each id
-    only once. A repetition after a failover therefore cannot undo what others have written since.
+    Returns None on success, or the error if the update can never succeed. Raises storage errors,
+    after which the caller should retry.
 
-    All jobs that resume the same append or rewrite also share an id. Checking for their files in
-    the tag would not be enough, because another job may have replaced those files.
-
-    Raises storage errors, after which the caller should retry.
+    The update has an operation id, and a tag accepts each id only once. A new coordinator can
+    therefore repeat the update without undoing later writes. A job that resumes a failed write uses
+    the same id. Looking for the job's files in the tag would not prove whether the update was made,
+    because another job may have replaced those files.
     """
     spec = state.spec
     assert spec is not None

@@ -43,7 +43,7 @@ class StoredOutputs:
         self._entries = ports.entries
 
     async def load(self, spec: JobSpec, reuse: Reuse, *, is_cache_open: bool) -> None:
-        """Load the task outputs that the job can reuse, and pass them to the coordinator core.
+        """Load the stored task outputs that the job can reuse, and hand them to the scheduler.
 
         Pass `is_cache_open=True` if an earlier coordinator has opened the cache for this job.
         """

@@ -89,7 +89,10 @@ class _SummingRound:
         self.lost: list[int] = []
 
     async def run(self, stage: StageState) -> Sums:
-        """Return a finished stage's output sizes. They are incomplete unless `lost` is empty."""
+        """Return the size of each partition that a finished stage has written.
+
+        The sizes are incomplete if `self.lost` lists any tasks afterwards.
+        """
         by_holder: dict[BundleKey, list[Producer]] = {}
         for _ in group_by_holder(stage, by_holder):
             await asyncio.sleep(0)

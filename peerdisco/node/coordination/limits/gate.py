@@ -43,12 +43,12 @@ RATE_SAMPLES = 10
 
 @dataclass(slots=True)
 class Account:
-    """The part of a function's call limits that is allocated to one task.
+    """The share of a function's concurrency limit and call budget that one task holds.
 
     Attributes:
-        slots: An upper bound on the task's concurrent calls, even if the last response was lost.
-        charge: An upper bound on the total calls that the task starts before its next request.
-        demand: How many concurrent calls the task could make if there were no limits.
+        slots: The most calls that the task may be running at once.
+        charge: The most calls that the task may have started before it next asks for permission.
+        demand: How many calls the task could run at once if there were no limits.
     """
 
     request: CallRequest
@@ -91,9 +91,10 @@ class Gate:
         return attempt in self.accounts and request.number < self.accounts[attempt].request.number
 
     def grant(self, attempt: int, request: CallRequest, ready: int, now: float) -> CallGrant:
-        """Allocate concurrency and call permits to a task that has `ready` items waiting.
+        """Decide how many calls a task may start, and how many it may run at once.
 
-        The request must not be outdated.
+        `ready` is the number of calls that the task has waiting. Call this only if `is_outdated`
+        returns False for the request.
         """
         ready = math.ceil(ready / (self.limits.batch_size or 1))
         account = self._update_account(attempt, request, now)
@@ -200,7 +201,8 @@ class Gate:
     def close_ended(self, running: Container[int], now: float) -> list[int]:
         """Remove and return the task attempts that can no longer start calls.
 
-        Their outstanding permits still count as spent, because they may have been used.
+        The calls that they were allowed to start still count against the budget, because those
+        calls may have been made.
         """
         ended = [
             attempt

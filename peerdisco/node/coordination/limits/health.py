@@ -51,10 +51,10 @@ class Health:
         return None if self._success_began_at is None else now - self._success_began_at
 
     def count_suspects(self) -> int:
-        """Return the number of items that have failed since the last successful call.
+        """Return how many items (calls of the function) have failed since the last success.
 
-        Failed items that call the same host count as one, provided that a call to a different host
-        has succeeded.
+        If calls to one host fail while calls to another host succeed, the failing host counts as a
+        single failure.
         """
         sources = {
             host if host and any(other != host for other in self._working_hosts) else item

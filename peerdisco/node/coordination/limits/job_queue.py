@@ -38,9 +38,9 @@ CONFLICT_PAUSE_S = 0.1
 
 
 class QueuedJob(Message, frozen=True, array_like=True):
-    """A job in the queue of jobs that memoize results.
+    """An entry in the queue of jobs that memoize results.
 
-    The entry includes the job's `remember` names, and its parent job if a task submitted it.
+    It records the names of the job's result stores, and the parent job if a task submitted the job.
     """
 
     job: str
@@ -95,7 +95,7 @@ class JobQueue:
         return overtaken
 
     async def _lock(self, names: Sequence[str], owner: str, locks: ExitStack) -> None:
-        """Lock the result stores against other programs, in sorted order to avoid deadlocks."""
+        """Lock the named stores of memoized results, in sorted order to avoid deadlocks."""
         for name in names:
             memo_store = self._ports.memo_store(name, owner)
             has_waited = False

@@ -51,9 +51,9 @@ class Unusable(Exception):
 
 @dataclass(slots=True)
 class _Submission:
-    """The results that one request has queued for a batched write.
+    """The memoized results of one request, which are waiting to be written with others.
 
-    After the write, `written` contains the results that were stored for all batched requests.
+    After the write, `written` contains the results that were stored for all of those requests.
     """
 
     results: Sequence[Result]
@@ -93,7 +93,7 @@ class RememberedResults:
         """Decide how a task obtains the result for each requested memoization key.
 
         The task either calls the function, waits for another task's call, or uses a stored result.
-        Returns one `Claim` byte per key, and the locations of the stored results.
+        Returns that decision for each key, as one byte, and the locations of the stored results.
         """
         self.release(task)
         holders = self._holders

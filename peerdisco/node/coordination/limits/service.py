@@ -197,9 +197,9 @@ class CallService:
             self._committed[step] = max(spent, self._committed.get(step, 0))
 
     def _count(self, gate: Gate, spent: int = 0) -> int:
-        """Write a function's call statistics to the job's log.
+        """Write a function's call statistics to the job's Raft log.
 
-        Returns the number of calls that the log now counts against `max_calls`.
+        Returns the number of calls that the log now records as spent from the budget `max_calls`.
         """
         known = self._core.draft.calls.get(gate.limits.step)
         counts = gate.counts(max(spent, known.spent if known else 0), self._clock())

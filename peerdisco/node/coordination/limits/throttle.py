@@ -60,9 +60,10 @@ class Throttle:
         self.is_hopeless = False
 
     def note(self, delta: Tally, pause_s: float, now: float, *, is_binding: bool) -> None:
-        """Update the rate from the call outcomes that a task has reported.
+        """Adjust the allowed call rate, using the successes and refusals that a task reports.
 
-        The rate increases only if `is_binding` is set, meaning that it currently limits the job.
+        Pass `is_binding=True` if the rate is what currently slows the job. Only then may it
+        increase.
         """
         if pause_s:
             self.paused_until = max(self.paused_until, now + pause_s)

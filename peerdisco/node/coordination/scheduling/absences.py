@@ -57,10 +57,11 @@ class Absences:
         return all(task.done or (last_stage, number) in left_behind for number, task in tasks)
 
     def restore_tasks(self, alive: Collection[str], wall: float) -> Iterator[LogEvent]:
-        """Yield the events that restore the finished tasks of nodes that have returned.
+        """Yield events that mark tasks as finished again, because their node has returned.
 
-        The caller must record each event before taking the next, so that every attempt receives a
-        new number. The files are not checked here. If they are gone, their first reader reports it.
+        The caller must record each event before taking the next, because each event uses the next
+        attempt number. The tasks' output files are not checked here. If a file is gone, the first
+        task that reads it reports the loss.
         """
         for (stage, number), task in sorted(self._find_left_behind().items()):
             if task.holder in alive:

@@ -90,7 +90,8 @@ class BatchCutter:
     """Groups the items (calls) of one map job into batches. Each batch becomes a task.
 
     Attributes:
-        trial_until: The time until which further batches wait for a trial batch to finish, or None.
+        trial_until: A first small batch measures how long an item takes. No more batches are made
+            until it finishes, or until this time. None if no such batch is awaited.
     """
 
     def __init__(self, draft: JobState) -> None:
@@ -116,7 +117,7 @@ class BatchCutter:
         self._queue_new_blocks(self._list_covered_ranges())
 
     def _list_covered_ranges(self) -> list[tuple[int, int]]:
-        """Return the (first, count) ranges that existing tasks cover, in descending order."""
+        """Return the (first, count) ranges of items that are already in tasks, last range first."""
         tasks = self._draft.stages[0].tasks if self._draft.stages else []
         ranges = []
         for number, task in enumerate(tasks):
@@ -126,7 +127,7 @@ class BatchCutter:
         return sorted(ranges, reverse=True)
 
     def _queue_new_blocks(self, covered: list[tuple[int, int]]) -> None:
-        """Queue the items of newly submitted blocks, except for the `covered` ranges."""
+        """Queue newly submitted items (calls) for batching, except for the `covered` ranges."""
         items = self._items
         for number in range(self._blocks_seen, len(items.blocks)):
             start = items.starts[number]
@@ -150,9 +151,9 @@ class BatchCutter:
         return 0 if self._items.is_reused(gap.first) else gap.items
 
     def on_heartbeat(self, node: str, heartbeat: Heartbeat) -> None:
-        """Record the largest number of attempts that a node has run and requested at once.
+        """Learn from a heartbeat how many of the job's tasks the node can run at once.
 
-        Requests for tasks with other resource needs are ignored.
+        Requests for tasks that need other resources are ignored.
         """
         if heartbeat.need == self._draft.resources(0):
             slots = heartbeat.slots + len(heartbeat.running)

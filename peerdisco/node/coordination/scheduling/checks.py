@@ -56,7 +56,7 @@ def check_node_faults(context: Context, now: float) -> None:
 
 
 def check_disk_space(context: Context, now: float) -> Collection[str]:
-    """If disk space is short, give up intermediate outputs or warn the user.
+    """If disk space is short, discard recomputable intermediate outputs or warn the user.
 
     Returns the nodes that must delete files.
     """
@@ -91,9 +91,10 @@ def explain_waiting(context: Context, readiness_warnings: tuple[str, ...], now: 
 
 
 def check_deadlock(context: Context) -> None:
-    """Fail the job if it waits for resources reserved by programs (runs) that cannot end.
+    """Fail the job if it waits for resources that will never become free.
 
-    The job keeps waiting if another node may become available.
+    That happens if users' programs hold the resources, and are themselves waiting for jobs that
+    cannot start. The job keeps waiting if another node may become available.
     """
     if context.eligibility.may_gain_node:
         return

@@ -93,9 +93,10 @@ class CommitBatcher:
         return self._config.gather_s if all(map(_can_wait, reversed(self.events))) else 0.0
 
     def _can_run_ahead(self) -> bool:
-        """Return True if the job may keep running on its coordinator without a commit.
+        """Return True if a new job may go on running before its submission is committed.
 
-        This requires that all attempts were assigned to the coordinator's node, and none failed.
+        This is allowed only while all of its attempts are on the coordinator's node, and none has
+        failed.
         """
         draft = self._draft
         if draft.spec is None or not supports(draft.wire, Feature.SMALL_JOBS) or not draft.attempts:

@@ -30,16 +30,16 @@ from peerdisco.spec.wire_versions import Feature, supports
 
 @dataclass(slots=True)
 class Trackers:
-    """What a coordinator has observed about the job's current tasks.
+    """The coordinator's in-memory observations about a job's tasks, such as their timings.
 
-    None of this is replicated. It refers to tasks and stages by their numbers, so it is discarded
-    whenever the job discards stages: on a restart, after key sampling, and when a stage is
-    repeated.
+    The observations are not replicated. They refer to tasks and stages by number, so they are reset
+    whenever the job discards stages and numbers new ones.
 
     Attributes:
-        failed_sums: How many times in a row collecting a stage's output sizes has failed.
-        assigned_bundles: For each stage, the bundles (per-node groups of shuffle outputs) in its
-            latest assignment.
+        failed_sums: How many times in a row the coordinator has failed to collect the sizes of a
+            stage's outputs.
+        assigned_bundles: For each stage, the per-node groups of shuffle outputs that were last sent
+            to one of its tasks.
         stages_awaiting_inputs: The stages with running attempts that still wait for inputs.
     """
 
@@ -143,8 +143,9 @@ class Context:
             self.time_attempt(number, attempt.stage, now)
 
     def get_assigned_bundles(self, stage: int) -> Bundles:
-        """Return the bundles (per-node groups of shuffle outputs) last sent to a stage's tasks.
+        """Return the per-node groups of shuffle outputs that were last sent to a stage's tasks.
 
-        Attempts refer to these bundles in their requests and reports.
+        An attempt names one of these groups when it asks for the group's files or reports their
+        loss.
         """
         return self.trackers.assigned_bundles.get(stage) or get_bundles(self.draft, stage)

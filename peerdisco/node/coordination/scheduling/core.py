@@ -123,7 +123,7 @@ class CoordinatorCore:
 
     @property
     def spec(self) -> JobSpec | None:
-        """The job's specification as used for placing tasks, or None before its submission."""
+        """The job's specification with automatic memory reservations, or None before submission."""
         return None if self.draft.spec is None else self.draft.placed_spec
 
     @property
@@ -228,7 +228,7 @@ class CoordinatorCore:
         return True
 
     def record_first_election(self, event: CoordinatorElected) -> None:
-        """Record a new Raft group's first election. It can be committed with the submission."""
+        """Queue the event of the job's first election, to be committed with the submission."""
         self._context.batcher.is_first = True
         self._context.record(event)
 
@@ -245,7 +245,7 @@ class CoordinatorCore:
         self._context.create_cutter()
 
     def record_cache_opened(self, changes: Sequence[str], wall: float) -> None:
-        """Record that the job has opened its cache.
+        """Record that the job has looked for cached outputs.
 
         `changes` tells the user what differs from the last job with the same name.
         """

@@ -43,15 +43,14 @@ class Decisions:
 
     Attributes:
         events: The events to commit, in order. Empty if there is nothing to commit yet.
-        responses: The responses to send after the commit. They promise nothing that depends on a
-            later commit.
-        offers: The nodes to send an offer of work to.
+        responses: The heartbeat responses to send once `events` are committed.
+        offers: The nodes to invite to request tasks.
         again_at: When to run the next scheduling step even if no request arrives, or None for
             never.
         faulty_nodes: The nodes that failed a task which then succeeded elsewhere. Each node is
             reported only once.
-        is_ahead: Whether the job's submission is still uncommitted, so that nothing may be
-            acknowledged.
+        is_ahead: True if the job is running although its submission is not committed yet. No
+            request may be acknowledged in that state.
     """
 
     events: tuple[LogEvent, ...]

@@ -110,7 +110,7 @@ class HeartbeatQueue:
 
 
 def _list_finished_stages(state: JobState) -> tuple[int, ...]:
-    """Return the stages that no longer need their worker processes, unless outputs are lost."""
+    """Return the stages whose worker processes can exit, because they have no more tasks."""
     will_run_again = state.sampling.is_active and not state.ended  # The real run follows.
     if will_run_again or not supports(state.wire, Feature.PER_PROCESS):
         return ()

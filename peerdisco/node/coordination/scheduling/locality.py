@@ -52,11 +52,12 @@ class Locality:
         return frozenset(node for node, size in bytes_by_node.items() if 2 * size >= most)
 
     def get_bytes_by_node(self, state: JobState, stage: int, label: int) -> dict[str, int]:
-        """Return how many bytes each node stores of one partition (label) of a stage's outputs.
+        """Return how many bytes of one partition (`label`) of a stage's outputs each node stores.
 
-        The result is cached, because there may be a million outputs and scanning them delays the
-        leader's Raft heartbeats. A task that reads all labels uses label 0, whose distribution is
-        much like that of the others.
+        The result is cached, because scanning a million outputs would delay the Raft heartbeats.
+
+        For a task that reads all partitions, pass 0. Partition 0 is spread over the nodes in much
+        the same way as the others.
         """
         if stage not in self._output_bytes:
             by_label: dict[int, dict[str, int]] = {}

@@ -90,11 +90,11 @@ class Offers:
         return tuple(chosen), min(due_times, default=None)
 
     def claim_slot(self, node: str, stage: int, alive: Collection[str], now: float) -> bool:
-        """Return True if an attempt that waits for inputs must yield its slot to other work.
+        """Return True if an attempt that waits for inputs must give up its slot to other work.
 
-        Waiting attempts could otherwise occupy the slots that are needed to produce their inputs. A
-        thousand attempts may be waiting, so each interval evicts only one attempt for each runnable
-        task.
+        Waiting attempts could otherwise fill the slots that are needed to produce their inputs. To
+        avoid stopping too many, only one attempt is stopped per interval for each task that could
+        run.
         """
         if now >= self._interval_ends_at:
             self._slots_claimed = 0
@@ -117,8 +117,8 @@ class Offers:
     ) -> tuple[Resources, ...]:
         """Return the resource needs of the tasks that a node could run now, except for `refused`.
 
-        The node requests such tasks when it has room. If there are no such tasks, the node is
-        marked, so that it is notified when a task becomes available.
+        The node requests these tasks when it has room for them. If there are none, the node will be
+        notified when a task becomes available.
         """
         needs = tuple(
             need
@@ -143,11 +143,11 @@ class Offers:
         offers: dict[str, None],
         due_times: list[float],
     ) -> None:
-        """Offer work to nodes that received fewer tasks than requested and could now run one.
+        """Add to `offers` the nodes that asked for more tasks than they got, if work is now ready.
 
-        When only speculative attempts remain, nodes that were never needed before are included too.
-        Nodes that did not respond to the last offer are included after an interval, because that
-        offer may have been lost.
+        If only speculative attempts remain, nodes that have not worked on the job are added too. A
+        node that ignored its last invitation is added again after a delay, because the invitation
+        may have been lost.
         """
         idle_tasks = sum(map(len, self._draft.idle))
         if not idle_tasks:
@@ -185,11 +185,10 @@ class Offers:
         offers: dict[str, None],
         due_times: list[float],
     ) -> None:
-        """Invite heartbeats from nodes that may not know of the work, or have gone silent.
+        """Add to `offers` the nodes from which the coordinator wants a heartbeat.
 
-        Nodes that may not know of the work are invited in order of preference, limited by the
-        number of waiting tasks. Silent nodes are invited if they run attempts, so that they report
-        on them.
+        These are of two kinds. Idle nodes are added in order of preference, about one for each
+        waiting task. Nodes that run attempts are added if they have been silent for too long.
         """
         idle_tasks = sum(map(len, self._draft.idle))
         interval_s = self._config.offer_interval_s

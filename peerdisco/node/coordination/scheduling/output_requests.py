@@ -62,10 +62,10 @@ class OutputRequests:
         )
 
     def record_sums(self, stage: int, changes: int, sums: Sums, lost: Sequence[int]) -> None:
-        """Record a stage's output sizes, or mark the unreadable tasks in `lost` to run again.
+        """Record the sizes of a stage's outputs, or rerun the tasks whose outputs are `lost`.
 
-        `changes` is the value that `StageState.changes` had when the sizes were requested. The job
-        fails after LOSSES_MAX consecutive failures, so that it cannot recompute forever.
+        `changes` is the stage's change counter from when the sizes were requested, so that stale
+        sizes can be ignored. The job fails if outputs are lost LOSSES_MAX times in a row.
         """
         context = self._context
         if not lost:

@@ -157,9 +157,10 @@ def find_sole_nodes(
 def explain_refusal_beside_run(
     spec: JobSpec, stage: int, run: Resources, node: str, capacity: Capacity
 ) -> str:
-    """Explain why a stage cannot run beside the program that submitted its job, or return "".
+    """Explain why a stage can never start while the program that submitted its job is running.
 
-    `node` is the only node that could run the stage.
+    `node` is the only node that could run the stage. Returns "" if both the stage and the program
+    fit on that node.
     """
     need = resources_of(spec, stage)
     run = reserved(run, capacity)

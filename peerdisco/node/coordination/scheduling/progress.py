@@ -58,7 +58,7 @@ def _time_attempts_with_all_inputs(context: Context, now: float) -> None:
 
 
 def _repeat_stage(context: Context, now: float) -> None:
-    """Restart a stage whose tasks have reported schema updates (`state/repetition.py`)."""
+    """Restart a stage if its tasks found that the data's schema differs from the assumed one."""
     if context.draft.fatal_error is not None:
         return
     stage = find_stage_to_repeat(context.draft)

@@ -138,9 +138,10 @@ class NodeReadiness:
     def list_nodes_to_skip(self, nodes: Sequence[str]) -> list[str]:
         """Return the nodes among `nodes` that should receive no tasks for now.
 
-        A node is skipped while it is still preparing. It is also skipped if the best node has more
-        of the modules that the job's items need. If the nodes lack different modules, no node is
-        best. They then all receive tasks, and each item succeeds or fails by itself.
+        A node is skipped while it is still setting up the job's environment.
+
+        Some of a job's calls may need modules that not every node has. If one node has all the
+        modules that any node has, the nodes with fewer modules are skipped too.
         """
         if not self._unready:
             return []
@@ -159,7 +160,7 @@ class NodeReadiness:
         return self._reports[node].state if node in self._reports else None
 
     def _is_silent(self, node: str) -> bool:
-        """Return True if the node has ignored requests for so long that it is no longer awaited."""
+        """Return True if the node has not said for too long whether it has the job's libraries."""
         if node not in self._asked_since:
             return False
         asked_for_s = self._peers[node].offered_at - self._asked_since[node]
@@ -170,10 +171,11 @@ class NodeReadiness:
     def choose_nodes_to_ask(self, stages: Sequence[Candidates], now: float) -> tuple[str, ...]:
         """Return the nodes to ask whether they have the job's libraries or environment.
 
-        These are in addition to the nodes that are offered work. Normally one node is asked for
-        each later stage, so that the job can fail before it reaches that stage. Once any node lacks
-        something, all nodes that have not reported are asked. Nodes that are not ready are asked
-        again periodically, because they may have restarted or obtained what they lacked.
+        Nodes that are offered tasks are asked anyway. In addition:
+
+        - One node is asked for each later stage, so that a missing library fails the job early.
+        - If any node lacks something, every node that has not reported yet is asked.
+        - Nodes that are not ready are asked again periodically, in case they have been fixed.
         """
         if not self._unready and all(stage is stages[0] for stage in stages):
             return ()
@@ -215,10 +217,10 @@ class NodeReadiness:
     def check_stages(
         self, stages: Sequence[Candidates], now: float
     ) -> tuple[TaskError | None, tuple[str, ...]]:
-        """Return an error if no node can run some stage, or a warning if the job should wait.
+        """Check that each stage has a node with the job's libraries, and return (error, warnings).
 
-        The result is an (error, warnings) pair. A job that has already started waits instead of
-        failing if the nodes that were able to run it may be temporarily away.
+        The error is set if some stage can never run. If suitable nodes may only be temporarily
+        down, a job that has already started gets a warning and keeps waiting.
         """
         gone_since = self._gone_since
         self._gone_since = None
@@ -246,9 +248,9 @@ class NodeReadiness:
     def take_events(
         self, heartbeats: Iterable[Heartbeat], now: float, wall: float
     ) -> list[NodeChecked]:
-        """Return the messages for the user about the nodes' libraries and environments.
+        """Return new messages for the user about the nodes' libraries and environments.
 
-        Call this before recording the reports in `heartbeats`.
+        Call this before recording the task outcomes that `heartbeats` report.
         """
         events = self._events.take_node_events(wall)
         if self._events.has_mismatches and self._are_mismatches_due(heartbeats, now):

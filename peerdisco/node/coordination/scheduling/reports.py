@@ -196,7 +196,7 @@ class ReportProcessor:
     def _confirm_lost_inputs(self, attempt: Attempt, outcome: Outcome) -> Outcome:
         """Return the outcome to record for an attempt that could not read its inputs.
 
-        The result names only the earlier tasks that must run again.
+        The returned outcome lists only those producers of the inputs that really must run again.
         """
         if not isinstance(outcome, InputsLost) or self._draft.reads_job_inputs(attempt.task_key):
             return outcome
@@ -227,11 +227,11 @@ class ReportProcessor:
         return InputsLost(producers=(*lost, *unreached), unreached=(*outcome.unreached, *unreached))
 
     def _drop_unconfirmed(self, attempt: Attempt, outcome: InputsLost) -> InputsLost:
-        """Remove from an outcome the lost inputs that may be unreachable only from one node.
+        """Remove from an outcome the inputs that only one node has failed to reach.
 
-        Recomputing inputs can cost as much as their whole stage. Inputs therefore count as lost
-        only once a second node fails to reach them, or the task has lacked inputs `unreached_max`
-        times. If the node that stores them has died, gossip reports that separately.
+        That node's own network may be at fault, and recomputing inputs is expensive. Inputs count
+        as lost only once a second node fails to reach them, or the task has failed to read them
+        `unreached_max` times. A dead node's outputs are declared lost separately, through gossip.
         """
         producers = self._draft.stages[attempt.stage - 1].tasks
         can_retry = self._draft.task(attempt.task_key).starved < self._context.config.unreached_max

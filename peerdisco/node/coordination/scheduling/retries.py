@@ -68,7 +68,7 @@ class RetryTimers:
     def nominate_probe(self, state: JobState, key: TaskKey, now: float) -> None:
         """Record that a task has failed in a way that may affect every task.
 
-        The first such task becomes the *probe*, which is retried ahead of the other tasks.
+        The first such task is retried ahead of all others, so that a hopeless job fails quickly.
         """
         if self._probe is None or state.task(self._probe).done:
             self._probe = key
@@ -81,9 +81,10 @@ class RetryTimers:
     def find_urgent(
         self, state: JobState, node: str, eligible_nodes: Collection[str], now: float
     ) -> TaskKey | None:
-        """Return a task to retry on `node` now, ahead of other tasks, or None.
+        """Return a failed task to retry on `node` ahead of all other tasks, or None.
 
-        This is either a batch of items, or the task that tests whether a failure affects all tasks.
+        Two kinds of task are urgent: a batch of a map's calls, and a task whose failure may affect
+        every other task too.
         """
         if self._probe is not None and self._is_due(state, self._probe, node, eligible_nodes, now):
             return self._probe
@@ -159,10 +160,10 @@ class RetryTimers:
         )
 
     def set_aside(self, idle: IdleTasks, key: TaskKey, until: float) -> bool:
-        """Set a task aside until its backoff ends, so that the scheduler does not examine it.
+        """Remove a failed task from the queue of idle tasks until its retry delay ends.
 
-        The scheduler examines only the first `scan_max` tasks. Returns True if another task has now
-        moved into that range.
+        The scheduler examines only the first `scan_max` tasks in that queue. Returns True if the
+        removal has moved another task among those first tasks.
         """
         stage, number = key
         if number not in idle.retries:

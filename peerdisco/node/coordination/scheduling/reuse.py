@@ -67,9 +67,10 @@ class Reusable:
         self._resumed = resumed
 
     def prepare_attempt(self, task: TaskKey) -> tuple[StoredTask | None, CachePlace | None]:
-        """Return the values for the `stored` and `cache` fields of a task's `Assignment`.
+        """Return any stored outputs that a task can reuse, and where to cache its new outputs.
 
-        If the task has a cache entry, the entry is added to `used`.
+        These become the `stored` and `cache` fields of its `Assignment`. A cache entry that is
+        returned is also added to `used`.
         """
         key = self._compute_key(task)
         if key is None:

@@ -116,7 +116,7 @@ class Scheduler:
         bytes_read: int | None = 0,
         records_read: int = 0,
     ) -> None:
-        """Take note of a successful attempt. `Speculator.on_success` describes the arguments."""
+        """Record a successful attempt's duration and input size, for detecting slow attempts."""
         self.speculator.on_success(attempt, stage, now, bytes_read, records_read)
         self._locality.invalidate(stage)
         self.retries.clear_probe()

@@ -88,7 +88,7 @@ class Speculator:
     # Measuring.
 
     def start_timing(self, attempt: int, now: float) -> None:
-        """Start timing an attempt that has all its inputs, or that a new leader has inherited."""
+        """Start measuring how long an attempt runs, in order to detect whether it is slow."""
         self._started_at[attempt] = now
 
     def start_timing_stage(self, state: JobState, stage: int, now: float) -> None:
@@ -286,11 +286,14 @@ class Speculator:
     def _compute_threshold(
         self, stage: int, *, is_on_all_nodes: bool, scale: float = 1.0, lag_s: float = 0.0
     ) -> float:
-        """Return how many seconds an attempt of the stage must have run before it is overdue.
+        """Return how many seconds an attempt of the stage may run before it counts as slow.
 
-        `is_on_all_nodes` means that every node already runs the task. A second attempt on the same
-        node would slow down a task that is merely long, so it is allowed only once other tasks of
-        the stage have succeeded. `scale` and `lag_s` come from `_estimate_relative_size`.
+        `is_on_all_nodes` is True if every node already runs the task. A duplicate would then
+        compete with the original, so one is allowed only after other tasks of the stage have
+        succeeded.
+
+        `scale` is the attempt's input size relative to the stage's median. `lag_s` is how old that
+        measurement may be.
         """
         config = self._config
         if stage not in self._durations:
@@ -306,7 +309,8 @@ def _has_better_node(
 ) -> bool:
     """Return True if a speculative attempt should go to another node than `node`.
 
-    That requires that `node` already runs the task or has failed it, and that a better node exists.
+    A node is a poor choice if it already runs the task or has failed it. The result is True if
+    `node` is a poor choice and some other node is not.
     """
     unused_nodes = (other for other in stage_nodes if other not in running_on)
     if node in running_on:

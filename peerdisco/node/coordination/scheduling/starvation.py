@@ -49,10 +49,10 @@ class Starvation:
 
     @property
     def blocked_run(self) -> str:
-        """The name of the job's parent run, if runs block the job on every node, or else "".
+        """The name of the program that submitted this job, if the job is stuck behind programs.
 
-        A run is a job that executes a whole program. The parent run is the one that submitted this
-        job.
+        A job is stuck if running programs have reserved the resources that it needs on every node.
+        Otherwise the value is "".
         """
         spec = self._draft.spec
         is_blocked = self._warnings and self._is_true_of_all_nodes(self._waits_for_runs)

@@ -23,7 +23,10 @@ class Stranding:
         self._stranded_since: float | None = None
 
     def check(self, now: float) -> float | None:
-        """Warn or restart if the job has no eligible node. Return when to check again, or None."""
+        """Warn the user or restart the job if no node can run its tasks.
+
+        Returns the time at which to check again, or None.
+        """
         context = self._context
         draft = context.draft
         if context.eligible_nodes or draft.ended:

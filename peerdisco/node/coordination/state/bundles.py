@@ -50,10 +50,10 @@ def group_by_holder(
 ) -> Iterator[None]:
     """Group a stage's tasks by the node that stores their outputs, adding them to `groups`.
 
-    Tasks keep the stage's order. Tasks without outputs are skipped.
+    Tasks keep their order, and tasks without outputs are skipped. `opened_version` is the value of
+    the job's logical clock when the next stage began.
 
-    `opened_version` is the job's version when the next stage was opened. This generator yields at
-    intervals, so that the caller can let the event loop run.
+    This generator yields at intervals, so that the caller can let the event loop run.
     """
     tasks = stage.tasks
     for position, number in enumerate(stage.numbers):
@@ -156,12 +156,10 @@ class Bundles:
         return BundleContents(list_members(self._producers.get(bundle_id, [])), self._first_labels)
 
     def list_unchanged(self, bundle_id: str, tasks: Sequence[JobTask]) -> list[int]:
-        """Return the numbers of the tasks whose outputs in a bundle are still valid.
+        """Return the tasks whose outputs are still valid, among one node's shuffle outputs.
 
-        A bundle is one node's shuffle outputs. A task's outputs are valid unless it was rerun or
-        they were lost.
-
-        `tasks` contains the current state of the previous stage's tasks.
+        `bundle_id` identifies those outputs, and `tasks` is the current state of the tasks that
+        wrote them. A task's outputs are invalid if they were lost, or if the task has run again.
         """
         return [
             number

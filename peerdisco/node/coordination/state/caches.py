@@ -42,7 +42,7 @@ class Caches:
                 self.writers.setdefault((stage, key), {})[number] = None
 
     def invalidate_inputs_after(self, stage: int) -> None:
-        """Clear the cached input hashes and passed-on values of all stages after `stage`."""
+        """Clear everything that is cached about the inputs of the stages after `stage`."""
         self.common_inputs = {
             number: hashes for number, hashes in self.common_inputs.items() if number <= stage
         }

@@ -80,10 +80,10 @@ def can_start_task(state: JobState, key: TaskKey) -> bool:
 
 
 def can_start_early(state: JobState, stage: int) -> bool:
-    """Return True if a stage's untried tasks may start before all their inputs exist.
+    """Return True if a stage's tasks may start before the previous stage has finished.
 
-    Such attempts occupy slots while they wait for their producers. To avoid a deadlock, they may
-    only start when no task of an earlier stage still needs a slot.
+    Such tasks occupy slots while they wait for their inputs. To avoid a deadlock, they may only
+    start when no task of an earlier stage still needs a slot.
     """
     return (
         can_gain_inputs(state, stage)

@@ -64,16 +64,16 @@ class DiskSpace:
             self._was_full |= says_no_space(outcome.error.message)
 
     def protect_stage(self, stage: int) -> None:
-        """Protect a stage's outputs from early deletion, because a reader outside the job asked."""
+        """Never delete a stage's outputs to free space, because they are read from outside."""
         if 0 <= stage < len(self._draft.stages):
             self._protected_stages[stage] = None
 
     def estimate_usable_bytes(self, nodes: Collection[str], now: float) -> int | None:
-        """Return the total free space of `nodes`, or None if it is unknown.
+        """Return the total free disk space of `nodes`, or None if it is unknown.
 
-        Nodes that have not reported are assumed to have the average of the others. Reports are not
-        trusted shortly after outputs were chosen for deletion, because the nodes may still be
-        deleting.
+        A node that has not reported is assumed to have the average of the others. The result is
+        also None shortly after nodes were told to delete outputs, because their reports are then
+        outdated.
         """
         reported = [self._usable_bytes[node] for node in nodes if node in self._usable_bytes]
         if not reported or now < self._released_at + DELETING_S:
@@ -118,7 +118,11 @@ class DiskSpace:
         return stage not in self._protected_stages and size >= max(1, self._config.disk_bytes_min)
 
     def _is_space_short(self, stage: int, nodes: Collection[str], replicas: int) -> bool:
-        """Return True if a disk was full, or a node lacks room for its part of a stage's output."""
+        """Return True if the job is running out of disk space.
+
+        That is the case if a task has failed on a full disk, or if some node has less free space
+        than `stage` is expected to write there.
+        """
         needed = self._estimate_bytes_per_node(stage, len(nodes), replicas)
         reported = (self._usable_bytes[node] for node in nodes if node in self._usable_bytes)
         return self._was_full or any(usable <= needed for usable in reported)

@@ -64,7 +64,8 @@ def estimate_remaining_bytes(state: JobState, stage: int, replicas: int) -> int:
 class Forecasts:
     """Produces warnings that one job is likely to be too large for a task or for the disks.
 
-    The text before a warning's first colon is its subject. Each subject is reported only once.
+    Two warnings count as the same if they agree up to their first colon. Each is reported only
+    once.
     """
 
     def __init__(self, draft: JobState, config: SizeConfig) -> None:
@@ -171,7 +172,7 @@ class Forecasts:
         return f"judging by {stage.done} of {len(stage.tasks)} {name} tasks"
 
     def _filter_new(self, warnings: Iterable[str]) -> list[str]:
-        """Return the warnings whose subjects are new, and remember those subjects."""
+        """Return the warnings that have not been reported before, and remember them."""
         new = [text for text in warnings if _get_subject(text) not in self._issued_subjects]
         self._issued_subjects.update(dict.fromkeys(map(_get_subject, new)))
         return new

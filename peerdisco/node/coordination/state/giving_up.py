@@ -32,11 +32,11 @@ Elapsed time alone is not enough, because a busy node may rarely start one of th
 
 
 class NodeFaults:
-    """Tracks consecutive attempts that failed because of a problem with their nodes.
+    """Counts consecutive attempts that failed because of their nodes, such as on a full disk.
 
-    The retry limit of each task would take hours to end a large job, because failures are spread
-    over its tasks and a failing node requests few tasks. This state is not replicated, so a new
-    coordinator starts counting again.
+    The count lets a job fail quickly if all of its nodes are broken. The retry limit of single
+    tasks would take hours to stop a large job. The count is not replicated, so a new coordinator
+    starts from zero.
 
     Attributes:
         stage: The stage of the most recent attempt.
@@ -67,7 +67,7 @@ class NodeFaults:
     def find_error(self, nodes: Collection[str], now: float, limit_s: float) -> TaskError | None:
         """Return the job's error if all `nodes` have been failing for `limit_s`, or else None.
 
-        An error is only returned if the latest failure was reported at the time `now`.
+        The error is returned only when a new failure has just been reported, at the time `now`.
         """
         lasted_s = self._last_at - self._first_at
         if self._last_error is None or self._last_at < now or lasted_s < limit_s:
@@ -173,7 +173,7 @@ def explain_out_of_memory(
 
 
 def make_newer_release_error() -> TaskError:
-    """Return the error for a restarted job that a node of an older release has taken over."""
+    """Return the error for a job that needs a newer release than its coordinator has."""
     return TaskError(
         ErrorKind.NODE,
         "the job had started again on a newer release when a node of an older one took it over; "

@@ -102,7 +102,7 @@ class JobHistory:
                 self.errors = with_group(self.errors, placed(group, stage, node, at))
 
     def withdraw_event(self) -> None:
-        """Remove the last event. No client may have seen that event yet."""
+        """Remove the last event. Call this only if no client can have seen that event."""
         if not self.is_muted:
             self.events.pop()
             self.events_total -= 1

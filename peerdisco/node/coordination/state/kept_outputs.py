@@ -82,7 +82,8 @@ def explain_end(error: TaskError | None) -> str:
 def addresses_of(job: str, stage: int, outputs: Iterable[KeptOutput]) -> Iterator[OutputAddress]:
     """Yield an `OutputAddress` (the fields of a `job://` URL) for each output.
 
-    If outputs have no digest, a task's files with the same label share one address.
+    If the outputs have no content hash, one address covers all files that a task has written to the
+    same partition.
     """
     files = Counter[tuple[int, int]]()
     for kept in outputs:

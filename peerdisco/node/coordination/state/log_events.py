@@ -33,7 +33,7 @@ class JobPhase(enum.StrEnum):
 
 
 class CoordinatorElected(Message, frozen=True, array_like=True, tag="elected"):
-    """`node` became the job's coordinator in the Raft term `term`."""
+    """Log event: `node` became the job's coordinator in the Raft term `term`."""
 
     node: str
     term: int
@@ -104,14 +104,14 @@ class ItemsAdded(Message, frozen=True, array_like=True, tag="items"):
 
 
 class StageOpened(Message, frozen=True, array_like=True, tag="opened"):
-    """A stage's tasks are created by grouping the previous stage's outputs (`grouping.py`)."""
+    """Log event: a stage begins, and its tasks are created from the previous stage's outputs."""
 
     stage: int
     at: float
 
 
 class RangesFixed(Message, frozen=True, array_like=True, tag="ranges"):
-    """The key ranges for a sorted job are chosen, so key sampling ends and the real work starts.
+    """Log event: a sort has finished sampling keys, and has chosen each partition's key range.
 
     See `peerdisco/spec/sampling.py`.
 
@@ -124,21 +124,24 @@ class RangesFixed(Message, frozen=True, array_like=True, tag="ranges"):
 
 
 class StageRepeated(Message, frozen=True, array_like=True, tag="repeated"):
-    """A stage restarts, using the schema updates that its tasks reported (`repetition.py`)."""
+    """Log event: a stage restarts with a corrected schema for its data (`repetition.py`)."""
 
     at: float
     stage: int = 0
 
 
 class CacheOpened(Message, frozen=True, array_like=True, tag="cache"):
-    """The job opened its cache. `changes` lists what differs from the last job with this name."""
+    """Log event: the job has looked for cached outputs.
+
+    `changes` lists what differs from the last job with the same name.
+    """
 
     changes: tuple[str, ...]
     at: float
 
 
 class Assigned(Message, frozen=True, array_like=True, tag="assigned"):
-    """An attempt of a task was assigned to a node. `backup` marks a speculative attempt."""
+    """Log event: a task was assigned to a node. `backup` marks a speculative attempt."""
 
     stage: int
     task: int
@@ -165,7 +168,7 @@ class AttemptEnded(Message, frozen=True, array_like=True, tag="ended"):
 
 
 class AttemptLost(Message, frozen=True, array_like=True, tag="lost"):
-    """An attempt is presumed lost, because its node died or no longer reports it."""
+    """Log event: an attempt is presumed lost, because its node died or no longer reports it."""
 
     attempt: int
     why: str
@@ -185,14 +188,14 @@ class Printed(Message, frozen=True, array_like=True):
 
 
 class LinesPrinted(Message, frozen=True, array_like=True, tag="printed"):
-    """A node reported lines that its running or recently ended attempts have printed."""
+    """Log event: the attempts on one node have printed new lines of output."""
 
     printed: tuple[Printed, ...]
     at: float
 
 
 class OutputsLost(Message, frozen=True, array_like=True, tag="outputs_lost"):
-    """The outputs of some tasks of a stage are needed, but can no longer be read."""
+    """Log event: some outputs of a stage are still needed, but can no longer be read."""
 
     stage: int
     tasks: tuple[int, ...]
@@ -200,11 +203,11 @@ class OutputsLost(Message, frozen=True, array_like=True, tag="outputs_lost"):
 
 
 class OutputsReleased(Message, frozen=True, array_like=True, tag="released"):
-    """Some intermediate outputs of a stage are given up in order to free disk space.
+    """Log event: some intermediate outputs of a stage are discarded to free disk space.
 
-    The outputs of the tasks in `range(start, stop)` are treated as lost. Once that range includes
-    the stage's last task, nodes may delete the files. They delete everything written by the stage's
-    attempts with numbers up to `attempts`.
+    The outputs of the tasks in `range(start, stop)` are treated as lost. A large stage needs
+    several such events. After the event that covers the stage's last task, nodes may delete the
+    files of all its attempts with numbers up to `attempts`.
     """
 
     stage: int
@@ -215,14 +218,14 @@ class OutputsReleased(Message, frozen=True, array_like=True, tag="released"):
 
 
 class ForecastMade(Message, frozen=True, array_like=True, tag="forecast"):
-    """The coordinator warns the user that the job is likely to be too large (`forecasts.py`)."""
+    """Log event: the user is warned that the job is likely to be too large (`forecasts.py`)."""
 
     text: str
     at: float
 
 
 class CallsCounted(Message, frozen=True, array_like=True, tag="calls"):
-    """The call counts of a function with call limits were updated, possibly with a warning."""
+    """Log event: new call counts for a function that has call limits, with an optional warning."""
 
     counts: CallCounts
     at: float
@@ -244,27 +247,30 @@ class OutputsSummed(Message, frozen=True, array_like=True, tag="summed"):
 
 
 class NodeLost(Message, frozen=True, array_like=True, tag="node_lost"):
-    """A node is dead, so its running attempts and its intermediate outputs are lost."""
+    """Log event: a node is dead, so its running attempts and intermediate outputs are lost."""
 
     node: str
     at: float
 
 
 class NodesPaused(Message, frozen=True, array_like=True, tag="nodes_paused"):
-    """All nodes that can run the job are paused, so it waits until one is resumed."""
+    """Log event: the job is waiting, because all nodes that could run it are paused."""
 
     at: float
 
 
 class NodesLacking(Message, frozen=True, array_like=True, tag="nodes_lacking"):
-    """The current warnings about tasks that no node can accept. Empty `texts` clear them."""
+    """Log event: no node has the resources for some of the job's tasks.
+
+    `texts` contains the warnings for the user. An empty `texts` means that the problem is over.
+    """
 
     texts: tuple[str, ...]
     at: float
 
 
 class NodeChecked(Message, frozen=True, array_like=True, tag="node_checked"):
-    """A message for the user about the libraries or the environment of one or more nodes."""
+    """Log event: a message for the user about the libraries or environment of some nodes."""
 
     node: str
     text: str
@@ -284,10 +290,10 @@ class JobRestarted(Message, frozen=True, array_like=True, tag="restarted"):
 
 
 class ResultsWithheld(Message, frozen=True, array_like=True, tag="withheld"):
-    """The job has succeeded, but is still shown as active because its results cannot be stored.
+    """Log event: the job's tasks have finished, but its results cannot be stored yet.
 
-    This is only recorded if no client has seen the job as ready. Another `JobEnded` follows when
-    the results are stored, or when the job is killed or fails.
+    The job is shown as active again. This is recorded only if no client has seen the job as ready.
+    Another `JobEnded` follows when the results are stored, or when the job is killed or fails.
     """
 
     why: str
@@ -295,7 +301,11 @@ class ResultsWithheld(Message, frozen=True, array_like=True, tag="withheld"):
 
 
 class JobEnded(Message, frozen=True, array_like=True, tag="job_ended"):
-    """The job ended. Only `ResultsWithheld` can reopen it. `cause` is described in `Kill`."""
+    """Log event: the job has succeeded, failed or been killed.
+
+    For a killed job, `cause` says who killed it or why. The event is final, unless
+    `ResultsWithheld` follows because the results cannot be stored.
+    """
 
     phase: JobPhase
     results: tuple[tuple[str, ...], ...]
@@ -342,13 +352,14 @@ class EventBatch(Message, frozen=True, array_like=True):
 class JobLogEntry(EventBatch, frozen=True, array_like=True):
     """A decoded entry of a job's Raft log.
 
-    It has extra fields for jobs that have restarted on a newer release.
+    A job can restart on a newer release while some of its voters still run an older one. Its real
+    events are then stored in `newer`, which the older voters ignore.
 
     Attributes:
-        events: The events to apply. After a restart, these events only say that the job has died.
-            They are meant for voters that do not support `wire`.
+        events: The events to apply. After such a restart, they only tell the older voters that the
+            job has failed.
         wire: The protocol version that is needed to decode `newer`.
-        newer: After a restart, the real `EventBatch` in encoded form.
+        newer: The encoded real events after such a restart, or else empty.
     """
 
     wire: int = 0

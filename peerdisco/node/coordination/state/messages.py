@@ -321,10 +321,7 @@ class RecordState(enum.StrEnum):
 
 
 class Keeper(Message, frozen=True, array_like=True):
-    """A tag that refers to a job's intermediate outputs, so that they are kept after the job ends.
-
-    It includes the wall time at which the tag's references expire.
-    """
+    """A tag that keeps an ended job's intermediate outputs from being deleted, and until when."""
 
     tag: str
     until: float
@@ -397,10 +394,10 @@ class Form(Message, frozen=True, array_like=True):
         voters: The members of a new group. It is empty for an existing group, whose members the
             node reads from the log.
         campaign: True if the node should start an election immediately.
-        recoveries: The number of forced recoveries of the group. The node deletes a copy of the
-            group that predates the latest recovery.
-        floor: The highest log index that the sender knows to be committed. It prevents a node that
-            had deleted its copy of the group from undoing committed entries.
+        recoveries: How many times the group was rebuilt after losing its majority. If the node's
+            copy of the group is from before the latest rebuild, the node deletes that copy.
+        floor: The highest log index that the sender knows to be committed. A node that has deleted
+            its copy of the log needs it, so that its vote cannot undo committed entries.
         wire: The job's protocol version.
         candidate: The node that new voters should vote for. It joins the group at the same time.
     """
@@ -421,7 +418,11 @@ class JobRequest(Message, frozen=True, array_like=True):
 
 
 class Kill(JobRequest, frozen=True, array_like=True):
-    """Stops a job. `cause` completes the word "Killed", as in "by ann@laptop", and may be empty."""
+    """A request to stop a job.
+
+    `cause` is optional text that follows the word "Killed" in the job's events, such as "by
+    ann@laptop".
+    """
 
     cause: str = ""
 
@@ -461,7 +462,7 @@ class StatusRequest(JobRequest, frozen=True, array_like=True):
 
 
 class CallsAsked(JobRequest, frozen=True, array_like=True):
-    """Carries an attempt's request to call a function with call limits to the coordinator."""
+    """An attempt's request to the coordinator for permission to call a rate-limited function."""
 
     attempt: int
     request: CallRequest
@@ -567,9 +568,10 @@ class InputsRequest(JobRequest, frozen=True, array_like=True):
 
 
 class BundleRequest(JobRequest, frozen=True, array_like=True):
-    """Asks for the list of outputs in a bundle (one node's shuffle outputs).
+    """Asks a job's coordinator which output files belong to a bundle.
 
-    The sender stores the bundle, and the tasks of `stage` read it.
+    A bundle is a group of shuffle outputs on one node. That node sends this request when a task of
+    `stage` wants to read the bundle.
     """
 
     stage: int

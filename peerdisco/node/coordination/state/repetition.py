@@ -16,10 +16,10 @@ from peerdisco.spec.findings import Findings, joined
 
 
 def must_start_over(stage: StageState) -> bool:
-    """Return True if a stage must be repeated from scratch because its inputs have changed.
+    """Return True if all tasks of a stage must run again because some inputs have changed.
 
-    This applies to stages with schema updates, since those may no longer be correct. Rerunning only
-    the affected tasks would not be enough.
+    This applies if the stage's tasks have corrected the schema of the data. The corrections were
+    derived from the old inputs, and may affect every task.
     """
     return stage.is_outdated and (stage.has_findings or bool(stage.findings))
 
@@ -40,8 +40,9 @@ def find_stage_to_repeat(state: JobState) -> int | None:
 
 
 def collect_findings(state: JobState, stage: int) -> Findings:
-    """Return the schema updates of the stages up to and including `stage`.
+    """Return the schema corrections that tasks have reported, up to and including `stage`.
 
-    Later stages are excluded, so that a task that runs again sees what it saw the first time.
+    Later stages are excluded, so that a task that runs again uses the same schema as the first
+    time.
     """
     return joined(earlier.findings for earlier in state.stages[: stage + 1])

@@ -76,10 +76,10 @@ def compute_resume_deadline(state: JobState) -> float:
 
 
 def can_recompute_for_readers(state: JobState, stage: int) -> bool:
-    """Return True if a stage's lost outputs are recomputed for readers outside the job.
+    """Return True if a client or another job may have a stage's lost outputs recomputed.
 
-    Once temporary results are ready, earlier stages only run again to recompute those results. A
-    rerun for another reader could produce different outputs, and so change the results.
+    This is refused for earlier stages once the job's temporary results are ready. Running such a
+    stage again could produce different outputs, and so change results that were already read.
     """
     if _precedes_ready_results(state, stage) or state.commit.has_begun(state.stages):
         return False
@@ -87,10 +87,10 @@ def can_recompute_for_readers(state: JobState, stage: int) -> bool:
 
 
 def list_kept_outputs(state: JobState, stage: int, tasks: Sequence[int]) -> KeptOutputs:
-    """Return the currently readable outputs of the given tasks of a stage.
+    """Return the readable outputs of the given tasks of a stage.
 
-    If `tasks` is empty, this lists one consistent version of the whole stage. That list includes
-    lost outputs, because the job recomputes them on demand.
+    If `tasks` is empty, the outputs of the whole stage are returned, all from the same version of
+    its inputs. Lost outputs are then included, because the job recomputes them when they are read.
     """
     reason = _explain_no_recomputation(state, stage)
     # The outputs of a sampling run, or of a round that found schema updates, will be discarded.

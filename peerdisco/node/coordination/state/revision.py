@@ -46,13 +46,15 @@ VOID = {
 
 @dataclass(frozen=True, slots=True)
 class Revision:
-    """The changes that a stage needs after rerun tasks before it produced different outputs.
+    """The changes to a stage's tasks that are needed because the stage's inputs have changed.
+
+    Inputs change when an earlier task runs again and produces different outputs.
 
     Attributes:
-        outdated: The tasks that must run again, each with its new input group.
-        void: The tasks whose input group no longer exists.
-        added: The input groups that need new tasks, in the order of their future task numbers.
-        order: The numbers of all tasks except those in `void`, in the order of their input groups.
+        outdated: The tasks that must run again, each with its new inputs.
+        void: The tasks that no longer have any inputs.
+        added: The inputs of each new task that must be created.
+        order: The numbers of all tasks except those in `void`, in the order of their inputs.
     """
 
     outdated: dict[int, InputGroup] = field(default_factory=dict)
@@ -96,10 +98,10 @@ def plan_revision(
 
 
 def _regroup(grouping: Grouping, previous: StageState, stage: StageState) -> list[InputGroup]:
-    """Group the current outputs of `previous` for `stage`.
+    """Group the current outputs of the stage `previous` into inputs for the tasks of `stage`.
 
-    A producer that was rerun on another node stays in the group of its original node. Otherwise,
-    the task for its new node would have to run again too.
+    If a task was rerun on another node, its outputs are still grouped with its original node.
+    Moving them would change the inputs of a second task, which would then have to run again too.
     """
     original_nodes = {
         producer: task.node for task in stage.tasks if task.node for producer, _ in task.sources

@@ -18,10 +18,10 @@ from peerdisco.spec.contributions import MARK
 
 
 def list_side_results(state: JobState, *, with_outdated: bool = False) -> tuple[SideResults, ...]:
-    """Return the values that tasks stored with `put`, by stage and in order of first storage.
+    """Return the values that tasks have stored with `put`, ordered by stage and then by time.
 
-    A task that runs again and stores the same values keeps its position. Failures therefore do not
-    change which value of a key is the last.
+    If a task runs again and stores the same values, they keep their place in this order. A retry
+    therefore never changes which value of a key is the latest.
     """
     if state.sampling.is_active:
         return ()
@@ -34,10 +34,10 @@ def list_side_results(state: JobState, *, with_outdated: bool = False) -> tuple[
 
 
 def look_up(state: JobState, stage: int, request: str) -> tuple[str, ...]:
-    """Return the URLs of the blobs in which a task of `stage` finds a value stored with `put`.
+    """Return the URLs of the blobs that hold a value which some task has stored with `put`.
 
-    The rules are those of `select_urls`, but a single key is looked up in an index, so that the
-    cost does not grow with the job.
+    `stage` is the stage of the reading task. The result is the same as from `select_urls`, but a
+    single key is found through an index, which is faster for large jobs.
     """
     if request.startswith(MARK):
         contribution = collect_contributions(state, stage).get(request.removeprefix(MARK))

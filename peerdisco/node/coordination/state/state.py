@@ -152,9 +152,9 @@ class JobState:
 
     @property
     def is_draft(self) -> bool:
-        """True if this is a coordinator's working copy, which may include uncommitted events.
+        """True if this is the coordinator's working copy, which may include uncommitted events.
 
-        Such a copy skips the bookkeeping that only users and snapshots need.
+        The working copy keeps no history of events or attempts, because users never see it.
         """
         return self.history.is_muted
 
@@ -233,7 +233,7 @@ class JobState:
 
     @property
     def file_groups(self) -> tuple[FileGroups, ...]:
-        """The rules for combining small files into one task, or none if they cannot be used."""
+        """The rules for combining small input files into one task. Empty if none are combined."""
         # If failed inputs are allowed, perhaps by the cluster's default, one bad file would make
         # the job skip all files of its task.
         if self.spec is None or self.spec.options.max_failed_inputs:
@@ -271,7 +271,8 @@ class JobState:
     def is_concurrent(self, stage: int) -> bool:
         """Return True if a stage may start before the previous stage is complete.
 
-        Reuse rules this out, because a task's cache key depends on all of its inputs.
+        This is never allowed in a job that reuses cached outputs, because a task's cache key can
+        only be computed once all of its inputs exist.
         """
         assert self.spec is not None
         return stage > 0 and self.spec.stages[stage].concurrent and self.reuse is None

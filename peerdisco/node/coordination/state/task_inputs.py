@@ -46,10 +46,10 @@ def list_initial_inputs(state: JobState, key: TaskKey) -> MoreInputs:
 
 
 def list_new_inputs(state: JobState, request: InputsRequest) -> MoreInputs:
-    """Return the inputs that have been produced since an attempt last asked.
+    """Return the inputs that have been produced since a running attempt last asked for more.
 
-    Each producer is removed from `missing` once, together with all of its outputs. An attempt
-    therefore never reads a producer twice, even if outputs are lost and recomputed meanwhile.
+    The request lists the earlier tasks that the attempt is still waiting for. All outputs of such a
+    task are returned together, and only once, even if they are later lost and recomputed.
     """
     # If the attempt is unknown, this may be the state of a deposed leader, whose outputs could be
     # of an earlier version.
@@ -72,7 +72,7 @@ def count_unfinished_producers(state: JobState, stage: int) -> int:
 def is_only_reader(state: JobState, key: TaskKey) -> bool:
     """Return True if a task receives all the data that is shuffled to its stage.
 
-    This can only change when the outputs of earlier stages change, in which case the task is rerun.
+    The result cannot change while the task's own inputs stay the same.
     """
     stage = key[0]
     is_shuffled = state.grouping(stage) is Grouping.GROUP_LABEL

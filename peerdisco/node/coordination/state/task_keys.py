@@ -125,11 +125,11 @@ def _identify_input(job_input: Input) -> object:
 
 
 def _hash_common_inputs(state: JobState, stage: int) -> tuple[bytes, bytes]:
-    """Return two hashes of the inputs that all tasks of a stage share.
+    """Return two hashes of what all tasks of a stage receive, for use in their cache keys.
 
-    The first is for tasks that read the job's inputs directly, and the second is for the other
-    tasks. Both cover schema updates, and the values that earlier stages stored with `put`. The
-    second also covers all outputs of the previous stage, if the grouping reads from all of them.
+    Both hashes cover schema corrections, and the values that earlier stages stored with `put`. The
+    first hash is for tasks that read the job's inputs. The second is for all other tasks, and also
+    covers the previous stage's outputs if every task reads from all of them.
     """
     if stage in state.cached.common_inputs:
         return state.cached.common_inputs[stage]

@@ -195,10 +195,7 @@ class JobTask(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
     @property
     def input_numbers(self) -> list[int]:
-        """The numbers of the job inputs that this task reads directly.
-
-        This applies to tasks of the first stage, and to later tasks that have `scanned` set.
-        """
+        """The indexes, in the job's list of inputs, of the inputs that this task reads directly."""
         if self.scanned is None:
             return [number for number, _ in self.sources]
         return list(range(self.scanned, self.scanned + self.scanned_count))
@@ -207,8 +204,8 @@ class JobTask(msgspec.Struct, frozen=True, array_like=True, gc=False):
     def labels(self) -> Iterable[int]:
         """The distinct labels (partition numbers) of the task's outputs.
 
-        An external worker may write several outputs with the same label. Do not use this if the
-        task's stage has `is_bundled` set.
+        Do not use this if the task's stage has `is_bundled` set, because the task then stores only
+        a summary of its outputs.
         """
         return dict.fromkeys(output.label for output in self.outputs)
 
@@ -226,8 +223,7 @@ class JobTask(msgspec.Struct, frozen=True, array_like=True, gc=False):
     def is_reopened(self) -> bool:
         """True if the task has succeeded before, and only runs again to replace lost outputs.
 
-        Its earlier success still counts, because the tasks that already read those outputs may
-        complete the job in the meantime.
+        The job can still finish during that rerun, if later tasks have already read the outputs.
         """
         return bool(self.finished_version) and not (self.done or self.is_outdated)
 
@@ -303,7 +299,7 @@ class StageState(msgspec.Struct, array_like=True):
 
     @property
     def is_done(self) -> bool:
-        """True if all tasks are done, and have all read the same version of earlier outputs."""
+        """True if all tasks are done, and none must run again because its inputs have changed."""
         is_open = self.is_growing or self.is_outdated or self.has_findings
         return self.done == len(self.tasks) and not is_open
 

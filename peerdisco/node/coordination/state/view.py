@@ -115,10 +115,10 @@ def build_batch_page(
 
 
 def build_empty_page(spec: JobSpec | None, phase: JobPhase, error: TaskError | None) -> DoneBatches:
-    """Return an empty page of finished batches, for a job that has no items (calls of a map).
+    """Return an empty list of finished batches, for a job that has no calls to report.
 
-    The page's item count is -1 for an ordinary job. It is 0 if the specification is unknown,
-    because an abandoned or lost job may have been a map.
+    The item count in the result is -1 if the job is not a map over items. It is 0 if the job's
+    specification is unknown, because such a job may have been a map.
     """
     items = 0 if spec is None else -1
     return DoneBatches(items=items, batches=(), has_more=False, phase=phase, error=error)
@@ -238,10 +238,7 @@ def _describe_stage(state: JobState, number: int) -> StageStatus:
 
 
 def _count_waiting(state: JobState, stage: int) -> int:
-    """Return how many of a stage's idle tasks are waiting only for a free slot.
-
-    The other idle tasks are shown as pending.
-    """
+    """Return how many of a stage's tasks are ready to run, and wait only for a free slot."""
     if state.ended or is_stage_blocked(state, stage):
         return 0
     if state.has_all_inputs(stage):

@@ -51,7 +51,7 @@ class Commit:
         return tuple(commit_inputs(list_written_blobs(stages[self.stage - 1])))
 
     def must_delay_kill(self, stages: Sequence[StageState], wall: float) -> bool:
-        """Return True if a kill must wait, because files may be being moved into a directory."""
+        """Return True if a kill must wait, because the job may be publishing its output files."""
         if not (self.moves_files and self.has_begun(stages)):
             return False
         stage = stages[-1]
@@ -60,10 +60,10 @@ class Commit:
 
 
 def list_written_blobs(stage: StageState) -> list[Input]:
-    """Return the blobs that a complete stage has written, as inputs in result order.
+    """Return the blobs that a complete stage has written, in the form of task inputs.
 
-    The returned inputs do not name the tasks that produced them. A task that cannot read such an
-    input therefore waits, and does not trigger a recomputation.
+    The inputs are in the order of the results. They do not name the tasks that wrote them, so an
+    unreadable blob makes its reader wait instead of causing a recomputation.
     """
     return [
         Input((output.url,), output.label, output.size)

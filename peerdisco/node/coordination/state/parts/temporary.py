@@ -41,10 +41,10 @@ class TemporaryResults:
         self.ready_at = 0.0
 
     def on_holder_lost(self, key: TaskKey, task: JobTask) -> None:
-        """Remember a finished task whose node is lost, so that it can be restored later.
+        """Remember a finished task whose node is lost, in case that node returns.
 
-        Only tasks without an output digest are remembered. Restarting the job would invalidate
-        their URLs, whereas URLs with a digest survive a restart.
+        Only tasks whose outputs have no content hash are remembered. Their URLs would change if the
+        job restarted, so restoring the tasks is the only way to keep the URLs valid.
         """
         if self.ready_at and task.available and not task.digest:
             self.left_behind[key] = task

@@ -69,8 +69,11 @@ def mark_outputs_lost(state: JobState, key: TaskKey) -> None:
 def reopen_lost(state: JobState, at: float, wanted: Sequence[TaskKey] = ()) -> None:
     """Schedule each finished task to run again if its outputs are lost and still needed.
 
-    An output is needed if an unfinished task of the next stage reads it, if it belongs to the last
-    stage that has begun, or if its task is listed in `wanted` for a reader outside the job.
+    Outputs are needed in three cases:
+
+    - An unfinished task of the next stage reads them.
+    - No next stage has begun yet.
+    - Their task is in `wanted`, because a client or another job has asked for them.
     """
     # A reopened task needs its own inputs again. Going from the last stage to the first lets that
     # propagate through all stages in one pass.

@@ -74,8 +74,8 @@ def retire_attempt(
 def extend_past(state: JobState, task: JobTask, record: TaskAttempt) -> tuple[TaskAttempt, ...]:
     """Return a task's attempt history with `record` appended.
 
-    If the same attempt was recorded as lost earlier, that record is replaced. A coordinator's
-    working copy of the state keeps no attempt history.
+    If the same attempt was recorded as lost earlier, `record` replaces that entry. Nothing is
+    appended in the coordinator's working copy of the state, which keeps no history.
     """
     if state.is_draft:
         return task.past

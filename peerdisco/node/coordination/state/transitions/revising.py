@@ -31,8 +31,8 @@ from peerdisco.spec.wire_versions import Feature, supports
 def on_new_outputs(state: JobState, number: int, task: JobTask) -> None:
     """Update the stage `number` after one of its tasks has produced new outputs.
 
-    If the outputs require it, the stage switches to grouping its outputs by node (`bundles.py`).
-    Its recorded output sizes are marked as stale.
+    If the stage has many outputs, the next stage will read them grouped by node (`bundles.py`). Any
+    recorded output sizes of such a stage are marked as stale.
     """
     stage = state.stages[number]
     is_large = len(stage.tasks) > TASKS_LISTED_MAX or any(output.count for output in task.outputs)
@@ -107,9 +107,10 @@ def revise_stage(state: JobState, number: int, at: float) -> None:
 
 
 def _stop_later_attempts(state: JobState, stage: int, at: float) -> None:
-    """Stop the attempts of all stages after `stage`, because its `put` values are changing.
+    """Stop the running attempts of all stages after `stage`.
 
-    Their `get` calls would otherwise miss the values of the tasks that must run again.
+    Tasks of `stage` are about to store their values again with `put`. A later task that called
+    `get` in the meantime would miss those values.
     """
     if supports(state.wire, Feature.REVISED_PUTS):
         for number, attempt in sorted((state.attempts | state.lost_attempts).items()):
