@@ -13,14 +13,14 @@ TASK_MEMORY_BYTES = 256 << 20
 
 
 class UdpLibrary(enum.StrEnum):
-    """The library that implements the UDP port. Both choices behave the same."""
+    """Selects the library that implements the node's UDP socket. Both choices behave the same."""
 
     AIOUDP = "aioudp"
     ASYNCIO = "asyncio"
 
 
 class LocalUsers(enum.StrEnum):
-    """Who may use a client port on loopback without a token."""
+    """Selects which users of the node's own machine may use the REST API without a token."""
 
     OWN = "own"
     """The user that runs the node, and root."""
@@ -71,8 +71,8 @@ class NodeConfig:
         is_ephemeral: True if the node only runs tasks and may vanish. `stores` is then False.
         exit_when_idle_s: If set, the node exits when no job has needed it for this long.
         exit_after_s: If set, the node exits this long after it started.
-        may_found: True if the seed nodes may have to found the cluster themselves; see
-            `joining/bootstrap.py`.
+        may_found: True if there may be no cluster yet, so that one of the seed nodes must create
+            it; see `joining/bootstrap.py`.
     """
 
     name: str

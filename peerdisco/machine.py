@@ -133,7 +133,7 @@ class MetadataStore(Protocol):
 
     @property
     def failure(self) -> OSError | None:
-        """The disk error that poisoned the store, or None while the store works."""
+        """The disk error after which the store refuses all commits, or None while it works."""
 
     def get(self, key: bytes) -> bytes | None:
         """Return the value of a key, or None if the key does not exist."""
@@ -159,7 +159,7 @@ class PrintSink(Protocol):
     """Receives the standard output and standard error of a process."""
 
     def write(self, data: bytes, /) -> object:
-        """Accept the next bytes of output."""
+        """Receive the next bytes that the process has printed."""
 
 
 class Process(Protocol):
@@ -200,7 +200,7 @@ class Processes(Protocol):
     """Starts worker processes."""
 
     async def prepare(self) -> None:
-        """Do the one-time setup now, so that the first `start_worker` is fast. Raises OSError."""
+        """Do the setup for starting workers now, so the first starts quickly. Raises OSError."""
 
     async def start_worker(
         self, pack: str, path: str, variables: Variables = (), inherited: Variables = ()
@@ -225,13 +225,16 @@ class Processes(Protocol):
 
 
 class Exporter(Protocol):
-    """A process that produces one preview or download; see `spec/export_messages.py`."""
+    """A subprocess that generates one preview or download of a job's results or of a tag.
+
+    See `spec/export_messages.py` for its messages.
+    """
 
     async def send(self, frame: bytes) -> None:
-        """Send an encoded message to the exporter. This does nothing if the exporter has exited."""
+        """Send an encoded message to the export process. This does nothing if it has exited."""
 
     async def receive(self) -> bytes | None:
-        """Return the exporter's next message, or None if the exporter has exited."""
+        """Return the next message from the export process, or None if it has exited."""
 
 
 StartExporter = Callable[[int], AbstractAsyncContextManager[Exporter]]
@@ -239,7 +242,7 @@ StartExporter = Callable[[int], AbstractAsyncContextManager[Exporter]]
 
 
 def no_exporter(memory_bytes_max: int) -> AbstractAsyncContextManager[Exporter]:
-    """Raise OSError. This is the `start_exporter` of a machine that cannot run exporters."""
+    """Always raise OSError, on a machine that cannot start processes for previews or downloads."""
     del memory_bytes_max
     raise OSError("this node makes no previews and downloads")
 
@@ -265,7 +268,7 @@ class Installation(Protocol):
 
 
 class SameInstallation:
-    """An `Installation` that reports every library as installed, in the client's version."""
+    """A fake `Installation` that reports every library as installed, in the client's version."""
 
     async def find(self, libraries: Sequence[Library]) -> Mapping[str, str]:
         return {library.module: library.version for library in libraries}
@@ -309,7 +312,10 @@ class EnvironmentsConfig:
 
 
 class NoEnvironment(Exception):
-    """This node cannot provide a job's environment. The message gives the reason and a remedy."""
+    """Raised when this node cannot provide the Python environment that a job requests.
+
+    The message gives the reason and a remedy.
+    """
 
 
 @dataclass(frozen=True, slots=True)
@@ -329,7 +335,7 @@ class Prepared:
 
 @dataclass(frozen=True, slots=True)
 class EnvironmentState:
-    """The status of one environment that is being prepared or is ready to start workers."""
+    """The status of a job's Python environment, which is being built or is ready for workers."""
 
     name: str
     is_ready: bool
@@ -340,7 +346,7 @@ class Environments(Protocol):
     """Builds and caches the Python environments that jobs request with `packages=`."""
 
     async def run(self) -> None:
-        """Build and remove environments until cancelled, and then stop their processes."""
+        """Build and delete jobs' Python environments until cancelled, then stop their processes."""
 
     def prepare(
         self, environment: Environment, read_blob: ReadBlob, on_progress: OnProgress
@@ -393,7 +399,7 @@ class Deployer(Protocol):
 
 
 async def no_installer() -> AsyncGenerator[bytes, None]:
-    """Raise OSError. This is the `pack_installer` of a machine that cannot build an installer."""
+    """Always raise OSError, on a machine that cannot package peerdisco for other machines."""
     raise OSError("this node cannot pack its build")
     yield b""  # makes this function a generator
 
@@ -426,16 +432,15 @@ class TransportSecurity(Protocol):
 
 
 class Movers(Protocol):
-    """Hands large transfers to *movers*, which are processes that copy and hash bytes.
+    """Hands large transfers to separate processes, called *movers*, that copy and hash bytes.
 
     A transfer may stop at any point, for example because the mover died, a file is damaged, or a
-    node does not respond. Such a failure is logged but not raised. The caller then transfers the
-    rest itself, as it does for small sizes. If there is a real error, the caller encounters it at
-    that point.
+    node does not respond. Such a failure is logged but not raised. The caller must then transfer
+    the rest itself, and so encounters any real error directly.
 
-    The exception is a mover that is lost while it uses a client's connection. Nobody then knows how
-    many bytes were transferred, so the connection is aborted and ConnectionResetError is raised.
-    The connection is also aborted if the caller stops iterating early.
+    There is one exception. If a mover dies while it uses a client's connection, the number of
+    transferred bytes is unknown. The connection is then aborted, and ConnectionResetError is
+    raised. The connection is also aborted if the caller stops iterating early.
     """
 
     @property
@@ -489,20 +494,24 @@ class Movers(Protocol):
         """
 
     def fetch(self, wanted: WebRange, file: FileWriter) -> AsyncGenerator[int, None]:
-        """Append a byte range from a web server to a file. This yields and raises like `copy`."""
+        """Download a byte range from a web server, and append it to a file.
+
+        This yields the number of new bytes as it goes, and may stop early. It raises the same
+        errors as `copy`.
+        """
 
     async def merge(
         self, members: Sequence[Member], starts: Sequence[int], file: FileWriter
     ) -> bytes | None:
-        """Merge small task outputs into an empty file, as `spec/merges.py` describes.
+        """Combine many small shuffle outputs into the empty `file`, grouped by reading task.
 
         Returns the encoded position of each reading task's data, or b"" if merging is not
-        worthwhile. Returns None if the data transfer process stops early. The caller's next writes
-        then overwrite the file.
+        worthwhile. Returns None if the data transfer process stops early, and the caller's next
+        writes then overwrite the file. `spec/merges.py` describes the format.
         """
 
     def serve(self, peer: str, descriptor: int) -> None:
-        """Let a data transfer process serve a connection from its counterpart on another node.
+        """Hand a connection from `peer` to a data transfer process, which serves its file reads.
 
         The descriptor is duplicated, so the caller must still close it. Raises OSError.
         """
@@ -515,7 +524,7 @@ class Movers(Protocol):
 
 
 class NoMovers:
-    """A `Movers` without data transfer processes. The node's event loop does all the work."""
+    """A `Movers` without data transfer processes, so callers transfer all data themselves."""
 
     bytes_min = sys.maxsize
 
@@ -566,7 +575,10 @@ class NoMovers:
 
 
 class PeerPort(Protocol):
-    """The part of `Peers` that data transfer processes need. Only simulated ones call it."""
+    """The interface for streaming data between nodes that simulated data transfer processes use.
+
+    It is a subset of `Peers`. Real data transfer processes have their own connections.
+    """
 
     me: str
     security: TransportSecurity
@@ -709,7 +721,9 @@ def default_setting(name: str, default: T) -> T:
 
 @dataclass(frozen=True, slots=True)
 class Machine:
-    """Everything that a node needs from the outside, except for the event loop.
+    """A node's interface to its real or simulated machine: disk, processes, clock and randomness.
+
+    It covers everything that the node needs from the outside, except for the event loop.
 
     Attributes:
         disk: The files in the node's data directory.

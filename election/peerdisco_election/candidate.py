@@ -110,7 +110,10 @@ class Candidate:
             self._request_votes()
 
     def on_persisted(self, number: int, now: float) -> None:
-        """Count this node's vote for itself, if the completed disk write `number` contains it."""
+        """Count this candidate's vote for itself, once a completed disk write has stored it.
+
+        `number` is the sequence number of the completed write.
+        """
         if self._own_vote_persist and number >= self._own_vote_persist:
             self._own_vote_persist = 0
             self._votes[self._core.me] = True
@@ -120,7 +123,7 @@ class Candidate:
         return False
 
     def on_configuration_changed(self, now: float) -> None:
-        """Do nothing, because the next vote is counted under the new configuration anyway."""
+        """Ignore a change of the group's members. The next vote count uses the new members."""
 
     def finish_input(self, now: float) -> None:
         """Abandon the election if a configuration change has removed this node from the voters."""
@@ -150,9 +153,9 @@ class Candidate:
     def _vote_timeout(self) -> float:
         """Return how many seconds to wait for votes before starting another election.
 
-        If the leader is known to be gone, a split vote is likelier than a slow voter, so the
-        timeout is short. For real votes, it doubles with each attempt. A vote takes two disk syncs,
-        so with slow disks a fixed timeout could expire every time.
+        If the leader is known to be gone, the timeout is short, because a split vote is then more
+        likely than a slow voter. Except for pre-votes, the timeout doubles with each attempt. A
+        vote takes two disk syncs, so with slow disks a fixed timeout could expire every time.
         """
         core = self._core
         config = core.config

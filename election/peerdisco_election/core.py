@@ -141,7 +141,10 @@ class Core:
         return self.role.deadline
 
     def start(self, now: float) -> list[Effect]:
-        """Restore the snapshot and replay committed entries. Call this once, before any input."""
+        """Restore the state machine from the stored snapshot and the committed log entries.
+
+        Call this once, before passing any message or request.
+        """
         if self.snapshot is not None:
             self._effects.append(Restore(self.snapshot))
         self.commit_to(self._recovered_commit, now)
@@ -216,12 +219,15 @@ class Core:
         return self.finish(now)
 
     def on_write_started(self, now: float) -> None:
-        """Restart the slow-disk timeout, because the driver has begun the pending disk writes."""
+        """Note that the queued disk writes have begun, and measure their duration from `now`.
+
+        A leader whose disk write takes too long may step down.
+        """
         for pending in self._pending_persists:
             pending.since = max(pending.since, now)
 
     def on_stall(self, seconds: float) -> None:
-        """Extend the slow-disk timeout by `seconds`, during which this whole node was stalled."""
+        """Give unfinished disk writes `seconds` more time, because this whole node was stalled."""
         for pending in self._pending_persists:
             pending.since += seconds
 
@@ -235,7 +241,7 @@ class Core:
         return self.finish(now)
 
     def trust(self, now: float) -> list[Effect]:
-        """Cancel the election that `suspect` scheduled, because the leader is alive after all."""
+        """Stop suspecting that the leader has failed, and cancel the scheduled election."""
         if isinstance(self.role, Follower) and self.leader is not None:
             self.role.trust_leader(now)
         return self.finish(now)
@@ -247,19 +253,22 @@ class Core:
         return self.finish(now)
 
     def on_peer_unreachable(self, peer: str, now: float) -> list[Effect]:
-        """Make a leader send one AppendEntries at a time to `peer`, after messages were lost."""
+        """Handle lost messages to `peer`: a leader then sends it one AppendEntries at a time."""
         if isinstance(self.role, Leader):
             self.role.on_peer_unreachable(peer)
         return self.finish(now)
 
     def on_peer_silent(self, peer: str, now: float) -> list[Effect]:
-        """Make a leader stop sending to a silent peer, and step down if no majority is left."""
+        """Handle a peer's timeout. A leader stops sending log entries to that peer.
+
+        The leader also steps down if no majority is left.
+        """
         if isinstance(self.role, Leader):
             self.role.on_peer_silent(peer, now)
         return self.finish(now)
 
     def on_peer_heard(self, peer: str, now: float) -> list[Effect]:
-        """Make a leader resume replication to a peer that had been silent."""
+        """Handle a message from a peer that had timed out: a leader resumes replicating to it."""
         if isinstance(self.role, Leader):
             self.role.on_peer_heard(peer, now)
         return self.finish(now)
@@ -353,10 +362,10 @@ class Core:
         self._effects.append(effect)
 
     def send(self, to: str, message: GroupMessage) -> None:
-        """Send a message as soon as the current term is on disk, without waiting for the log.
+        """Queue a Raft message, to be sent once this node's current term is stored on disk.
 
-        Otherwise this node could crash and restart in an earlier term than its peers have seen from
-        it.
+        The message does not wait for log entries to be stored. It must wait for the term, or this
+        node could crash and restart in an earlier term than its peers have seen from it.
         """
         is_term_unwritten = self.term != self._written_term_and_vote[0]
         number = self.next_persist if is_term_unwritten else self._term_persist
@@ -513,7 +522,11 @@ class Core:
         return False
 
     def _on_newer_term(self, sender: str, message: GroupMessage, now: float) -> bool:
-        """Adopt a message's newer term where required, and return False to ignore the message."""
+        """Handle a message whose term is newer than ours, normally by becoming a follower.
+
+        Returns False if the message must be ignored. That applies to a vote request while the
+        current leader seems to be alive.
+        """
         # While the leader seems alive, candidates are ignored, so that a removed or badly connected
         # member cannot depose it (section 6). The exceptions are an election that the leader asked
         # for, and a request from the leader itself, which evidently no longer leads.
@@ -573,10 +586,10 @@ class Core:
             self.role.stop()
 
     def finish(self, now: float) -> list[Effect]:
-        """Finish handling an input, and return all of its effects.
+        """Return all effects of the message, timer or request that was just handled.
 
-        This adds the effects that depend on the final state: a change of leader, one disk write for
-        everything that has changed, and the messages that must wait for that write.
+        This first adds the effects that depend on the final state: a change of leader, one disk
+        write for everything that has changed, and the messages that must wait for that write.
         """
         self.role.finish_input(now)
         if (self.leader, self.term) != self._announced and (

@@ -54,7 +54,10 @@ class Send:
 
 @dataclass(frozen=True, slots=True)
 class Proposed:
-    """A report that the first `count` proposed commands were appended to the log at `index`."""
+    """A report that the leader has appended `count` proposed commands to its log at `index`.
+
+    Any further commands in the same proposal were not accepted.
+    """
 
     index: int
     term: int
@@ -77,9 +80,10 @@ class Restore:
 
 @dataclass(frozen=True, slots=True)
 class ReadReady:
-    """A report that a majority has confirmed the leader, so the reads up to `token` may proceed.
+    """A report that linearizable reads may proceed, because a majority has confirmed the leader.
 
-    They must see a state in which at least the log entries up to `index` have been applied.
+    It covers all reads whose number is at most `token`. They must see a state in which at least the
+    log entries up to `index` have been applied.
     """
 
     token: int
@@ -88,7 +92,10 @@ class ReadReady:
 
 @dataclass(frozen=True, slots=True)
 class ReadFailed:
-    """A report that this node no longer leads, so the reads up to `token` must be retried."""
+    """A report that pending linearizable reads must be retried, as this node no longer leads.
+
+    It covers all reads whose number is at most `token`.
+    """
 
     token: int
 

@@ -59,8 +59,9 @@ class Follower:
     def reset_timer(self, now: float) -> None:
         """Restart the election timer, or stop it if it is not needed.
 
-        No timer is needed if this node may not start elections, or if it trusts a leader that the
-        driver monitors. The only member of a group starts an election at once.
+        No timer is needed if this node may not start elections. Nor is one needed while the leader
+        is trusted, and the heartbeats between nodes are used to detect its failure. The only member
+        of a group starts an election at once.
         """
         core = self._core
         trusts_leader = core.leader is not None and self._suspicion is None
@@ -72,10 +73,10 @@ class Follower:
             self.deadline = now + core.election_timeout()
 
     def _on_leader_message(self, now: float) -> None:
-        """Treat a message from the leader as a sign of life, which ends any suspicion of it.
+        """Note that the leader has sent a message, and stop suspecting that it has failed.
 
-        A message that arrives just after a sign of failure, such as a refused connection, is an
-        exception, because it may have been sent before the failure.
+        The suspicion stays if a sign of failure, such as a refused connection, has only just
+        arrived. The message may have been sent before that failure.
         """
         self._heard_at = now
         hold_s = self._core.config.evidence_delay_max
@@ -88,7 +89,7 @@ class Follower:
         self.reset_timer(now)
 
     def suspect(self, now: float, cause: Cause, *, soon: bool) -> None:
-        """Stop ignoring candidates and schedule an election, because the leader may have failed.
+        """Schedule an election and accept vote requests, because the leader may have failed.
 
         With `soon`, the election starts after a short delay that suits a definite sign of failure.
         """
@@ -140,7 +141,7 @@ class Follower:
             self._core.start_election(self._suspicion or Cause.TIMEOUT, now)
 
     def on_persisted(self, number: int, now: float) -> None:
-        """Do nothing, because the driver itself sends the responses that waited for the disk."""
+        """Ignore a completed disk write. The caller sends the responses that waited for it."""
 
     def on_configuration_changed(self, now: float) -> None:
         """Reset the election timer, because this node may have become or ceased to be a voter."""
@@ -148,7 +149,7 @@ class Follower:
             self.reset_timer(now)
 
     def finish_input(self, now: float) -> None:
-        """Start the election timer, if this node has just caught up enough to be a candidate."""
+        """Start the election timer, if this node now has enough of the log to be a candidate."""
         if self.deadline is None:
             self.reset_timer(now)
 

@@ -219,11 +219,11 @@ class Leader:
         self._advance_commit(now)
 
     def protects_leader(self, now: float) -> bool:  # noqa: ARG002 - as the other roles
-        """Return True if this leader ignores vote requests, as it does with `check_quorum` on."""
+        """Return True if this leader ignores vote requests, as the option `check_quorum` asks."""
         return self._core.config.check_quorum
 
     def on_peer_unreachable(self, peer: str) -> None:
-        """Fall back to one Append at a time for `peer`, because those in flight may be lost."""
+        """Send `peer` only one AppendEntries at a time, because earlier ones may have been lost."""
         progress = self._progress.get(peer)
         if progress is not None and progress.phase is Phase.REPLICATE:
             progress.become_probe()
@@ -251,7 +251,7 @@ class Leader:
             self._send(peer, force=True)
 
     def finish_input(self, now: float) -> None:
-        """Advance any membership change, and set the heartbeat timer if needed, after each input.
+        """After each event, continue any membership change, and set the heartbeat timer if needed.
 
         A change has three steps, and each waits until the previous one is committed: the joint
         configuration, the new configuration, and an empty entry.
@@ -364,7 +364,10 @@ class Leader:
             self._fill_window(peer, notify=notify)
 
     def _notify_commit(self, now: float) -> None:
-        """Send followers the new commit index, after briefly waiting for new entries to include."""
+        """Tell the followers the new commit index.
+
+        The message may wait briefly, so that it can be sent together with new log entries.
+        """
         delay = self._core.config.notice_delay
         if not delay:
             self._broadcast(notify=True)
@@ -379,7 +382,7 @@ class Leader:
     def _send(self, peer: str, *, force: bool = False, notify: bool = False) -> bool:
         """Send the next Append or snapshot chunk to a peer, and return True if anything was sent.
 
-        An Append without entries is sent only if `force` is set, or if `notify` is set and the peer
+        `force` sends an Append even if there are no new entries. `notify` does so only if the peer
         lacks the current commit index.
         """
         core = self._core
@@ -450,7 +453,7 @@ class Leader:
 
     @property
     def _disk_deadline(self) -> float | None:
-        """The time at which to step down because our disk write is stuck, or None.
+        """The time at which this leader steps down unless its pending disk write ends, or None.
 
         The leader steps down only if a follower has stored more than it has. If all disks are
         equally slow, a new leader would not help.
@@ -512,7 +515,7 @@ class Leader:
                 self._confirm_leadership()
 
     def _confirm_leadership(self) -> None:
-        """Send heartbeats to all voters, whose responses confirm the pending reads."""
+        """Send heartbeats to confirm that this node still leads, for pending linearizable reads."""
         for peer in quorum.all_voters(self._core.configuration):
             if peer in self._progress:
                 self._send_heartbeat(peer, self._progress[peer])
@@ -529,7 +532,7 @@ class Leader:
     # Members.
 
     def _update_followers(self, now: float) -> list[str]:
-        """Keep one `Progress` for each other member of the group, and return the new members."""
+        """Track the replication progress of exactly the current members; return the added ones."""
         core = self._core
         members = [peer for peer in quorum.all_members(core.configuration) if peer != core.me]
         new_peers = [peer for peer in members if peer not in self._progress]
@@ -563,7 +566,10 @@ class Leader:
         return True
 
     def _step_down_after_removal(self, now: float) -> None:
-        """Step down after being removed from the group, and ask the best voter to take over."""
+        """Give up the leadership, because this node was removed from the group.
+
+        The reachable voter with the most log entries is asked to start an election.
+        """
         core = self._core
         voters = [peer for peer in core.configuration.voters if self._progress[peer].active]
         if voters:
@@ -619,7 +625,11 @@ class Progress:
     inflight_bytes: int = 0
 
     def may_send(self) -> bool:
-        """Return False while the leader must wait for the response to a probe or snapshot chunk."""
+        """Return True if the leader may send this follower more log entries or snapshot data.
+
+        It may not while it awaits the response to a snapshot chunk, or to an Append that tests
+        where the logs match.
+        """
         return self.phase is Phase.REPLICATE or not self.paused
 
     def has_window(self, config: RaftConfig) -> bool:
@@ -656,7 +666,7 @@ class Progress:
         return has_advanced
 
     def reject(self, rejected: int, hint: int) -> bool:
-        """Move `next` back, because the follower's log did not match ours at index `rejected`.
+        """Go back to earlier log entries, because the follower's log differs at index `rejected`.
 
         `hint` is the highest index at which the logs may still match. Returns False, and changes
         nothing, if the rejection answers an outdated Append.
@@ -687,7 +697,7 @@ class Progress:
         self.next = self.match + 1
 
     def become_snapshot(self, snapshot: Snapshot) -> None:
-        """Start sending `snapshot` to the follower. A newer snapshot does not interrupt it."""
+        """Start sending `snapshot` to the follower, and keep to it even if a newer one is taken."""
         self._reset(Phase.SNAPSHOT)
         self.snapshot = snapshot
 
@@ -708,10 +718,12 @@ class ReadQueue:
     """Linearizable reads that wait for a majority to confirm that this node is still the leader.
 
     A leader cannot simply read its own state, because a newer leader may have committed more (Raft
-    paper, section 8). So each read records the commit index, and waits until a majority has
-    answered a heartbeat that carries the read's token. Tokens increase, so one response also
-    confirms all earlier reads. Leases are not an option, because a failure hint can start an
-    election before a lease expires.
+    paper, section 8). So each read records the commit index, and gets an increasing number, its
+    *token*. The read waits until a majority has answered a heartbeat with that token or a later
+    one.
+
+    Leader leases cannot be used, because a sign of failure can start an election before a lease
+    expires.
     """
 
     def __init__(self) -> None:
@@ -723,12 +735,12 @@ class ReadQueue:
 
     @property
     def latest(self) -> int:
-        """The token of the newest read that awaits a majority's confirmation, or 0 if none does."""
+        """The sequence number of the newest read that awaits a majority's confirmation, or 0."""
         return self._waiting[-1][0] if self._waiting else 0
 
     @property
     def last(self) -> int:
-        """The token of the newest pending or postponed read, or 0 if there is no such read."""
+        """The sequence number of the newest unfinished read, even if it is postponed, or 0."""
         return self._postponed[-1] if self._postponed else self.latest
 
     def postpone(self, token: int) -> None:
@@ -736,7 +748,10 @@ class ReadQueue:
         self._postponed.append(token)
 
     def begin(self, commit: int) -> bool:
-        """Queue the postponed reads at commit index `commit`. Returns True if there were any."""
+        """Start the reads that were waiting for the leader's first commit in its term.
+
+        They will read at the commit index `commit`. Returns True if there were any such reads.
+        """
         begun = [(token, commit) for token in self._postponed]
         self._waiting.extend(begun)
         self._postponed.clear()
@@ -747,9 +762,10 @@ class ReadQueue:
         self._waiting.append((token, commit))
 
     def confirm(self, token: int) -> tuple[int, int] | None:
-        """Remove the reads up to `token`, which a majority has confirmed.
+        """Complete the reads numbered up to `token`, because a majority has confirmed the leader.
 
-        Returns the token and the commit index of the last removed read, or None if there was none.
+        Returns the number and the commit index of the last of those reads, or None if there was
+        none.
         """
         finished = None
         while self._waiting and self._waiting[0][0] <= token:

@@ -132,10 +132,11 @@ class Log:
         return next((entry for entry in entries if self.term(entry.index) != entry.term), None)
 
     def find_possible_match(self, index: int, term: int) -> tuple[int, int]:
-        """Find the last entry that could match another log, whose entry at `index` has `term`.
+        """Find the last entry at which our log could still agree with another member's log.
 
-        That is our last entry up to `index` whose term is at most `term`. Returns its index and its
-        term, or 0 as the term if the entry was compacted.
+        The other log's entry at `index` has the term `term`. The result is our last entry up to
+        `index` whose term is at most `term`. Returns its index and its term, or 0 as the term if
+        the entry was compacted.
         """
         index = min(index, self.last)
         while index > self._start_index and self._entries[index - self.first].term > term:
@@ -177,9 +178,10 @@ class Log:
         self.stable = 0
 
     def take_pending_writes(self) -> tuple[tuple[int, int] | None, tuple[Entry, ...]]:
-        """Return the changes that must be written to disk since the last call.
+        """Return the log changes since the last call, which must be written to disk.
 
-        They are the inclusive range of indexes to erase, or None, and the entries to write.
+        The result is a pair: the first and last index of the entries to erase (or None), and the
+        entries to write.
         """
         erase = self._erase
         self._erase = None

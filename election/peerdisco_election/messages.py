@@ -265,7 +265,10 @@ GroupMessage = (
 
 
 class Envelope(Message, frozen=True, array_like=True, tag="to"):
-    """Wraps a Raft message with its group's name and that group's count of forced recoveries."""
+    """Wraps a Raft message with the name of its group, for sending to another node.
+
+    It also carries how often that group was forced to continue without its majority.
+    """
 
     group: str
     message: GroupMessage
@@ -287,9 +290,10 @@ class NodeHeartbeat(Message, frozen=True, array_like=True, tag="pair?"):
 
 
 class NodeHeartbeatResponse(Message, frozen=True, array_like=True, tag="pair"):
-    """The answer to a `NodeHeartbeat`: whether both nodes agree on which groups its sender leads.
+    """The answer to a heartbeat that covers all Raft groups in which one node leads another.
 
-    If `agreed` is false, the heartbeat's sender follows up with its full list, `LedGroups`.
+    `agreed` is false if the follower has a different list of those groups. The leader then sends
+    its full list, `LedGroups`.
     """
 
     number: Count

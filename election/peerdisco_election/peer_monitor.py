@@ -42,7 +42,7 @@ def _hash(group: str, term: int) -> int:
 
 @dataclass(slots=True)
 class GroupSet:
-    """The Raft groups in which one node leads another, with a digest that is kept up to date."""
+    """The set of Raft groups in which one node is another node's leader, with a hash of the set."""
 
     groups: dict[str, int] = field(default_factory=dict)
     digest: int = 0
@@ -84,7 +84,10 @@ class PeerState:
 
     @property
     def missing_since(self) -> float:
-        """The time of the peer's last heartbeat, or of the last report of missing heartbeats."""
+        """The time from which the timeout for this peer's next heartbeat is measured.
+
+        That is the time of its last heartbeat, or of the last timeout if one has occurred since.
+        """
         return self.heartbeat_at if self.missed_at is None else self.missed_at
 
 
@@ -129,9 +132,9 @@ class PeerMonitor:
         self._heartbeat_at: float | None = None
 
     def set_role(self, group: str, role: GroupRole | None, now: float) -> list[str]:
-        """Record whom this node leads or follows in a group. Pass None if the group was deleted.
+        """Record whom this node leads or follows in a Raft group. `role` is None if it is deleted.
 
-        If this node leads the group, returns those members that are already known to be silent.
+        If this node leads the group, this returns the members that have already timed out.
         """
         old = self._roles.get(group)
         if old == role:
@@ -234,7 +237,7 @@ class PeerMonitor:
         return response.agreed
 
     def note_message(self, peer: str, now: float) -> bool:
-        """Record that a message came from `peer`. Returns True if it had been reported silent."""
+        """Record that a message came from `peer`. Returns True if the peer had timed out before."""
         state = self._peers.get(peer)
         if state is None:
             return False
@@ -246,11 +249,11 @@ class PeerMonitor:
     def on_heartbeat(
         self, peer: str, heartbeat: NodeHeartbeat, now: float
     ) -> tuple[NodeHeartbeatResponse, bool]:
-        """Handle a peer's heartbeat. Returns the response, and True if a suspicion has ended.
+        """Handle a heartbeat from a peer that leads some of this node's Raft groups.
 
-        Only a heartbeat that matches our list of the groups that the peer leads counts as a sign of
-        life. A node that is running but no longer leads some of its groups must not hold up their
-        elections.
+        Returns the response, and True if the peer was suspected of failure and no longer is. The
+        heartbeat counts as a sign of life only if both nodes agree on which groups the peer leads.
+        Otherwise a running node that has stopped leading a group would delay that group's election.
         """
         state = self._peers.get(peer)
         if state is None:
@@ -264,7 +267,10 @@ class PeerMonitor:
         )
 
     def note_group_list(self, peer: str, generation: int, now: float) -> bool:
-        """Record that `peer` has listed the groups it leads. Returns True if we trust it again."""
+        """Record that `peer` has sent the list of the Raft groups that it leads.
+
+        Returns True if the peer was suspected of failure and no longer is.
+        """
         state = self._peers.get(peer)
         if state is None:
             return False
@@ -272,7 +278,11 @@ class PeerMonitor:
         return self._restore_trust(state, now)
 
     def note_failure_hint(self, peer: str, now: float) -> None:
-        """Record a sign that `peer` has failed, which briefly outweighs its heartbeats."""
+        """Record a sign that `peer` has failed, such as a refused connection.
+
+        For a short time, heartbeats from the peer do not end the suspicion, because they may have
+        been sent earlier.
+        """
         state = self._peers.get(peer)
         if state is not None:
             state.hinted_at = now

@@ -29,7 +29,11 @@ def majority_size(voters: tuple[str, ...]) -> int:
 
 
 def voter_sets(configuration: Configuration) -> tuple[tuple[str, ...], ...]:
-    """Return the sets of voters that each need a majority: one, or two during a change."""
+    """Return the sets of voters that must each reach a majority.
+
+    There is normally one set. During a membership change, there are two: the new and the old
+    voters.
+    """
     if configuration.outgoing:
         return (configuration.voters, configuration.outgoing)
     return (configuration.voters,)

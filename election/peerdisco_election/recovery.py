@@ -24,9 +24,10 @@ from peerdisco_election.messages import Recovery
 
 
 def plan(core: Core, recoveries: int) -> Recovery:
-    """Return what a forced recovery from this member would keep and lose, as a dry run.
+    """Return what would be kept and lost if this node became its Raft group's only member.
 
-    Raises Dropped if the group has a leader, or if this node is not a voter or is the only member.
+    Nothing is changed. Raises Dropped if the group has a leader, or if this node is not a voter or
+    is already the only member.
     """
     if core.leader is not None:
         raise Dropped(f"the group has a leader ({core.leader}) and needs no recovery")
@@ -72,7 +73,10 @@ def force(core: Core, now: float) -> list[Effect]:
 
 
 def resign(core: Core, now: float) -> list[Effect]:
-    """Stop leading or standing for election, because the group was recovered without this node."""
+    """Stop leading or standing for election, because another node has taken over the group alone.
+
+    That happens in a forced recovery that does not include this node.
+    """
     core.become_follower(core.term, None, now)
     core.apply_configuration(configuration([]), now)
     return core.finish(now)

@@ -57,7 +57,7 @@ class Rumour:
 class RumourQueue:
     """A size-limited queue of updates to gossip, which prefers those that were sent least often.
 
-    Bucket i holds the rumours that were sent i times, oldest first.
+    The updates are stored in buckets. Bucket i holds those that were sent i times, oldest first.
     """
 
     def __init__(self, bytes_max: int) -> None:
@@ -73,9 +73,9 @@ class RumourQueue:
         return len(self.transmissions)
 
     def put(self, rumour: Rumour) -> None:
-        """Add a rumour, replacing any older rumour about the same subject.
+        """Queue an update for gossip, replacing any older update with the same key.
 
-        If the queue exceeds its size limit, the rumours that were sent most often are dropped.
+        If the queue exceeds its size limit, the updates that were sent most often are dropped.
         """
         self.withdraw(rumour.key)
         self._insert(rumour, 0)
@@ -93,7 +93,7 @@ class RumourQueue:
             rumour.recipients[by] = ALREADY_KNOWS
 
     def has_rumours_for(self, member: str, times: int) -> bool:
-        """Return True if any queued rumour was sent to `member` fewer than `times` times."""
+        """Return True if any queued update was sent to `member` fewer than `times` times."""
         return any(
             rumour.recipients.get(member, 0) < times
             for bucket in self._buckets
@@ -115,10 +115,10 @@ class RumourQueue:
         return self._bytes
 
     def take(self, free_bytes: int, transmissions_max: int) -> tuple[list[bytes], int]:
-        """Choose the least-sent rumours that fit into `free_bytes`, and count them as sent.
+        """Choose the least-sent updates that fit into `free_bytes`, and count them as sent.
 
-        A rumour leaves the queue once it has been sent `transmissions_max` times. Returns the
-        encoded rumours and the number of bytes that remain free.
+        An update leaves the queue once it has been sent `transmissions_max` times. Returns the
+        encoded updates and the number of bytes that remain free.
         """
         chosen: list[Rumour] = []
         misses = 0
@@ -142,7 +142,7 @@ class RumourQueue:
         return [rumour.encoded for rumour in chosen], free_bytes
 
     def note_sent_to(self, member: str) -> None:
-        """Record that the rumours returned by the last call of `take` were sent to `member`."""
+        """Record that the most recently chosen batch of updates (see `take`) went to `member`."""
         for rumour in self._taken:
             rumour.recipients[member] = rumour.recipients.get(member, 0) + 1
 
@@ -183,7 +183,7 @@ class BroadcastQueue:
 
     @property
     def dropped(self) -> int:
-        """The number of rumours that were dropped because a queue was full."""
+        """The number of gossip updates that were dropped because a queue was full."""
         return self._membership.dropped + self._metadata.dropped
 
     def clear(self) -> None:
@@ -199,7 +199,8 @@ class BroadcastQueue:
     def has_rumours_for(self, member: str, live_count: int) -> bool:
         """Return True if any queued update has not yet been sent to `member` often enough.
 
-        The more live members there are, the fewer copies each of them needs to send.
+        The required number of sends falls as `live_count` grows, because more members then gossip
+        the same update.
         """
         times = max(1, DELIVERIES // max(1, live_count - 1))
         queues = (self._membership, self._metadata)

@@ -42,10 +42,11 @@ def fingerprint(fields: HashedFields) -> int:
 
 
 def find_differing_buckets(ours: bytes, theirs: bytes) -> str:
-    """Compare the checksums of two member lists, and return the buckets that differ.
+    """Compare two nodes' checksums of their member lists, and return which parts differ.
 
-    Each character of the result names one bucket. If `theirs` has the wrong length, all buckets
-    are returned.
+    Members are grouped by the first character of their ID, with one checksum for each group. The
+    result is a string of the first characters whose checksums differ. If `theirs` has the wrong
+    length, it contains all characters.
     """
     if len(theirs) != ALL_CHECKSUMS_BYTES:
         return BUCKETS

@@ -144,7 +144,10 @@ class PacketCipher:
         return self._refuse("forged")
 
     def _remember(self, sender_and_salt: bytes, key: GossipKey, cipher: AESGCM) -> _SenderState:
-        """Cache the cipher of an authenticated sender, and return the sender's state."""
+        """Cache the cipher for decrypting a sender's packets, and return that sender's state.
+
+        The state also contains the window of packet counters that is used to reject replays.
+        """
         state = self._senders.use(sender_and_salt)
         if state is None:
             state = self._senders[sender_and_salt] = _SenderState(key, cipher)

@@ -154,7 +154,7 @@ class Core:
         self._update_deadline()
 
     def _update_deadline(self) -> None:
-        """Recompute when `tick` must next be called. Every input ends with this."""
+        """Recompute when `tick` must next be called, after handling a packet, timer or request."""
         # Gossip is left out, because its timer is idle while the queue is empty. A new rumour may
         # find it long overdue, and that is no sign of a stall.
         self._timer_due_at = min(
@@ -189,7 +189,7 @@ class Core:
         return self._collect_effects()
 
     def _handle_stall(self, now: float) -> None:
-        """If this tick is late, extend all probes and suspicions by the time that was lost.
+        """If this node was stalled, extend its probe and suspicion timeouts by the lost time.
 
         A node that was paused or overloaded could not read responses. Without the extension, it
         would wake up and accuse healthy members.
@@ -247,7 +247,10 @@ class Core:
     # Push-pull. `checksums.py` shows a whole exchange.
 
     def begin_push_pull(self, now: float) -> MemberList:
-        """Return the first request of a member list exchange, which contains our checksums."""
+        """Return the request that starts comparing member lists with a peer.
+
+        It contains only checksums of this node's list.
+        """
         return MemberList(
             sender=self.merger.me.id,
             rows=(),
@@ -258,9 +261,9 @@ class Core:
     def answer_push_pull(self, request: MemberList, now: float) -> tuple[MemberList, list[Effect]]:
         """Handle a peer's request to exchange member lists. Return the response and the effects.
 
-        The members are divided into buckets. A request with checksums is answered with the buckets
-        that differ. A request with member rows is merged, and is answered with our own rows for the
-        same buckets.
+        The members are grouped into buckets by ID. If the request contains checksums, the response
+        names the buckets that differ. If it contains members, they are merged into our list, and
+        the response contains our members in the same buckets.
         """
         self.merger.note_message_received(now)
         my_id = self.merger.me.id
@@ -320,7 +323,7 @@ class Core:
         return StartInfo(claim=claim, started_at=self._started_at, known_s=known_for_s)
 
     def _is_dead_to_others(self, now: float) -> bool:
-        """Return True if this node has stalled for long enough to have been declared dead."""
+        """Return True if this node has stalled so long that others may consider it dead."""
         return (
             now - self._timer_due_at > self._config.suspicion_mult * self._config.probe_interval_s
         )
@@ -495,7 +498,7 @@ class Core:
             self._push_pull(address)
 
     def _collect_effects(self) -> list[Effect]:
-        """Finish handling an input: update the timers, and return the effects to perform."""
+        """Update the timer deadline, and return the queued effects, such as packets to send."""
         returned = self.merger.returned
         self.merger.returned = None
         if returned is not None and not self.merger.is_leaving:

@@ -82,7 +82,7 @@ class Relay:
 class Detector:
     """The SWIM failure detector, which pings members and suspects those that do not respond.
 
-    The owner must call `tick` when the time `deadline` is reached.
+    Its caller must call `tick` at the time given by the attribute `deadline`.
     """
 
     def __init__(
@@ -147,7 +147,7 @@ class Detector:
         self._update_deadline()
 
     def add_member(self, member: Member) -> None:
-        """Add a member to the probe order, if it is alive and is not this node."""
+        """Include a member in the rotation of periodic pings, if it is alive and not this node."""
         if member.state == MemberState.ALIVE and member.id != self._merger.me.id:
             self._order.add_member(member.id)
 
@@ -180,7 +180,8 @@ class Detector:
     def probe_after_hint(self, record: Record, now: float) -> None:
         """Ping a member at once with a short timeout, because it seems to have failed.
 
-        Does nothing if such a probe of the member is already running, or if too many are.
+        Does nothing if the member is already being pinged for that reason, or if too many members
+        are.
         """
         hinted_targets = [probe.target for probe in self._probes.values() if probe.is_hinted]
         if len(hinted_targets) >= HINTED_PROBES_MAX or record.id in hinted_targets:
@@ -245,7 +246,11 @@ class Detector:
     # Handling messages and timeouts.
 
     def on_ack(self, sender: str, ack: Ack) -> None:
-        """Complete the probe that an Ack answers, or forward the Ack to the node that asked."""
+        """Handle the reply to a ping, which shows that the pinged member is alive.
+
+        If this node pinged the member on behalf of another node, the reply is forwarded to that
+        node.
+        """
         probe = self._probes.get(ack.sequence)
         if probe is not None and probe.accepts(sender, ack.subject):
             del self._probes[ack.sequence]
@@ -306,11 +311,11 @@ class Detector:
             self._outbox.send(target.address, ping, target.claims_to_refute())
 
     def on_ping(self, sender: str, address: Address, ping: Ping, has_stale_claim: bool) -> None:
-        """Answer a ping with an Ack, and attach the updates that the sender evidently lacks.
+        """Answer a ping with an Ack, and attach any updates that the sender evidently lacks.
 
-        These are this node's current state and metadata, and any claim that the sender itself is
-        suspect or dead. `has_stale_claim` is True if the ping carried a claim about this node that
-        this node has already refuted.
+        The updates can be this node's current state and metadata, and any claim that the sender
+        itself is suspect or dead. `has_stale_claim` is True if the ping carried an outdated claim
+        about this node, such as a suspicion that it has already refuted.
         """
         me = self._merger.me
         if ping.target != me.id:

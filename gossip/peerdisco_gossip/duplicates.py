@@ -42,9 +42,9 @@ def may_continue(our_known_s: float, their_known_s: float) -> bool:
     """Return True if this node may keep running although another node has the same ID.
 
     Each argument is the number of seconds for which the cluster has known that node without
-    interruption. Normally the node that has been known longer continues. A node that was away or is
-    about to stop reports 0, and so it stops even if the other node is new. If both nodes are new,
-    both stop.
+    interruption. Normally the node that has been known longer continues. If both nodes are new,
+    both stop. A node that was just unresponsive or is shutting down reports 0, so it stops even if
+    the other node is new.
     """
     if min(our_known_s, their_known_s) >= SUSPENDED_S:
         # The older node must have been suspended, and the younger one has taken its place.
@@ -53,8 +53,8 @@ def may_continue(our_known_s: float, their_known_s: float) -> bool:
 
 
 def known_s(start: StartInfo | None) -> float:
-    """Return the number of seconds for which the cluster has known a node with a duplicate ID.
+    """Return how many seconds the cluster has known another node that has the same ID as ours.
 
-    Older releases send no `StartInfo`. They are assumed to have been known for `KNOWN_S`.
+    `start` is that node's own report. Older releases send none, and `KNOWN_S` is assumed for them.
     """
     return KNOWN_S if start is None else start.known_s

@@ -94,7 +94,7 @@ class KeyRing:
         return self._keys[0]
 
     def matching(self, check: int) -> tuple[GossipKey, ...]:
-        """Return the keys whose check byte equals `check`, the byte in a packet's header."""
+        """Return the keys that may decrypt a packet, given the one-byte key hint in its header."""
         return self._by_check.get(check, ())
 
 

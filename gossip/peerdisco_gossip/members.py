@@ -76,7 +76,10 @@ class MemberChanged:
 
 
 def precedence_of(claim: Claim) -> Precedence:
-    """Return the sort key of a claim about a member's state. The greater claim wins."""
+    """Return a sort key for a claim about a member's state, such as "alive" or "suspect".
+
+    Of two claims about the same member, the one with the greater key overrides the other.
+    """
     return (claim.generation, claim.incarnation, claim.state)
 
 
@@ -118,9 +121,10 @@ class Record:
 
     @property
     def digest(self) -> int:
-        """The sum of the member's metadata versions, which pings carry to detect outdated metadata.
+        """The sum of the version numbers of all of this member's metadata keys.
 
-        Versions only grow, so the sum equals the member's own sum only if no update is missing.
+        Pings carry the sum, so that the member can tell whether the sender's copy of its metadata
+        is outdated. Versions only grow, so the sums are equal only if no update is missing.
         """
         if not self.metadata:
             return 0
@@ -132,7 +136,7 @@ class Record:
         return self.state <= MemberState.SUSPECT
 
     def snapshot(self) -> Member:
-        """Return an immutable copy of this record, for use outside the gossip package."""
+        """Return an immutable `Member` with this member's current state, for other packages."""
         metadata = {key: value for key, (_, value) in sorted(self.metadata.items())}
         return Member(
             id=self.id,
@@ -158,15 +162,15 @@ class Record:
                 return Left(self.id, self.generation, self.incarnation)
 
     def claims_to_refute(self) -> tuple[Claim, ...]:
-        """Return the claim that this member is suspect, dead or gone, or nothing if it is alive.
+        """Return the message that declares this member suspect, dead or gone, if it is not alive.
 
-        Packets to the member carry this claim first, so that the member can refute it as early as
+        Packets to the member carry this message first, so that the member can refute it as early as
         possible (Lifeguard, section IV.C).
         """
         return () if self.state == MemberState.ALIVE else (self.claim(),)
 
     def row(self, now: float) -> Row:
-        """Convert this record to a row of a member list, to be sent to a peer or saved."""
+        """Return this member's address, state and metadata as a `Row`, to be sent or saved."""
         entries = sorted(self.metadata.items())
         return Row(
             id=self.id,
@@ -181,10 +185,10 @@ class Record:
         )
 
     def agrees_with(self, row: Row) -> bool:
-        """Return True if a peer's row matches this record, so that merging it can be skipped.
+        """Return True if a peer's information about this member, `row`, matches our own.
 
-        A row in the SUSPECT state never matches, because it may count as a confirmation of the
-        suspicion.
+        Merging it can then be skipped. A row in the SUSPECT state never matches, because it may
+        count as a confirmation of the suspicion.
         """
         return (
             self.state == row.state != MemberState.SUSPECT
@@ -199,7 +203,10 @@ class Record:
         )
 
     def hashed_fields(self) -> HashedFields:
-        """Return the fields that two nodes compare by checksum, which excludes all local times."""
+        """Return this member's fields that go into the checksums of the member list.
+
+        Local timestamps are excluded, because they differ between nodes.
+        """
         metadata = tuple(sorted(self.metadata.items())) if self.metadata else ()
         state = int(self.state)
         return (self.id, self.generation, self.incarnation, state, *self.address, metadata)
@@ -237,7 +244,10 @@ class MemberTable:
         self.changed(record)
 
     def changed(self, record: Record) -> None:
-        """Update the table's indexes and checksums. Call this after every write to a record."""
+        """Update the table's indexes and checksums after a member's `record` was modified.
+
+        Call this after every modification.
+        """
         old_fingerprint = record.fingerprint
         record.fingerprint = fingerprint(record.hashed_fields())
         # XOR is its own inverse, so this removes the old fingerprint and adds the new one.
@@ -296,7 +306,10 @@ class MemberTable:
         return [self._records[node_id] for node_id in self._absent]
 
     def first_absent(self, excluding: Record) -> Record | None:
-        """Return the earliest member to be recorded as dead or left, other than `excluding`."""
+        """Return the member that this node recorded as dead or gone the longest ago, or None.
+
+        The member `excluding` is skipped.
+        """
         others = (node_id for node_id in self._absent if node_id != excluding.id)
         return self._records.get(next(others, ""))
 
@@ -304,7 +317,10 @@ class MemberTable:
         return [self._records[node_id] for node_id in self._suspects]
 
     def checksums(self) -> bytes:
-        """Return the checksums of the table's 32 buckets, for comparison with a peer's."""
+        """Return checksums of the member list, for finding differences from a peer's list.
+
+        The members are divided into 32 buckets by ID, with one checksum for each bucket.
+        """
         return b"".join(
             number.to_bytes(CHECKSUM_BYTES, "big") for number in self._checksums.values()
         )

@@ -132,8 +132,8 @@ class Membership:
     def find_settled_member(self, address: Address) -> str | None:
         """Return the ID of the member that has been alive at `address` for a while, or None.
 
-        The member must have been alive for at least `exchange_timeout_s`. By then, no connection to
-        it remains from before a partition. Such a connection would only time out.
+        The member must have been alive for at least `exchange_timeout_s`. By then, any connection
+        to it that a network partition has broken is closed, so it is safe to reuse a connection.
         """
         since = self._loop.time() - self._config.exchange_timeout_s
         return next(
@@ -304,7 +304,7 @@ class Membership:
                 self._reset_timer()
 
     def _reset_timer(self) -> None:
-        """Set the timer to the state machine's next deadline, or cancel it if `run` has ended."""
+        """Set the timer to the gossip protocol's next deadline, or cancel it after shutdown."""
         is_running = self._tasks is not None and not self._failure.done()
         deadline = self._core.deadline if is_running else math.inf
         if deadline == self._timer_at:
@@ -315,7 +315,7 @@ class Membership:
         self._timer_at = deadline
 
     def _on_timer(self) -> None:
-        """Run the protocol's due work when the timer fires, and then set the timer again."""
+        """Run the probes, timeouts and gossip that are due, and schedule the next timer."""
         self._timer = None
         self._timer_at = math.inf
         now = self._loop.time()

@@ -114,9 +114,10 @@ class ClaimMerger:
     def note_message_received(self, now: float) -> None:
         """Record that a message has arrived, which shows that this node is not cut off.
 
-        After a long silence, delayed messages arrive in a burst. Their accusations prove nothing,
-        because the accusers may have been cut off too, and the refutations arrive last. So for one
-        probe timeout, this node ignores confirmations and waits for refutations.
+        After a long silence, delayed messages arrive in a burst. The suspicions in them are
+        unreliable, because their senders may have been cut off too, and the refutations arrive
+        last. For one probe timeout, this node therefore ignores other nodes' confirmations of its
+        suspicions, and waits for refutations.
         """
         if self._is_isolated(now):
             self._caught_up_at = now + self._config.probe_timeout_s
@@ -127,7 +128,7 @@ class ClaimMerger:
         return now - self._last_received_at > ISOLATION_PERIODS * self._config.probe_interval_s
 
     def apply(self, update: Update, now: float) -> None:
-        """Apply a claim or a metadata update to the member table, unless it is outdated."""
+        """Apply gossip about a member's state or metadata to the member table, unless outdated."""
         match update:
             case Metadata():
                 self._apply_metadata(update)
@@ -160,10 +161,10 @@ class ClaimMerger:
             self._queue.put(claim)
 
     def _confirm(self, claim: Suspect, record: Record, now: float) -> None:
-        """Shorten a running suspicion because another node shares it, and gossip that node's claim.
+        """Shorten a suspected member's timeout, because another node suspects that member too.
 
-        Only new accusers are gossiped, and only as many as can shorten the timeout (Lifeguard,
-        section IV.B).
+        The other node's claim is gossiped only if it is new and can still shorten the timeout
+        (Lifeguard, section IV.B).
         """
         assert record.suspicion is not None
         if now < self._caught_up_at:
@@ -199,7 +200,7 @@ class ClaimMerger:
         return True
 
     def _accept_claim(self, claim: Claim, record: Record, now: float) -> None:
-        """Overwrite a member's record with a newer claim, and report the change to subscribers.
+        """Set a member's state from newer gossip about it, and report the change to subscribers.
 
         This is the only place where a member's state changes.
         """
@@ -243,9 +244,10 @@ class ClaimMerger:
     # Other nodes' claims about this node.
 
     def _on_claim_about_me(self, claim: Claim) -> None:
-        """Refute a claim about this node by gossiping that it is alive, with a higher incarnation.
+        """Refute gossip that this node is suspect or dead, by gossiping that it is alive.
 
-        Claims that were already refuted, and copies of this node's own claim, are ignored.
+        The refutation has a higher incarnation number, so it overrides the claim. Claims that were
+        already refuted, and echoes of this node's own claim, are ignored.
         """
         if self.is_leaving or self.is_refuted(claim) or claim == self.me.claim():
             return
@@ -287,7 +289,10 @@ class ClaimMerger:
         )
 
     def _raise_incarnation(self, generation: int, incarnation: int) -> None:
-        """Raise this node's (generation, incarnation) above the given pair, to outrank a claim."""
+        """Increase the version of this node's own state beyond (`generation`, `incarnation`).
+
+        Its next claim to be alive then overrides any gossip about it that has the given version.
+        """
         # If the claim is from a later start than ours, a higher incarnation is not enough: other
         # nodes would keep the metadata of that start. A new generation makes them discard it.
         is_unknown_start = self.me.generation < generation < COUNT_MAX
@@ -439,7 +444,10 @@ class ClaimMerger:
             self._outbox.report_change(MemberChanged(record.snapshot(), record.state))
 
     def _reassert_metadata(self, update: Metadata) -> None:
-        """Republish our own value with a higher version, to overrule a value that we never set."""
+        """Override gossip that carries a wrong value for one of this node's metadata keys.
+
+        The correct value is gossiped again, with a higher version than `update` has.
+        """
         own_entry = self.me.metadata.get(update.key)
         if own_entry is not None:
             version = max(update.version, self._last_version(self.me)) + 1
@@ -465,7 +473,7 @@ class ClaimMerger:
         return tuple(record.row(now) for record in records)
 
     def merge(self, member_list: MemberList, now: float) -> None:
-        """Merge a peer's member list into ours, keeping the newer claim for each member."""
+        """Merge a peer's member list into ours, keeping the newer state of each member."""
         # The table evicts absent members in the order of insertion, so the longest absent go first.
         for row in sorted(member_list.rows, key=lambda row: -row.absent_s):
             self._merge_row(row, member_list.sender, now)
@@ -516,7 +524,7 @@ def _new_record(alive: Alive, state: MemberState, since: float) -> Record:
 
 
 def _claim_from_row(row: Row, state: MemberState, record: Record, sender: str) -> Claim:
-    """Convert a peer's row about a suspect, dead or departed member into the claim to apply."""
+    """Build the Suspect, Dead or Left message for a member that a peer lists as not alive."""
     if state == MemberState.LEFT:
         return Left(row.id, row.generation, row.incarnation)
     if state == MemberState.DEAD and row.back_in_s > 0:
@@ -540,7 +548,10 @@ def _to_update(row: Row, entry: Entry) -> Metadata:
 
 
 def _is_plausible(claim: Claim, record: Record) -> bool:
-    """Return False if a claim raises a member's incarnation by more than `INCARNATION_JUMP_MAX`."""
+    """Return False if gossip about a member raises its incarnation number implausibly far.
+
+    The limit is `INCARNATION_JUMP_MAX`.
+    """
     if claim.generation != record.generation:
         return True
     return claim.incarnation <= record.incarnation + INCARNATION_JUMP_MAX

@@ -115,7 +115,10 @@ class Left(Message, frozen=True, array_like=True, tag=4):
 
 
 class Metadata(Message, frozen=True, array_like=True, tag=5):
-    """An update to one key of a node's metadata. Within a generation, the highest version wins."""
+    """An update to one key of a node's metadata.
+
+    Among the updates since that node's last restart, the one with the highest version wins.
+    """
 
     id: NodeId
     generation: Count
@@ -177,13 +180,13 @@ class PingRequest(Message, frozen=True, array_like=True, tag=3):
 
 
 class Nack(Message, frozen=True, array_like=True, tag=4):
-    """The reply to a `PingRequest` whose target has not answered yet."""
+    """Tells a node that asked us to ping a member that the member has not answered yet."""
 
     sequence: Count
 
 
 class Gossip(Message, frozen=True, array_like=True, tag=5):
-    """The empty body of a packet that is sent only to spread updates."""
+    """An empty message, for a packet whose only purpose is to carry piggybacked updates."""
 
 
 Body = Ping | Ack | PingRequest | Nack | Gossip
@@ -232,7 +235,9 @@ class Row(Message, frozen=True, array_like=True):
 
 
 class StartInfo(Message, frozen=True, array_like=True):
-    """Facts about the sender's process, which decide who stops if two nodes have the same ID.
+    """When a node started, and how long the cluster has known it.
+
+    If two nodes have the same ID, they compare these facts to decide which must stop.
 
     Attributes:
         claim: The sender's address, generation and incarnation.
@@ -254,8 +259,8 @@ class MemberList(Message, frozen=True, array_like=True):
     """All or part of a node's list of cluster members, as exchanged over TCP or saved to disk.
 
     Attributes:
-        checksums: The checksums of the sender's buckets. They are sent instead of rows, to ask
-            which buckets differ.
+        checksums: One checksum for each bucket, which is a group of members with similar IDs. They
+            are sent instead of rows, to ask which buckets differ.
         buckets: The buckets that the rows belong to and that the response must cover, or None for
             all. In the response to checksums, it names the buckets that differ.
         start: Facts about the sender's process, in case the receiver has the same node ID.
@@ -270,7 +275,7 @@ class MemberList(Message, frozen=True, array_like=True):
 
 @functools.lru_cache(_UPDATES_CACHED_MAX)  # every update arrives several times
 def decode_update(data: bytes) -> Update:
-    """Decode one claim or metadata update. Raises BadMessage if the data is invalid."""
+    """Decode one gossiped update of a member's state or metadata. Raises BadMessage if invalid."""
     return decode(data, Update)  # type: ignore[arg-type]  # mypy does not accept a union as type[T]
 
 

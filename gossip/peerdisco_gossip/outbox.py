@@ -28,7 +28,7 @@ class Send(NamedTuple):
 class PushPull:
     """An instruction to compare member lists over TCP with the node at `address`.
 
-    The driver does not need to tell the core if the exchange fails.
+    The code that performs the exchange does not need to report a failure.
     """
 
     address: Address
@@ -38,7 +38,10 @@ Effect = Send | PushPull | MemberChanged
 
 
 class Outbox:
-    """Collects the packets, list exchanges and member changes caused by one protocol input."""
+    """Collects the effects of handling one gossip event, for the caller to perform afterwards.
+
+    The effects are packets to send, member list exchanges to start, and member changes to report.
+    """
 
     def __init__(self, queue: BroadcastQueue, members: MemberTable) -> None:
         self._queue = queue
@@ -75,7 +78,7 @@ class Outbox:
         self._effects.append(change)
 
     def drain(self) -> list[Effect]:
-        """Remove and return the effects collected so far."""
+        """Remove and return the queued packets, member list exchanges and member change events."""
         effects = self._effects
         self._effects = []
         return effects

@@ -119,7 +119,7 @@ async def open_aioudp_port(host: str, port: int, on_datagram: OnDatagram) -> Por
 
 
 class _Socket:
-    """Sends, delivers and counts datagrams on an asyncio transport, for both `Port` classes."""
+    """The code that both `Port` implementations share for sending and delivering datagrams."""
 
     def __init__(self) -> None:
         self.transport: asyncio.DatagramTransport | None = None
@@ -170,8 +170,8 @@ class _Socket:
     def deliver(self, on_datagram: OnDatagram, address: Address, data: bytes) -> bool:
         """Pass a datagram to `on_datagram`, and return True if the callback found it authentic.
 
-        An exception is reported to the event loop's exception handler instead of being raised
-        (aioudp limit 5).
+        An exception from the callback is passed to the event loop's exception handler, because
+        aioudp would silently discard it.
         """
         self.stats["received"] += 1
         try:
@@ -223,7 +223,10 @@ class _AsyncioPort(asyncio.DatagramProtocol):
 
 
 class _AioudpPort:
-    """A UDP socket that implements `Port` with aioudp, using one task per authenticated source."""
+    """A UDP socket that implements `Port` with the aioudp library.
+
+    It runs one asyncio task for each remote address that has sent an authentic datagram.
+    """
 
     def __init__(self, on_datagram: OnDatagram) -> None:
         self._socket = _Socket()
@@ -254,8 +257,8 @@ class _AioudpPort:
     async def open(self, host: str, port: int) -> None:
         """Bind the socket, and obtain its transport by sending a datagram to ourselves.
 
-        aioudp reveals the transport only to the handler of an incoming datagram (limits 7 and 8).
-        Raises OSError if the datagram never arrives.
+        This is necessary because aioudp hides its socket, and reveals the asyncio transport only to
+        the handler of an incoming datagram. Raises OSError if the datagram never arrives.
         """
         import aioudp  # imported late: a distribution may omit aioudp and use asyncio's port
 
@@ -282,7 +285,7 @@ class _AioudpPort:
         await asyncio.sleep(0)
 
     async def _handle(self, connection: aioudp.Connection) -> None:
-        """Handle the datagrams of one source address, as aioudp's connection handler."""
+        """Receive and deliver the datagrams from one remote address. aioudp calls this handler."""
         # These fields are typed as callables; only this function looks into them.
         send: Any = connection.send_func
         receive: Any = connection.recv_func
@@ -317,10 +320,11 @@ class _AioudpPort:
                 self._sessions.pop(address, None)
 
     def _authenticate(self, address: Address, queue: asyncio.Queue[bytes | None]) -> bool:
-        """Deliver a source's queued datagrams until one is authentic, and return True if one was.
+        """Deliver the queued datagrams from `address` until one is authentic.
 
-        State is kept for a source only after an authentic datagram, so forged addresses use no
-        memory (aioudp limit 2).
+        Returns True if one was. aioudp would keep a task and a queue for every remote address
+        forever. They are kept only after an authentic datagram, so that forged addresses use no
+        memory.
         """
         self._trim(queue)
         while not queue.empty():
@@ -334,14 +338,17 @@ class _AioudpPort:
         return False
 
     def _deliver_all(self, address: Address, queue: asyncio.Queue[bytes | None]) -> None:
-        """Deliver the datagrams that remain in a source's queue after its handler has ended."""
+        """Deliver the datagrams from `address` that are still queued after its handler ends."""
         while not queue.empty():
             self._authenticate(address, queue)
 
     def _open_session(
         self, address: Address, queue: asyncio.Queue[bytes | None]
     ) -> tuple[asyncio.Queue[bytes | None], float]:
-        """Register a source address as active, after closing idle and excess sessions."""
+        """Start tracking a remote address and its queue of incoming datagrams.
+
+        Addresses that have been idle too long, or that exceed `SESSIONS_MAX`, are dropped first.
+        """
         now = asyncio.get_running_loop().time()
         while self._sessions:
             oldest, (_, last_active_at) = next(iter(self._sessions.items()))
@@ -397,7 +404,10 @@ class _ErrorCatcher(asyncio.DatagramProtocol):
 
 
 async def _find_free_port(host: str) -> int:
-    """Return a UDP port number that is free on `host` at this moment (aioudp limit 8)."""
+    """Return a UDP port number that is free on `host` at this moment.
+
+    aioudp cannot simply bind port 0, because it does not reveal which port it was given.
+    """
     closed = asyncio.get_running_loop().create_future()
 
     class Closer(asyncio.DatagramProtocol):

@@ -47,9 +47,10 @@ class Probe:
 
     @property
     def may_repeat(self) -> bool:
-        """True if the probe may be restarted when its target responds over TCP.
+        """True if this probe may start again because its target has responded over TCP.
 
-        That applies only to a regular first probe whose direct ping has timed out.
+        That requires a periodic probe whose direct ping has timed out, and that is not already a
+        repeat.
         """
         return self.indirect_at is None and not (self.is_hinted or self.is_repeat)
 
@@ -83,7 +84,7 @@ class ProbeOrder:
         self._known: dict[str, None] = {}
 
     def add_member(self, node_id: str) -> None:
-        """Insert a member at a random position in the current probe cycle, unless it is known."""
+        """Insert a member at a random position in the order of probes, unless already included."""
         if node_id not in self._known:
             self._known[node_id] = None
             self._waiting.insert(self._rng.randint(0, len(self._waiting)), node_id)

@@ -18,9 +18,10 @@ from peerdisco_common.addresses import Address
 
 @contextlib.contextmanager
 def publish_token(listener: Address, token: str) -> Iterator[None]:
-    """Keep a token file for each IP address of `listener` while the block runs.
+    """Save `token` in files where this user's programs find it, while the `with` block runs.
 
-    Raises OSError if a file cannot be written, and RuntimeError if there is no home directory.
+    There is one file for each IP address of `listener`. Raises OSError if a file cannot be written,
+    and RuntimeError if there is no home directory.
     """
     addresses = socket.getaddrinfo(*listener, type=socket.SOCK_STREAM)
     paths = [_token_path((str(address[0]), listener[1])) for *_, address in addresses]

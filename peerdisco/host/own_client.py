@@ -22,7 +22,10 @@ CLIENT_PATH = "identity/client"
 
 
 def save(root: Path, client: str) -> None:
-    """Save the node's connection string atomically, as programs may read it. Raises OSError."""
+    """Write the node's connection string to a file in the data directory. Raises OSError.
+
+    The write is atomic, because other programs may be reading the file.
+    """
     temporary = root / f"{CLIENT_PATH}.new"
     with open(os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "w") as file:
         file.write(client + "\n")
@@ -31,7 +34,7 @@ def save(root: Path, client: str) -> None:
 
 @contextlib.contextmanager
 def link_from_home(root: Path, port: int) -> Iterator[None]:
-    """Keep a link to the connection string in the user's home directory while the block runs.
+    """Link the node's connection string file into the user's home while the `with` block runs.
 
     The block runs even if the link cannot be created.
     """

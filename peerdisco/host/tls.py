@@ -39,20 +39,24 @@ class MutualTls:
         self._identities: BoundedDict[bytes, str | None] = BoundedDict(IDENTITIES_MAX)
 
     def server_context(self) -> ssl.SSLContext:
-        """Return the peer port's context, which also accepts callers without a certificate."""
+        """Return the TLS context for accepting connections from other nodes.
+
+        It also accepts callers without a certificate, such as nodes that are joining.
+        """
         context = self._context(ssl.PROTOCOL_TLS_SERVER)
         context.verify_mode = ssl.CERT_OPTIONAL
         return context
 
     def client_context(self) -> ssl.SSLContext:
-        """Return the context for calling peers. It checks that the host name matches the node."""
+        """Return the TLS context for connecting to other nodes, which verifies their host names."""
         return self._context(ssl.PROTOCOL_TLS_CLIENT)
 
     def browser_context(self, hosts: Sequence[str]) -> ssl.SSLContext:
-        """Return the client port's context. Clients authenticate with tokens, not certificates.
+        """Return the TLS context for serving clients, which use tokens instead of certificates.
 
         peerdisco's own clients request the server name `ANY_NODE`, and receive a certificate from
-        the cluster's authority. All other clients receive a kind that browsers support.
+        the cluster's authority. All other clients receive a certificate of a type that browsers
+        support.
         """
         cluster_context = self._context(ssl.PROTOCOL_TLS_SERVER, hosts)
 
@@ -66,7 +70,7 @@ class MutualTls:
         return context
 
     def request_headers(self, server: str) -> Mapping[str, str]:
-        """Return no headers, because the certificate already identifies the caller."""
+        """Return no HTTP headers, because this node's TLS certificate already identifies it."""
         del server
         return {}
 

@@ -89,7 +89,7 @@ class Settings:
             self.variables["UV_INSECURE_HOST"] = " ".join([*trusted, *hosts])
 
     def skip_unreachable(self, uv_output: str) -> str:
-        """Stop using the index that uv's output reports as unreachable, as pip would.
+        """Stop using a package index that `uv_output` reports as unreachable, as pip would.
 
         Returns the host of the dropped index, or "" if nothing was dropped.
         """
@@ -122,7 +122,7 @@ class Settings:
             self._apply_sources()
 
     def _apply_sources(self) -> None:
-        """Update `options` and `variables` to match the current indexes and links."""
+        """Update uv's options and environment variables from the package indexes and find-links."""
         self.options = [] if self._indexes else ["--no-index"]
         main_index, *extra_indexes = self._indexes or [_PYPI]
         for name, value in (

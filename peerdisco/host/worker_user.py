@@ -49,8 +49,8 @@ def worker_user(name: str, root: Path) -> WorkerUser:
 def _can_enter(user: WorkerUser, root: Path) -> bool:
     """Run a shell as the user, and return True if it can work in a directory below `root`.
 
-    This also tries everything that the node will do for a task: change the directory's owner, kill
-    the process, and delete its private files. Raises PermissionError if any of that is forbidden.
+    This also tries what the node will do for each task: change the directory's owner, kill the
+    user's process, and delete the user's files. Raises PermissionError if any of that is forbidden.
     """
     with tempfile.TemporaryDirectory(prefix="worker-", dir=root) as home:
         os.chown(home, user.user, user.group)

@@ -188,10 +188,10 @@ async def _stop(services: list[asyncio.Task[None]]) -> None:
 
 
 class Node:
-    """All components of one node, connected to each other.
+    """Creates and connects all components of one cluster node, and runs them.
 
-    Several components need each other. The component that is created first then receives a lambda
-    that looks up the other component.
+    Some components need each other. In that case, the one that is created first receives a lambda
+    that looks up the other.
     """
 
     def __init__(
@@ -468,9 +468,10 @@ class Node:
         )
 
     def _find_weakest_groups(self) -> Weakest:
-        """Return how many more voters the weakest Raft groups can lose, and those groups' names.
+        """Find the Raft groups that are closest to losing their majority.
 
-        The number is -1 for groups without a majority, including jobs that have lost every voter.
+        Returns how many more voters they can lose, and their names. The number is -1 for groups
+        without a majority, including jobs that have lost every voter.
         """
         spare, groups = self._raft.find_most_endangered()
         voterless = self.coordination.groups.voterless.groups()
@@ -572,7 +573,7 @@ class Node:
                     service.cancel()
 
     async def _enter(self, tasks: asyncio.TaskGroup) -> list[asyncio.Task[None]]:
-        """Join the existing cluster or found a new one, and wait for its list of storage nodes.
+        """Join the existing cluster or create a new one, and wait for its list of storage nodes.
 
         Afterwards, start the services that need a cluster, and return their tasks.
         """
@@ -705,7 +706,7 @@ class Node:
         await self._announce_facts()
 
     async def _on_moved(self) -> None:
-        """Accept requests for this node's new address, and announce that address."""
+        """Handle a change of this node's IP address: accept it in requests, and gossip it."""
         if self._address[0] not in self._hosts:
             self._hosts.append(self._address[0])
         await self._announce_facts()
@@ -771,7 +772,7 @@ def _find_own_error(group: ExceptionGroup[Exception]) -> PeerdiscoError | None:
 
 
 def _find_store_failure(node: str, stores: Iterable[MetadataStore]) -> StoreFailed | None:
-    """Return a StoreFailed if any store has failed, whichever component noticed it."""
+    """Return a StoreFailed error if any of this node's metadata databases has failed."""
     for failure in filter(None, (store.failure for store in stores)):
         return StoreFailed(
             f"node {node} stopped because its disk failed a write ({failure}). Acknowledged data "

@@ -63,7 +63,7 @@ class Hub(Protocol):
         """Return the current event loop time in seconds."""
 
     def wake(self, group: Group) -> None:
-        """Schedule a call of `group.flush`, which processes the group's queued requests."""
+        """Schedule a call of `group.flush`, which processes its queued proposals and reads."""
 
     def persist(self, group: Group, number: int, writes: Sequence[storage.Write]) -> None:
         """Add `writes` to the next disk batch, and call `group.on_persisted` once it is durable."""
@@ -280,11 +280,13 @@ class Group:
         self._perform(self.core.tick(now))
 
     def accepts_generation(self, recoveries: int) -> bool:
-        """Return True if we may handle messages from a peer with this count of forced recoveries.
+        """Return True if this node and a peer have seen the same forced recoveries of the group.
 
-        The count must equal ours. If the peer's count is higher and this node has just joined, this
-        node adopts the count. Otherwise a higher count means that this node was left out of a
-        recovery, so it stops taking part in elections (see `recovery.py`).
+        A forced recovery continues a group that has lost its majority. `recoveries` is the peer's
+        count of them, and its messages are handled only if the count equals ours. If it is higher
+        and this node has just joined, this node adopts the count. Otherwise a higher count means
+        that this node was left out of a recovery, so it stops taking part in elections (see
+        `recovery.py`).
         """
         if recoveries > self.recoveries:
             core = self.core
@@ -299,7 +301,10 @@ class Group:
         return recoveries == self.recoveries and not self.superseded
 
     def recover(self) -> Recovery:
-        """Force this node to become the group's only member. Raises Dropped if not allowed."""
+        """Make this node the group's only member, after the group has lost its majority.
+
+        Raises Dropped if that is not allowed.
+        """
         self._require_open()
         recovery = self.recovery = plan(self.core, self.recoveries)
         self.recoveries = recovery.number
@@ -319,7 +324,7 @@ class Group:
         self._perform(self.core.suspect(self._hub.now(), cause, soon=soon))
 
     def on_leader_resigned(self) -> None:
-        """Schedule an election, because the leader's node reports that it no longer leads."""
+        """Schedule an election, because the leader reports that it no longer leads this group."""
         now = self._hub.now()
         self._perform(self.core.forget_leader(now))
         self._perform(self.core.suspect(now, Cause.LEADER_RESIGNED, soon=True))
@@ -433,7 +438,7 @@ class Group:
         self._hub.update_timer(self)
 
     def _start_snapshot_if_due(self) -> None:
-        """Start a snapshot once the newly applied entries are as large as the previous snapshot.
+        """Start a snapshot if the entries applied since the last one reach that snapshot's size.
 
         This keeps the cost of snapshots proportional to the log's growth, however large the state
         is.

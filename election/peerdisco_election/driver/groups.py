@@ -123,7 +123,10 @@ class Groups:
     # What the node calls.
 
     async def run(self) -> None:
-        """Run all groups until cancelled. A store failure raises an ExceptionGroup of OSError."""
+        """Run all of this node's Raft groups until cancelled.
+
+        If writing to disk fails, this raises an ExceptionGroup that contains the OSError.
+        """
         try:
             async with asyncio.TaskGroup() as tasks:
                 tasks.create_task(self._serve())
@@ -305,9 +308,9 @@ class Groups:
                 await asyncio.sleep(0)
 
     def _turn(self) -> None:
-        """Handle one round of completed writes, timers, frames and proposals for all groups.
+        """Process all pending disk completions, timers, messages and proposals of all groups once.
 
-        Timers come before frames, so that a flood of messages cannot postpone an election.
+        Timers come before messages, so that a flood of messages cannot postpone an election.
         """
         now = self.now()
         self._excuse_stall(now - self._timer_at)
@@ -443,9 +446,10 @@ class Groups:
             self._wake_up.set()
 
     def _on_led_groups(self, peer: str, led_groups: LedGroups, now: float) -> None:
-        """Bring our groups in line with a peer's list of the groups that it leads.
+        """Handle a peer's list of the Raft groups that it currently leads.
 
-        If we follow the peer in a group that is not listed, that group needs an election.
+        If we follow the peer in a group that is not listed, an election is scheduled for that
+        group.
         """
         self._update_monitor()
         is_trusted_again = self._monitor.note_group_list(peer, led_groups.generation, now)
@@ -475,7 +479,7 @@ class Groups:
             self._wake_up.set()
 
     def _update_monitor(self) -> None:
-        """Tell the heartbeat monitor about the groups whose leader or members have changed."""
+        """Update whom to exchange heartbeats with, for groups whose leader or members changed."""
         while self._changed_groups:
             changed = self._changed_groups
             self._changed_groups = {}
@@ -597,7 +601,7 @@ class Outbox:
         self._parts.setdefault(peer, []).append(part)
 
     def flush(self) -> int:
-        """Send all queued messages, and return how many message batches the connections dropped."""
+        """Send all queued Raft messages, and return the number of batches that were dropped."""
         parts = self._parts
         self._parts = {}
         dropped = 0

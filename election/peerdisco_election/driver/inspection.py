@@ -36,9 +36,10 @@ SPARE_MAX = 99
 
 
 class RecoverResponse(Message, frozen=True, array_like=True):
-    """A node's answer to a `RecoverRequest`: what the forced recovery keeps and loses.
+    """A node's answer to a request to continue a Raft group alone, without its majority.
 
-    `refused` is the reason for a refusal, or empty on success. The other fields mirror `Recovery`.
+    `refused` is the reason for a refusal, or empty on success. The other fields describe which log
+    entries are kept and which members are lost, as in `Recovery`.
     """
 
     refused: str
@@ -50,7 +51,10 @@ class RecoverResponse(Message, frozen=True, array_like=True):
 
     @property
     def recovery(self) -> Recovery:
-        """This response as a `Recovery`. It is meaningful only if the request was not refused."""
+        """The log entries kept and the members removed by the forced recovery, as a `Recovery`.
+
+        The result is meaningful only if the request was not refused.
+        """
         return Recovery(
             number=self.recoveries,
             index=self.index,
@@ -151,18 +155,18 @@ class Overview:
 
     @property
     def missing_voters(self) -> tuple[list[str], bool]:
-        """The list of unavailable voters, and True if the remaining voters are not a majority."""
+        """A pair: the group's unavailable voters, and whether the group has lost its majority."""
         return _find_missing_voters(self.newest, self.available)
 
     @property
     def recovery(self) -> Recovery | None:
-        """The group's latest forced recovery, or None if no member reports one."""
+        """The last time that the group was forced to continue without its majority, or None."""
         recoveries = self.newest.recoveries
         forced = (report.forced for report in self.reports.values() if report.forced is not None)
         return next((entry.recovery for entry in forced if entry.recoveries == recoveries), None)
 
     def find_recovery_obstacle(self, kept: str, name_of: Callable[[str], str]) -> str:
-        """Return why the group should not be force-recovered from the node `kept`, or "" if it may.
+        """Return why the node `kept` should not become the group's only member, or "" if it may.
 
         `name_of` converts a node ID to the name to use in the message.
         """
@@ -210,10 +214,11 @@ class Inspector:
         rpc.serve(RECOVER, self._serve_recover)
 
     def find_most_endangered(self) -> tuple[int, Sequence[str]]:
-        """Return how many more voters the most endangered groups can lose, and their names.
+        """Find the Raft groups that are closest to losing their majority.
 
-        Only the groups that this node leads, and its groups that are stuck without a leader, are
-        considered. The number is -1 for a stuck group, and `SPARE_MAX` if there is no group.
+        Returns how many more voters they can lose, and their names. This considers only the groups
+        that this node leads, and its groups that are stuck without a leader. The number is -1 for a
+        stuck group, and `SPARE_MAX` if there is no group.
         """
         alive = tuple(self.alive())
         now = asyncio.get_running_loop().time()
@@ -400,7 +405,7 @@ def _count_spare_voters(core: CoreStatus, alive: Sequence[str]) -> int:
 def _find_missing_voters(
     members: MemberReport | Configuration, alive: Sequence[str]
 ) -> tuple[list[str], bool]:
-    """Return the voters that are not alive, and True if the others are not a majority."""
+    """Return a Raft group's voters that are not alive, and whether it has lost its majority."""
     silent = [voter for voter in members.voters if voter not in alive]
     stuck = any(
         sum(voter in alive for voter in voter_set) <= len(voter_set) // 2

@@ -19,7 +19,10 @@ class StateMachine(Protocol):
     """
 
     def apply(self, index: int, command: bytes) -> object:
-        """Apply the committed command at log position `index`. Its proposer gets the result."""
+        """Apply the committed command at log position `index`, and return its result.
+
+        The result is passed to the caller that proposed the command.
+        """
 
     def snapshot(self) -> bytes | Iterable[bytes]:
         """Serialise the whole current state, as bytes or as an iterable of pieces.
@@ -36,7 +39,10 @@ class Links(Protocol):
     """A transport that keeps one long-lived, ordered connection to each peer."""
 
     def send(self, peer: str, frame: bytes) -> bool:
-        """Queue a frame for `peer`. Returns False if it was dropped, but True is no guarantee."""
+        """Queue a batch of messages for `peer`, and return False if it was dropped.
+
+        A result of True does not guarantee delivery.
+        """
 
 
 class Datagrams(Protocol):

@@ -69,19 +69,22 @@ def prefix(group: str) -> bytes:
 def encode_descriptor(
     group: str, configuration: Configuration, recoveries: int = 0, floor: tuple[int, int] = (0, 0)
 ) -> list[Write]:
-    """Return the store write that records a group's existence and its initial members."""
+    """Return the key and value that record on disk that a Raft group exists, and its members."""
     key = prefix(group) + b"descriptor"
     return [(key, _encode_row(key, Descriptor(group, configuration, recoveries, floor)))]
 
 
 def encode_recovery(group: str, recovery: Recovery) -> list[Write]:
-    """Return the store write that records a forced recovery of a group."""
+    """Return the key and value that record that a group was forced to go on without a majority."""
     key = prefix(group) + b"recovery"
     return [(key, _encode_row(key, recovery))]
 
 
 def encode_persist(group: str, persist: Persist) -> list[Write]:
-    """Convert a `Persist` request to store writes, which must be applied in the returned order."""
+    """Convert a Raft group's changed term, vote, log and snapshot into key-value writes.
+
+    The writes must be applied in the returned order.
+    """
     start = prefix(group)
     writes: list[Write] = []
     if persist.erase is not None:
@@ -153,9 +156,10 @@ def load(store: Store, group: str) -> Recovered | None:
 
 
 def is_outdated(store: Store, group: str, recoveries: int) -> bool:
-    """Return True if the stored copy of a group has had fewer than `recoveries` forced recoveries.
+    """Return True if this node's stored copy of a Raft group predates a forced recovery.
 
-    Only the group's creation record is read, so this works even if the log is damaged.
+    `recoveries` is how often the group has been forced to continue without its majority. The Raft
+    log is not read, so this works even if the log is damaged.
     """
     try:
         descriptor = _read(store, group, prefix(group) + b"descriptor", Descriptor)

@@ -90,7 +90,7 @@ class Writer:
             succeed(erasing.values(), None)
 
     def _take_batch(self) -> dict[Group, _PendingWrites]:
-        """Remove and return the writes for the next batch.
+        """Remove and return the queued disk writes that go into the next transaction.
 
         One group's writes are never split between batches, because they must be atomic.
         """
@@ -107,7 +107,7 @@ class Writer:
         return taken
 
     def end(self, reason: str) -> None:
-        """Fail all waiting deletions, since nothing more will be committed."""
+        """Shut down, and fail all pending requests to delete a group's data with `reason`."""
         self._cancel_timer()
         for done in self._erasing.values():
             fail([done], Dropped(reason))

@@ -65,7 +65,7 @@ print("\\n" + json.dumps({
 
 
 class EnvironmentFacts(msgspec.Struct, frozen=True):
-    """The contents of an environment, as reported by its own interpreter.
+    """The Python version and packages of a job's environment, as its interpreter reports them.
 
     Attributes:
         python: The full Python version, such as `3.13.1`.
@@ -109,7 +109,10 @@ class EnvironmentBuild:
         self._read_blob = read_blob
 
     async def reuse(self) -> EnvironmentFacts | None:
-        """Check an already built environment. Return its contents, or None if it is unusable."""
+        """Check a previously built Python environment, and return its installed versions.
+
+        Returns None if the environment is unusable.
+        """
         if self._folders.touch(self.name):
             with suppress(NoEnvironment, TimeoutError):
                 async with asyncio.timeout(CHECK_TIMEOUT_S):
@@ -140,8 +143,8 @@ class EnvironmentBuild:
     def _validate_pins(self) -> list[str]:
         """Validate the requested packages, and return the lines of their lock file.
 
-        Each line must require an exact version. Any other line could add an index or replace
-        peerdisco.
+        Each line must name one package with an exact version. Any other kind of line could add a
+        package index or replace peerdisco.
         """
         pins = self._environment.lock.splitlines()
         for pin in pins:
@@ -178,7 +181,11 @@ class EnvironmentBuild:
         (self._site / "peerdisco.pth").write_text(f"{path}\n")
 
     async def _install_packages(self, pins: list[str]) -> None:
-        """Install packages from the job's wheels, then the index, then the node's own copies."""
+        """Install the required packages into the new Python environment.
+
+        They come from the job's own wheels, then from the package index, and then from the node's
+        own installation.
+        """
         wheels = [wheel for wheel in self._environment.wheels if _is_for_this_platform(wheel)]
         await self._fetch(wheels)
         wheel_packages = set(map(_package_of_wheel, wheels))
@@ -238,7 +245,7 @@ class EnvironmentBuild:
         raise NoEnvironment(f"cannot install the packages {where}. uv said:\n{result.error_text}")
 
     async def _check(self) -> EnvironmentFacts:
-        """Check that a worker can start in the environment, and return what it finds there.
+        """Check that a worker can start in the new environment, and return the installed versions.
 
         As a side effect, this compiles the worker's modules to byte code.
         """

@@ -66,7 +66,7 @@ class Surplus(NamedTuple):
 
 
 class Folders:
-    """The `environments/` folder in the data directory `root`.
+    """Manages the folders of jobs' Python environments, in `environments/` under `root`.
 
     Args:
         is_shared: True if other users may run the programs in it, as `--worker-user` requires.
@@ -92,7 +92,10 @@ class Folders:
         return self._trash / name
 
     def touch(self, name: str) -> bool:
-        """Record a use of an environment. Return True if it is complete and has its interpreter."""
+        """Mark a Python environment as just used, and return True if it is usable.
+
+        It is usable if its build has finished and its interpreter exists.
+        """
         with suppress(OSError):
             os.utime(self.path_of(name) / FINISHED)
         return (self.path_of(name) / FINISHED).exists() and (
@@ -100,7 +103,10 @@ class Folders:
         ).exists()
 
     def recover(self) -> None:
-        """Delete the downloads that a crash during a build may have corrupted. Blocks."""
+        """Delete downloads that may be corrupt because the node crashed during a build.
+
+        This call blocks.
+        """
         try:
             if any(not (folder / FINISHED).exists() for folder in self._built.glob("*")):
                 self.discard(self.cache)
@@ -111,7 +117,10 @@ class Folders:
         shutil.rmtree(self._trash, ignore_errors=True)
 
     def set_up(self) -> None:
-        """Create the folders and a copy of the running peerdisco, unless they exist. Blocks."""
+        """Create the folders for Python environments, and copy peerdisco there for their use.
+
+        Anything that already exists is kept. This call blocks.
+        """
         with self._setting_up:
             if self._is_set_up and self.own.exists():
                 return
@@ -128,7 +137,7 @@ class Folders:
             self._is_set_up = True
 
     async def begin(self, name: str) -> None:
-        """Create the empty folders for a build, discarding any earlier build of that name."""
+        """Create empty folders for building the environment `name`, replacing an older build."""
         self.discard(self.path_of(name))
         self.discard(self.scratch(name))
         self.path_of(name).mkdir()
@@ -138,14 +147,14 @@ class Folders:
         await asyncio.to_thread(sync_directory, self._built)
 
     async def finish(self, name: str) -> None:
-        """Sync a build to disk, and only then mark it as finished."""
+        """Sync the newly built Python environment `name` to disk, and then mark it as complete."""
         await asyncio.to_thread(_sync_file_system, self.home)
         # Not in a thread, which might outlive a cancelled build and mark the next one.
         (self.path_of(name) / FINISHED).touch()
         await asyncio.to_thread(sync_directory, self.path_of(name))
 
     def surplus(self, in_use: Collection[str], size_bytes_max: int) -> Surplus:
-        """Choose the environments to remove, sparing those that are `in_use`. Blocks.
+        """Choose which Python environments to delete, never those `in_use`. This call blocks.
 
         Unfinished environments are always chosen. If the total size exceeds `size_bytes_max`, the
         least recently used environments are chosen too.
@@ -192,7 +201,7 @@ class Folders:
         self._discard_pythons()
 
     def empty_trash(self) -> None:
-        """Delete the discarded folders. Blocks."""
+        """Delete the folders that were moved to the trash. This call blocks."""
         if garbage := list(self._trash.glob(f"{_GARBAGE}*")):
             for folder in (self._built, self.pythons, self.home):  # a crash must not undo a discard
                 sync_directory(folder)
@@ -232,7 +241,10 @@ def _copy_peerdisco(target: Path) -> None:
 
 
 def _copy_files(source: Path, target: Path) -> None:
-    """Copy a tree without its permissions, but with its times, so that byte code stays valid."""
+    """Copy a directory tree with its modification times, but without its permissions.
+
+    Keeping the times keeps Python's cached byte code valid.
+    """
     for folder, _, files in os.walk(source):
         target_folder = target / os.path.relpath(folder, source)
         target_folder.mkdir(exist_ok=True)
@@ -262,7 +274,10 @@ def _read_mtime(file: Path) -> int:
 
 
 def _sync_file_system(folder: Path) -> None:
-    """Sync the file system that contains `folder`. This replaces about 10,000 fsync calls."""
+    """Flush the whole file system that contains `folder`, instead of each file separately.
+
+    For a Python environment, this saves about 10,000 fsync calls.
+    """
     if sys.platform != "linux":
         os.sync()
         return

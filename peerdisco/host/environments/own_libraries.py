@@ -19,9 +19,9 @@ Files = list[metadata.PackagePath]
 
 
 def libraries_of_workers(python: str) -> dict[str, Files]:
-    """Return the files of each installed library that workers need, by library name. Blocks.
+    """Return the files of each installed library that worker processes need, by library name.
 
-    The result is empty if `python` differs from the node's own Python version.
+    The result is empty if `python` differs from the node's own Python version. This call blocks.
     """
     if python != PYTHON:
         return {}
@@ -36,7 +36,10 @@ def libraries_of_workers(python: str) -> dict[str, Files]:
 
 
 def copy_missing(libraries: Mapping[str, Files], site: Path) -> None:
-    """Copy the libraries that the site-packages folder `site` lacks. Blocks, and raises OSError."""
+    """Copy each of `libraries` into the site-packages folder `site`, unless it is already there.
+
+    This call blocks, and raises OSError.
+    """
     installed = {normalised(info.name.partition("-")[0]) for info in site.glob("*.dist-info")}
     for name in libraries.keys() - installed:
         # A library may list files outside site-packages, such as its scripts.

@@ -219,10 +219,10 @@ class HostEnvironments:
         return facts
 
     def _cancel_unwanted_builds(self) -> None:
-        """Cancel builds that no job waits for, but only while more than `builds_max` exist.
+        """Cancel environment builds that no job is waiting for, if there are too many builds.
 
-        An unwanted build normally continues. Otherwise a slow node would never finish an
-        environment for jobs that end quickly.
+        Up to `builds_max` builds continue even without a waiting job. Otherwise a slow node would
+        never finish an environment for jobs that end quickly.
         """
         builds = [
             (entry, entry.preparation)
@@ -236,9 +236,10 @@ class HostEnvironments:
             preparation.task.cancel()
 
     def _stop_idle_parents(self) -> float:
-        """Stop the processes that fork workers, if they are idle too long or exceed `warm_max`.
+        """Stop the preloaded processes that fork workers for Python environments no longer in use.
 
-        Returns the seconds until the next remaining parent expires, which may be infinite.
+        A process is stopped if it has been idle too long, or if more than `warm_max` are idle.
+        Returns the seconds until the next one must be stopped, which may be infinite.
         """
         now = asyncio.get_running_loop().time()
         idle = [(name, entry) for name, entry in self._entries.items() if not entry.is_in_use]
@@ -259,7 +260,7 @@ class HostEnvironments:
             entry.prepared = None
 
     async def _trim(self) -> None:
-        """Remove unfinished environments, and enforce the size limit.
+        """Delete partly built Python environments, and unused ones that exceed the disk limit.
 
         If a build found the disk full, all unused environments are removed.
         """

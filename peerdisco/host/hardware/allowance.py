@@ -51,7 +51,10 @@ def _cores() -> int:
 
 
 def _read_limits(machine: Path, controller: str, *names: str) -> Iterator[list[float]]:
-    """Yield the numbers in the files `names`, for each cgroup of this process that has them."""
+    """Read the limit files `names` of this process's cgroup and of each parent cgroup.
+
+    Yields one list of numbers for each cgroup that has those files.
+    """
     for group in control_groups(machine, controller):
         with contextlib.suppress(OSError, ValueError):
             words = [word for name in names for word in (group / name).read_text().split()]
@@ -73,7 +76,7 @@ def control_groups(machine: Path, controller: str) -> Iterator[Path]:
 
 @lru_cache(maxsize=16)
 def _list_ancestors(machine: Path, controller: str, path: str) -> tuple[Path, ...]:
-    """Return a cgroup and its parents. This is cached, as it is called several times a second."""
+    """Return the directories of a cgroup and of all its parents. The result is cached."""
     root = machine / GROUPS / controller
     leaf = root / path.lstrip("/")
     return tuple(group for group in (leaf, *leaf.parents) if group.is_relative_to(root))

@@ -94,7 +94,10 @@ def _reclaimable_zfs_cache(machine: Path) -> int:
 
 
 class _ProcessMemory(NamedTuple):
-    """One process's share of anonymous memory (including swap), and of mapped tmpfs files."""
+    """The memory that one process uses, with shared pages divided among their processes.
+
+    It covers anonymous memory, including swap, and mapped tmpfs files.
+    """
 
     anonymous_kib: int = 0
     mapped_kib: int = 0

@@ -47,7 +47,11 @@ def advertised_address(
 
 
 def _choose_host_without_route() -> str:
-    """Return the machine's only address. If it has none or several, warn and return loopback."""
+    """Choose this node's IP address on a machine that has no route to other networks.
+
+    If the machine has exactly one address, return it. Otherwise warn, and return the loopback
+    address.
+    """
     hosts = interface_hosts()
     if len(hosts) == 1:
         return hosts[0]
@@ -143,7 +147,7 @@ def outward_host(others: Iterable[Address] = ()) -> str:
 def interface_hosts() -> list[str]:
     """Return the IPv4 addresses of all active interfaces, or their IPv6 addresses if there is none.
 
-    Each is found by connecting to a multicast group, which needs an interface but no route.
+    Each address is found by connecting a socket to a multicast group, which works without a route.
     """
     for family, level, option, prefix, group in (
         (socket.AF_INET, socket.IPPROTO_IP, socket.IP_MULTICAST_IF, bytes(8), "224.0.0.1"),

@@ -10,7 +10,10 @@ from contextlib import suppress
 
 
 def own_platform() -> str:
-    """Return a string such as `linux x86_64 glibc 2.36` or `darwin arm64 macos 14.2`."""
+    """Describe this machine's system, CPU and C library, as in `linux x86_64 glibc 2.36`.
+
+    On macOS, the string looks like `darwin arm64 macos 14.2`.
+    """
     return f"{sys.platform} {platform.machine()} {_describe_libc()}".strip()
 
 

@@ -14,11 +14,14 @@ from collections.abc import Callable, Iterator
 
 
 class ClientStopped(Exception):
-    """Raised when a client disconnects, or is too slow to be worth a data transfer process."""
+    """Raised when a client disconnects during a transfer, or transfers data too slowly."""
 
 
 class Client:
-    """A client's non-blocking socket. Each buffer must be transferred within `timeout_s`."""
+    """Wraps a client's non-blocking socket, for uploads and downloads with a timeout.
+
+    Each call of `send` or `receive` must transfer its whole buffer within `timeout_s`.
+    """
 
     def __init__(self, descriptor: int, timeout_s: float) -> None:
         self._descriptor = descriptor

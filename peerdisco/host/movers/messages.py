@@ -33,7 +33,9 @@ PING = b"p"
 
 
 class Setup(Message, frozen=True, array_like=True):
-    """What a data transfer process is told about its node. This excludes the cluster secret.
+    """The startup settings that a node sends to its data transfer process.
+
+    They do not include the cluster secret.
 
     Attributes:
         root: The data directory.
@@ -56,9 +58,10 @@ class Source(Message, frozen=True, array_like=True):
 
 
 class Copy(Message, frozen=True, array_like=True, tag=0):
-    """A request that a data transfer process read file ranges and write them to a target.
+    """A request that a data transfer process read byte ranges of files, and send them on.
 
-    The target, if any, is the file or client socket whose descriptor accompanies the request.
+    The destination is the file or client socket whose descriptor is sent with the request. Without
+    a descriptor, the bytes are only read.
 
     Attributes:
         hashes: The expected prefix of each range's BLAKE3 hash. If empty, nothing is hashed.
@@ -110,7 +113,7 @@ class Report(Message, frozen=True, array_like=True):
         size: The number of bytes that were transferred.
         hashes: The concatenated hashes of the ranges that were completed.
         is_last: True if the mover has stopped, and has now reported everything that it did.
-        rest: In the last report of a `Receive`, the bytes that were received but not written.
+        rest: In the last report for an upload, the bytes that were received but not written.
         places: In the last report of a merge, where each reading task's data is in the merged file.
     """
 

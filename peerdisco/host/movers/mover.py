@@ -58,7 +58,10 @@ Write = Callable[[memoryview], None]
 
 
 class Mover:
-    """A data transfer process, which executes the commands from the control socket `daemon`."""
+    """The main loop of a process that transfers and hashes large files for the node's daemon.
+
+    It receives its commands on the socket `daemon`.
+    """
 
     def __init__(self, daemon: socket.socket) -> None:
         setup = receive(daemon, Setup)
@@ -124,7 +127,7 @@ class Mover:
                     peer.sendall(piece)
 
     def _run_order(self, kind: bytes, descriptor: int, *attached: int) -> None:
-        """Read a transfer request from the socket `descriptor`, execute it, and report the end."""
+        """Read a transfer request from the socket `descriptor`, run it, and send a final report."""
         with suppress(ConnectionError), socket.socket(fileno=descriptor) as daemon:
             reports = Reports(daemon)
             error = ""
@@ -200,8 +203,8 @@ class Reports:
     def send_if_due(self) -> None:
         """Send a progress report if enough bytes or time have passed.
 
-        Call this before transferring each piece, so that only the final report includes the last
-        piece.
+        Call this before transferring each piece of data, not after. The daemon then learns of the
+        last piece only from the final report.
         """
         if self._size >= REPORT_BYTES or time.monotonic() - self._sent_at >= REPORT_S:
             self.send()
@@ -300,7 +303,10 @@ def _merge(order: MergeOutputs, root: Path, write: Write, reports: Reports) -> N
 def _read_pieces(
     file_range: FileRange, read: Read, buffer: memoryview
 ) -> Iterator[tuple[memoryview, bool]]:
-    """Yield (piece, is_last) for a range. Each piece overwrites the previous piece in `buffer`."""
+    """Read a byte range of a file, and yield (piece, is_last) for each piece.
+
+    All pieces share `buffer`, so each overwrites the one before.
+    """
     path, offset, size = file_range
     # An empty range yields one empty piece, so that it still has a hash.
     for start in range(0, max(size, 1), len(buffer)):

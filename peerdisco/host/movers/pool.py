@@ -223,7 +223,10 @@ class HostMovers:
         return mover
 
     async def _supervise(self, mover: _Process) -> None:
-        """Run a data transfer process until it is idle or fails. Then kill it and its transfers."""
+        """Run a data transfer process, and kill it once it has been idle too long or has failed.
+
+        Its unfinished transfers end with it.
+        """
         process = None
         try:
             process = await mover.start()
@@ -309,7 +312,7 @@ class _Process:
     def send(self, kind: bytes, descriptors: Sequence[int]) -> None:
         """Send a command with file descriptors to the data transfer process.
 
-        Raises OSError if the process has exited or is far behind.
+        Raises OSError if the process has exited, or has too many unread commands.
         """
         socket.send_fds(self._ours, [kind], descriptors)
         self.load[SERVE if kind in (SERVE, RELAY) else ORDER] += 1
@@ -352,12 +355,12 @@ class _Process:
 
 
 class _Loan:
-    """Tracks a client connection that is lent to a mover (data transfer process).
+    """Tracks a client's connection while a data transfer process is using it.
 
     If `client` is None, this class does nothing.
 
     Attributes:
-        is_out: True while the mover may have transferred more bytes than it has reported.
+        is_out: True while that process may have transferred more bytes than it has reported.
     """
 
     def __init__(self, client: asyncio.Transport | None) -> None:
@@ -377,10 +380,10 @@ class _Loan:
         return [duplicate.fileno()]
 
     def close(self) -> None:
-        """Close the duplicated descriptor, and abort the connection if it is still lent out.
+        """Close our duplicate of the client's socket, and abort any unfinished transfer on it.
 
-        Aborting needs a socket shutdown, because the data transfer process's own descriptor would
-        keep the connection open.
+        To abort, the socket is shut down. Closing it would not suffice, because the data transfer
+        process has its own descriptor.
         """
         if self._client is not None and self._socket is not None:
             with self._socket, suppress(OSError):

@@ -19,7 +19,10 @@ Awaited = tuple[socket.socket, int]
 
 
 def relay(client: ssl.SSLSocket, daemon: socket.socket) -> None:
-    """Forward bytes both ways, until the daemon closes its side or the client stops receiving."""
+    """Forward bytes in both directions between a client's socket and the node's daemon.
+
+    This ends when the daemon closes its socket, or the client stops receiving.
+    """
     client.setblocking(False)
     daemon.setblocking(False)
     requests = _Direction(client, daemon)
@@ -39,7 +42,7 @@ def relay(client: ssl.SSLSocket, daemon: socket.socket) -> None:
 
 
 def _wait(awaited: list[Awaited]) -> bool:
-    """Wait for any of the events. Return False if none occurs within `SILENT_S`."""
+    """Wait until any of the (socket, poll event) pairs is ready. Return False after `SILENT_S`."""
     poll = select.poll()
     for end, _ in awaited:
         # Both directions may wait on the same socket, and a second `register` replaces the first.
@@ -63,7 +66,11 @@ class _Direction:
         self.is_over = False
 
     def advance(self) -> Awaited | None:
-        """Forward at most one buffer. Return the event to wait for, or None if not blocked."""
+        """Forward at most one buffer of bytes from the source socket to the target socket.
+
+        If a socket would block, this returns that socket and the poll event to wait for. Otherwise
+        it returns None.
+        """
         if not self._unsent and not self._has_ended:
             awaited = self._fill()
             if awaited and not self._unsent:
@@ -82,7 +89,10 @@ class _Direction:
         return None
 
     def _fill(self) -> Awaited | None:
-        """Read all available bytes into the buffer. Return the event to wait for, if any."""
+        """Read the available bytes from the source socket into the buffer.
+
+        If the socket would block, this returns the socket and the poll event to wait for.
+        """
         size = 0
         try:
             # One read returns at most one TLS record of 16 KiB.

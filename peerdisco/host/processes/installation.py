@@ -27,7 +27,10 @@ LOOKUP_TIMEOUT_S = 20.0
 
 
 class _Lookup(NamedTuple):
-    """A cached library lookup, with a value for each searched folder that reveals changes to it."""
+    """The cached result of looking up installed libraries.
+
+    It includes a marker for each searched folder, which changes when that folder changes.
+    """
 
     versions: dict[str, str]
     stamps: dict[str, int]

@@ -20,11 +20,14 @@ SCANS_MAX = 10
 
 
 def process_marker(root: Path, part: str | None = None) -> dict[str, str]:
-    """Return the environment variable that marks a node's task processes and their descendants.
+    """Return an environment variable by which a node's task processes can be found later.
+
+    Their descendants inherit the variable, and so can be found too.
 
     Args:
         root: The node's data directory. It is identified by its inode, whatever path leads to it.
-        part: Gives a subset of the processes its own marker, such as those of one environment.
+        part: A suffix that distinguishes some of the processes, such as those of one Python
+            environment.
     """
     status = root.stat()
     node = f"{status.st_dev}:{status.st_ino}"
@@ -32,10 +35,10 @@ def process_marker(root: Path, part: str | None = None) -> dict[str, str]:
 
 
 def kill_leftovers(marker: dict[str, str], *, is_prefix: bool = False) -> None:
-    """Kill all processes whose environment contains this marker variable.
+    """Kill all leftover task processes, which have the environment variable `marker`.
 
-    Call this only while their parent is not running. With `is_prefix`, also kill the processes
-    whose marker merely starts with `marker`.
+    Call this only while the process that forks the workers is not running. With `is_prefix`, this
+    also kills the processes whose variable merely starts with `marker`.
     """
     [(name, value)] = marker.items()
     # /proc/PID/environ ends each variable with a NUL byte.

@@ -22,12 +22,15 @@ class OomKills:
         )
 
     def count(self) -> int:
-        """Return the number of kills so far, or 0 if the system does not report it."""
+        """Return the number of out-of-memory kills so far, or 0 if the system does not say."""
         return _read_count(self._file) or 0
 
 
 def _list_counter_files(proc: Path, groups: Path) -> list[Path]:
-    """List the files that may hold the count. In a container, our cgroup may be at the root."""
+    """List the kernel files that may contain the number of out-of-memory kills.
+
+    They include the root cgroup's files, because a container may see its own cgroup there.
+    """
     files = []
     for line in _read_lines(proc / "self/cgroup"):
         _, controllers, path = line.split(":", 2)

@@ -120,7 +120,11 @@ class HostProcesses:
         )
 
     def _build_environment(self, inherited: Variables) -> dict[bytes, bytes] | None:
-        """Return a worker's environment based on `inherited`, or None to keep the parent's."""
+        """Return the environment variables for a worker process, starting from `inherited`.
+
+        Returns None if `inherited` is empty. The worker then keeps the variables of the process
+        that forks it.
+        """
         if not inherited:
             return None
         variables = worker_variables(self._environment, dict(inherited))
@@ -144,7 +148,7 @@ class HostProcesses:
                 await parent.process.wait()
 
     async def _ensure_parent(self) -> _Parent:
-        """Return the parent process, starting it if it is not running. Raises OSError."""
+        """Return the process that forks the workers, starting it if necessary. Raises OSError."""
         async with self._starting:
             if self._is_closed:
                 raise OSError("the parent process of its workers has been ended")
@@ -160,7 +164,10 @@ class HostProcesses:
             return parent
 
     def _discard_dead_parent(self, parent: _Parent) -> None:
-        """Clean up an exited parent process. If it printed anything, raise that as an OSError."""
+        """Clean up after the process that forks the workers has exited.
+
+        If that process printed anything, the text is raised as an OSError.
+        """
         self._parent = None
         self._disconnect(parent)
         with parent.log:
@@ -170,9 +177,9 @@ class HostProcesses:
             raise OSError(f"the parent process of all tasks exited: {output.splitlines()[-1]}")
 
     def _on_parent_gone(self, parent: _Parent) -> None:
-        """Kill the processes that an exited parent process has left behind.
+        """Kill the remaining workers after the process that forked them has exited.
 
-        This cannot wait for the next parent, because this node may never start one.
+        This is done at once, because the node may never start another such process.
         """
         asyncio.get_running_loop().remove_reader(parent.control)
         kill_leftovers(self._marker())
@@ -351,7 +358,10 @@ class HostProcess:
                 self._sink.write(data)
 
     def _read_status(self) -> None:
-        """Handle the parent's start and exit reports. A closed pipe means the process has ended."""
+        """Read the pipe on which the worker's parent reports that the worker started or exited.
+
+        A closed pipe also means that the worker has exited.
+        """
         data = os.read(self._status, 4096)
         *lines, self._partial_report = (self._partial_report + data).split(b"\n")
         for line in lines:
@@ -393,7 +403,10 @@ class HostProcess:
 def _send_blocking(
     control: socket.socket, request: ProcessRequest, descriptors: Descriptors
 ) -> None:
-    """Send a request in blocking mode, so that a full socket buffer cannot cut a large one off."""
+    """Send a request with file descriptors on the socket `control`, in blocking mode.
+
+    A non-blocking send could truncate a large request if the socket's buffer is full.
+    """
     control.settimeout(SEND_TIMEOUT_S)
     try:
         send(control, request, descriptors)

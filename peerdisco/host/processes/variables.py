@@ -21,10 +21,11 @@ a thread per core on import would use the cores of all other slots, and could no
 def worker_variables(
     environment: Path | None = None, inherited: Mapping[str, str] = os.environ
 ) -> dict[str, str]:
-    """Return `inherited`, adjusted so that a subprocess imports the same peerdisco as the node.
+    """Return environment variables with which a subprocess imports the node's own peerdisco.
 
-    If the folder of a virtual `environment` is given, that environment is activated. It has its own
-    copy of peerdisco, so the node's Python paths are removed.
+    The result is based on the variables in `inherited`. If the folder of a virtual `environment` is
+    given, that environment is activated. It has its own copy of peerdisco, so the node's Python
+    paths are removed.
     """
     source_root = str(Path(__file__).parents[3])
     inherited_paths = inherited.get("PYTHONPATH", "").split(os.pathsep)

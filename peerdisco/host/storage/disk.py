@@ -51,7 +51,7 @@ class HostDisk:
         self._threads = ThreadPoolExecutor(THREADS_MAX, thread_name_prefix="disk")
 
     def close(self) -> None:
-        """Wait for calls in flight and end the threads."""
+        """Wait for the running disk operations to finish, and stop their threads."""
         self._threads.shutdown()
 
     async def read(self, path: str, offset: int = 0, size: int | None = None) -> bytes:
@@ -105,7 +105,7 @@ class HostDisk:
                 return
 
     def _space(self) -> Space:
-        """Refill the disk space reserve for metadata as far as possible, then measure the disk."""
+        """Top up the space reserved for metadata, then return the disk's free and total space."""
         missing_bytes = 0
         if self._reserve is not None:
             self._reserve.fill()
@@ -151,7 +151,10 @@ class _DurableDirectories:
             self._durable.update(unsynced)
 
     def forget(self, tree: Path) -> None:
-        """Forget a tree that is about to be removed, so that it is synced if it is recreated."""
+        """Forget that the directories under `tree` were synced, because they are being deleted.
+
+        If they are created again, they are then synced again.
+        """
         with self._lock:
             if tree in self._durable:  # otherwise, nothing below it is durable either
                 self._durable = {path for path in self._durable if not path.is_relative_to(tree)}
@@ -189,7 +192,7 @@ class _File:
                 os.close(self._descriptor)
 
     def __del__(self) -> None:
-        """Close a file that was never released, because its task was cancelled."""
+        """Close the file descriptor if a cancelled asyncio task has left it open."""
         if self._users:
             os.close(self._descriptor)
 
@@ -213,9 +216,9 @@ class HostWriter:
         await self._note_written(sum(map(len, chunks)))
 
     def fileno(self) -> int:
-        """Return the file descriptor, so that a data transfer process can write at `tell()`.
+        """Return the file descriptor, for a data transfer process to continue writing the file.
 
-        That process must not seek.
+        That process must write at the position `tell()`, and must not seek.
         """
         with self._require_open().borrow() as descriptor:
             return descriptor
@@ -263,7 +266,7 @@ class HostWriter:
 
 
 def _discard_failure(sync: asyncio.Future[None]) -> None:
-    """Retrieve a failure that no longer matters, so that asyncio does not log it."""
+    """Retrieve the exception of an abandoned background fsync, so that asyncio does not log it."""
     if not sync.cancelled():
         sync.exception()
 
@@ -312,9 +315,10 @@ def _write_bulk(file: _File, chunks: Sequence[bytes]) -> None:
 def _sync(file: _File, cached: bool) -> None:
     """Sync a file, and drop it from the page cache unless `cached` is True.
 
-    A large uncached file then reuses the same few pages. This matters in a virtual machine that has
-    returned its free memory to the host, where each newly used page causes a page fault. That was
-    measured at 2 CPU seconds per GiB, and doubled the time for writing.
+    Dropping the pages lets a large file reuse the same few pages while it is written. That matters
+    in a virtual machine that has returned its free memory to the host, where each newly used page
+    causes a page fault. Those faults were measured at 2 CPU seconds per GiB, and doubled the time
+    for writing.
     """
     with file.borrow() as descriptor:
         sync_descriptor(descriptor)

@@ -18,16 +18,19 @@ LOCK_FILE = ".lock"
 
 
 def folder_of(name: str) -> Path:
-    """Return the folder in which this user's embedded nodes keep the memoized results `name`."""
+    """Return the local folder for the memoized function results that are stored under `name`.
+
+    All embedded nodes of the current user share this folder.
+    """
     state = os.environ.get("XDG_STATE_HOME") or os.path.expanduser("~/.local/state")
     return Path(state, "peerdisco-remembered", name).absolute()
 
 
 class FolderMemoStore:
-    """Stores memoized results in a local folder, which several programs may use at the same time.
+    """Stores memoized function results in a local folder, which several programs may share.
 
-    That is safe because a file is never modified, but only replaced as a whole. Each *run*, which
-    is a batch of results, is one file that is named after its hash.
+    Each batch of results, called a *run*, is one file that is named after its hash. Sharing is safe
+    because a file is never modified, but only replaced as a whole.
     """
 
     def __init__(self, name: str) -> None:
@@ -36,7 +39,7 @@ class FolderMemoStore:
         """The runs that were passed to `put`, by name. They are written to disk only by `add`."""
 
     def listing(self) -> Listing:
-        """List the folder's batches of memoized results, if there are any. Blocks."""
+        """List the files of memoized function results in the folder, if any. This call blocks."""
         with suppress(FileNotFoundError, NotADirectoryError):
             code = (self._folder / CODE_FILE).read_text()
             runs = sorted(path.name for path in self._folder.glob(f"*.{EXTENSION}"))
@@ -97,7 +100,10 @@ class FolderMemoStore:
         return await asyncio.to_thread(read)
 
     def replace(self, old: str, run: bytes) -> None:
-        """Replace the result batch named `old` with the data `run`. An empty `run` deletes it."""
+        """Replace the file of memoized results named `old` with a file that contains `run`.
+
+        If `run` is empty, the old file is only deleted.
+        """
         if run:
             self._write(_run_file(run), run)
         (self._folder / old).unlink()

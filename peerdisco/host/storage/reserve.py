@@ -28,9 +28,10 @@ BLOCK_BYTES = 512
 
 
 class Reserve:
-    """A file that holds disk space until the metadata needs it. This class is thread-safe.
+    """A placeholder file whose space is freed when the disk is too full for the node's metadata.
 
-    If the space cannot be allocated, a warning is logged. A full disk may then stop the node.
+    If the space cannot be allocated, a warning is logged. A full disk may then stop the node. This
+    class is thread-safe.
 
     Args:
         path: The path of the file, in an existing directory.
@@ -61,7 +62,7 @@ class Reserve:
         return self._wanted_bytes - self._held_bytes
 
     def release(self, recipient: Path | None = None) -> bool:
-        """Free one increment of the reserved disk space. Return False if nothing could be freed.
+        """Shrink the placeholder file by one step, to free disk space. Return False if it cannot.
 
         If `recipient` is given, that file is extended by the released space where the system
         supports it. Otherwise any program may take the space.
@@ -92,7 +93,7 @@ class Reserve:
             return True
 
     def fill(self) -> None:
-        """Grow the reserve towards its full size, without using the disk's safety margin."""
+        """Grow the placeholder file towards its full size, but leave some disk space free."""
         if not self.missing_bytes:
             return
         with self._lock:
@@ -116,7 +117,7 @@ class Reserve:
                 logger.info("disk_space_recovered path=%s", self._path.parent)
 
     def _adopt_existing_file(self) -> int:
-        """Reuse the file from an earlier run, and return the number of bytes that it reserves."""
+        """Reuse the placeholder file from before the restart, and return the bytes it reserves."""
         try:
             status = self._path.stat()
             # A copy of the data directory may have made the file sparse, which reserves nothing.

@@ -172,7 +172,7 @@ class SqliteStore:
         return self._poison(f"read failed: {error}")
 
     def _poison(self, reason: str) -> OSError:
-        """Make all later commits fail, and return the first failure."""
+        """Mark the store as broken, so that all later commits fail. Return its first error."""
         if self._failure is None:
             self._failure = OSError(f"{self._path}: {reason}")
             logger.critical("store_poisoned error=%s", self._failure)
@@ -207,7 +207,7 @@ class SqliteStore:
         return self._with_reserve(_apply, self._writer, batches, recipient=self._log)
 
     def _start_commit(self) -> None:
-        """Hand all pending batches to the writer thread, unless it is busy."""
+        """Pass all queued write batches to the writer thread, unless it is still committing."""
         if self._in_flight or not self._pending:
             return
         self._in_flight = True
@@ -239,7 +239,10 @@ class SqliteStore:
             self._start_commit()
 
     def _note_writes(self, count: int) -> None:
-        """Count committed writes, start a checkpoint if one is due, and schedule the idle check."""
+        """Count committed writes, and start a SQLite checkpoint once there are enough of them.
+
+        This also schedules a check that truncates the write-ahead log if the store becomes idle.
+        """
         self._writes_since_checkpoint += count
         is_due = self._writes_since_checkpoint >= CHECKPOINT_WRITES
         if is_due and not self._is_checkpointing() and not self._closed:
@@ -344,7 +347,10 @@ def _prepare(connection: sqlite3.Connection, *, has_row_ids: bool) -> None:
 
 
 def _apply(connection: sqlite3.Connection, batches: Sequence[Sequence[Write]]) -> int:
-    """Write all batches in one transaction, and return the count towards the next checkpoint."""
+    """Write all batches in one transaction, and return roughly how many pages were written.
+
+    The count determines when the next checkpoint is due.
+    """
     connection.execute("BEGIN IMMEDIATE")
     try:
         writes = itertools.chain.from_iterable(batches)
@@ -371,8 +377,8 @@ def _execute(
 ) -> None:
     """Run a statement for all rows, replacing `{}` in `template` with one `placeholder` per row.
 
-    Rows share statements, because each call releases the GIL and must win it back from the event
-    loop's thread.
+    Many rows go into one statement, because each SQLite call releases the GIL, and then has to wait
+    for it again.
     """
     start = 0
     for count in ROWS_PER_STATEMENT:
@@ -384,12 +390,12 @@ def _execute(
 
 
 def _copy_log(connection: sqlite3.Connection) -> None:
-    """Copy the log into the database, as far as that is possible without waiting for readers."""
+    """Checkpoint SQLite's write-ahead log, as far as possible without waiting for readers."""
     connection.execute("PRAGMA wal_checkpoint(PASSIVE)").fetchall()
 
 
 def _empty_log(connection: sqlite3.Connection) -> None:
-    """Copy the rest of the log into the database and truncate it, unless a reader is too slow."""
+    """Checkpoint and truncate SQLite's write-ahead log, unless a reader takes too long."""
     connection.execute(f"PRAGMA busy_timeout={READER_TIMEOUT_MS}").fetchall()
     try:
         connection.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchall()

@@ -70,7 +70,11 @@ class ClientAccess:
         return is_loopback(config.http_host) and config.local_users is not LocalUsers.OWN
 
     def policy(self) -> Policy:
-        """Return the access policy of the client port. Only a loopback port trusts local users."""
+        """Return the rules for who may use the client port.
+
+        Users of this machine are trusted without a token only if the port is on the loopback
+        interface.
+        """
         if not is_loopback(self._config.http_host):
             return Policy(self._verify, lambda _: False, self.confirm, self._name_of)
         trusts = any_client if self.is_open else OwnUser(self._machine.from_own_user)
@@ -87,9 +91,9 @@ class ClientAccess:
     def issue(
         self, kind: TokenKind, life_s: float, *, read_only: bool = False, strict: bool = False
     ) -> tuple[str, TokenEntry]:
-        """Create a grant (the signed part of a token) that is valid for `life_s` seconds.
+        """Create the signed part of a new access token that is valid for `life_s` seconds.
 
-        Returns the grant, and its entry for the cluster's token list.
+        Returns that signed part, and an entry for the cluster's list of issued tokens.
         """
         if kind is TokenKind.JOIN:
             purpose = JOIN_PURPOSE
@@ -105,7 +109,7 @@ class ClientAccess:
         return grant, entry
 
     def identify(self, token: str) -> TokenEntry | None:
-        """Return the token list entry for a token, or None if this cluster did not issue it."""
+        """Describe a token as a `TokenEntry`, or return None if this cluster did not issue it."""
         for purpose in (*ACCESS, JOIN_PURPOSE):
             if grant := read_grant(self._secret, purpose, grant_in(token)):
                 kind = TokenKind.JOIN if purpose == JOIN_PURPOSE else TokenKind.CLIENT
@@ -123,10 +127,12 @@ class ClientAccess:
     ) -> str:
         """Build the connection string for the PEERDISCO environment variable.
 
-        `grant` is the signed part of a token. If it is empty and the port needs a token, a new
-        grant is issued. A node that is cut off from the majority refuses strict grants, because it
-        cannot check them for revocation. A string with a strict grant therefore also lists the
-        addresses of some `others`.
+        `grant` is the signed part of an access token. If it is empty and the port needs a token, a
+        new token is issued.
+
+        Some tokens are accepted only after a recent revocation check, which a node that is cut off
+        from the majority cannot perform. For such a token, the string also lists the addresses of
+        some nodes in `others`.
         """
         if self.is_open and not grant:
             return format_address(address)
@@ -142,10 +148,12 @@ class ClientAccess:
     async def confirm(self, token: str) -> str:
         """Check a token for revocation, and return its signed part, or "" if it is invalid.
 
-        Raises Unauthorized if the token was revoked, or is strict and has expired. Such a token
-        must not be treated as absent, because a trusted local user without a token has full access.
-        Raises Unconfirmed if the token is strict and the revocation list cannot be read. A strict
-        token is one that is accepted only after a recent check of that list.
+        Raises Unauthorized if the token was revoked. Treating it as absent would be unsafe, because
+        a trusted local user without a token has full access.
+
+        A *strict* token is accepted only after a recent check of the revocation list. For such a
+        token, this also raises Unauthorized if it has expired, and Unconfirmed if the list cannot
+        be read.
         """
         grant, _ = self._read(token)
         if grant is None:
@@ -161,7 +169,7 @@ class ClientAccess:
         return grant_in(token)
 
     def _verify(self, token: str) -> Access:
-        """Return what a token allows, using only the cached revocation list."""
+        """Return the access level of a token, checking only the cached list of revoked tokens."""
         local = self._config.local_token
         if local and hmac.compare_digest(token.encode(errors="replace"), local.encode()):
             return Access.ADMIN
@@ -184,7 +192,10 @@ class ClientAccess:
 
 
 def _list_open_ports(members: Sequence[Member]) -> list[Address]:
-    """Return the non-loopback client addresses of the members that support token revocation."""
+    """Return the client addresses of the members that are new enough to reject revoked tokens.
+
+    Loopback addresses are left out.
+    """
     addresses = []
     for member in members:
         facts = facts_of(member.metadata.get(FACTS_KEY))
@@ -195,11 +206,12 @@ def _list_open_ports(members: Sequence[Member]) -> list[Address]:
 
 
 async def local_users(disk: Disk, setting: bool | None) -> LocalUsers:
-    """Return which users of this machine need no token, from the setting or the data directory.
+    """Return which users of this machine may use the node without a token.
 
-    Earlier releases admitted every local user, and wrote no `local-users` file. Their data
-    directories keep that behaviour until the setting is given. Call this before anything else is
-    written to the directory, because an existing node key is what identifies an old directory.
+    `setting` decides if it is given, and otherwise the data directory does. Earlier releases
+    admitted every local user, and their data directories keep that behaviour. Call this before
+    anything else is written to the directory. An old directory is recognized by having a node key
+    but no `local-users` file.
     """
     if await disk.size(LOCAL_USERS_PATH) is None:
         was_used = await disk.size(KEY_PATH) is not None
@@ -222,7 +234,10 @@ def is_left_open(config: NodeConfig) -> bool:
 
 
 def left_open(living: Sequence[Member]) -> tuple[str, ...]:
-    """Return a warning about nodes that admit all local users since an upgrade, or () if none."""
+    """Return a warning about nodes that need no token from any local user, or () if there are none.
+
+    This concerns only nodes that have kept that behaviour from an earlier release.
+    """
     names = [
         name_of(member) for member in living if facts_of(member.metadata.get(FACTS_KEY)).left_open
     ]

@@ -106,12 +106,15 @@ class SecretStore:
             return None
 
     async def _read(self) -> tuple[int, dict[str, _Entry]]:
-        """Return the version of the stored secrets record, and the encrypted secrets by name."""
+        """Return the version number of the stored secrets, and the encrypted secrets by name."""
         found = await self._registers.read(KEY)
         return (found.version, decode(found.value, dict[str, _Entry])) if found else (0, {})
 
     async def _change(self, name: str, entry: _Entry | None) -> bool:
-        """Set a secret's entry, or remove it if `entry` is None. Return True if it existed."""
+        """Store `entry` as the secret `name`, or delete the secret if `entry` is None.
+
+        Returns True if the secret existed before.
+        """
         async with self._changing:
             for _ in range(CHANGES_MAX):
                 version, entries = await self._read()

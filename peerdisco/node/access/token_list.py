@@ -70,11 +70,14 @@ class _Stored(Message, frozen=True, array_like=True):
 
 
 class Unconfirmed(OSError):
-    """The token list cannot be reached. Another node, or a later retry, may succeed."""
+    """Raised when the cluster's list of issued and revoked tokens is unavailable.
+
+    Another node, or a later retry, may succeed.
+    """
 
 
 class ListFull(Exception):
-    """The token list is full; nothing was changed."""
+    """Raised when the cluster's list of tokens has no room for another. Nothing was changed."""
 
 
 class TokenList:
@@ -97,11 +100,11 @@ class TokenList:
         self._changing = asyncio.Lock()
 
     async def check(self, grant: Grant) -> None:
-        """Check that a grant (a token's signed part) has not been revoked.
+        """Check that a token has not been revoked, given its signed part `grant`.
 
-        The cached token list is refreshed if necessary. Raises BadToken if the grant was revoked.
-        Raises Unconfirmed if the grant is strict, meaning that it requires a recent list, and the
-        cached list is too old.
+        The cached list of tokens is refreshed if necessary. Raises BadToken if the token was
+        revoked. Raises Unconfirmed if the token requires a recent revocation check, and the cached
+        list is too old.
         """
         age_s = self._now() - self._confirmed_at
         is_new = grant.is_strict and grant.id not in self._names  # issued by another node
@@ -119,7 +122,10 @@ class TokenList:
             )
 
     def admits(self, grant: Grant) -> bool:
-        """Return True if the cached list allows a token's signed part. It is not refreshed."""
+        """Return True if a token is acceptable according to the cached list of revoked tokens.
+
+        `grant` is the token's signed part. The cache is not refreshed.
+        """
         is_trusted = self._now() - self._confirmed_at <= TRUSTED_S
         return grant.id not in self._revoked and (is_trusted or not grant.is_strict)
 
@@ -147,12 +153,15 @@ class TokenList:
                 self._request_refresh()  # a read shows whether the register is reachable again
 
     async def revoke(self, entry: TokenEntry) -> None:
-        """Store the entry of a revoked token. Raises Unconfirmed or ListFull."""
+        """Record in the cluster's token list that a token is revoked.
+
+        Raises Unconfirmed or ListFull.
+        """
         assert entry.revoked
         await self._change(lambda entries: _add_entry(entries, entry), CHANGE_TIMEOUT_S)
 
     async def run(self) -> None:
-        """Refresh the cached list whenever a request asks for it, until cancelled.
+        """Reload the cached list of tokens whenever a token check needs that, until cancelled.
 
         A failed read is retried in the background, and requests do not wait for those retries.
         """
@@ -219,7 +228,7 @@ class TokenList:
         return self._wall_time() <= entry.expires_at + (CLOCKS_DIFFER_S if entry.revoked else 0)
 
     async def _load(self) -> None:
-        """Load the saved revocations, which must apply even while no majority is reachable."""
+        """Load the revoked tokens from disk, so they are rejected even without a quorum."""
         if not self._is_loaded and await self._disk.size(REVOKED_PATH) is not None:
             with contextlib.suppress(BadMessage):
                 saved = decode(await self._disk.read(REVOKED_PATH), _Stored)
@@ -227,7 +236,7 @@ class TokenList:
         self._is_loaded = True
 
     async def _remember(self, entries: list[TokenEntry]) -> None:
-        """Update the cached names and revocations, and save any new revocations to disk."""
+        """Cache the names and revocations of these tokens, and save new revocations to disk."""
         self._names = {entry.id: entry.name for entry in entries if entry.strict}
         revoked = {
             entry.id: entry for entry in entries if entry.revoked and entry.id not in self._revoked

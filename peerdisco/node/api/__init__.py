@@ -219,7 +219,7 @@ class Api:
         coordination: Coordination,
         submissions: Submissions,
     ) -> None:
-        """Add Disco's REST API. Each route also gets a variant for clients that use a proxy."""
+        """Add the routes of Disco's legacy REST API, with variants for clients behind a proxy."""
         jobs = DiscoJobs(
             jobs=coordination.jobs,
             views=self.jobs,

@@ -73,11 +73,12 @@ class ExportInput(NamedTuple):
     Attributes:
         what: A description of the data, for error messages.
         export: The request that is sent to the exporter process.
-        sources: The URLs to read. A `map` item whose worker was lost has no URL. Its number and its
-            error message take the URL's place.
+        sources: The URLs to read. If a call of `map` has no result because its worker was lost, the
+            call's number and error message take the place of its URL.
         name: The file name of the download if the data is not converted.
         stem: The file name without an extension, which is used if the data is converted.
-        output: The tag or folder that a job has written, if the sources only list its part files.
+        output: The tag or folder that a job has written. It is set if `sources` contain only a list
+            of the written files.
         recomputes: Whether reading may start the recomputation of lost temporary results.
     """
 
@@ -96,7 +97,7 @@ class _CachedPreview(NamedTuple):
 
 
 class ExportRunner:
-    """Generates this node's previews and downloads in exporter processes, and caches previews."""
+    """Generates previews and downloads of results and tags in subprocesses, and caches previews."""
 
     def __init__(
         self,
@@ -118,7 +119,7 @@ class ExportRunner:
         self._spawn: Spawn | None = None
 
     async def serve(self, _: web.Application) -> AsyncIterator[None]:
-        """Provide the task group that generates previews, while the web application runs."""
+        """Allow previews to be generated in the background for as long as the web server runs."""
         async with background() as self._spawn:
             yield
 
@@ -237,7 +238,10 @@ class ExportRunner:
     async def _run_exporter(
         self, export_input: ExportInput, on_piece: Callable[[ExportPiece], Awaitable[None]]
     ) -> None:
-        """Run an exporter process, serve its reads, and pass its output to `on_piece`."""
+        """Generate a preview or a download in a subprocess, and pass its output to `on_piece`.
+
+        This node reads the input data on behalf of that subprocess.
+        """
         reader = self._create_reader(export_input)
         async with self._start_exporter(self._config.memory_bytes_max) as process:
             await process.send(encode(export_input.export))
@@ -302,7 +306,7 @@ def _abort_connection(request: web.Request) -> None:
 
 
 class _SourceReader:
-    """Reads blobs and temporary results on behalf of one exporter process."""
+    """Reads blobs and temporary job results for a subprocess that makes a preview or download."""
 
     def __init__(
         self,
@@ -318,7 +322,7 @@ class _SourceReader:
         self._segments: dict[str, str] = {}
 
     async def open(self, number: int) -> Opened:
-        """Return the size of the source with this index, or its error if it has no data."""
+        """Return the size of the export's input with index `number`, or why it has no data."""
         url = self._input.sources[number]
         if not isinstance(url, str):
             return Opened(0, url)
@@ -328,7 +332,10 @@ class _SourceReader:
             return Opened(int.from_bytes(await anext(pieces), "big"))
 
     async def read(self, request: Read) -> bytes:
-        """Return a byte range of a source. Raises Unavailable if the source ends early."""
+        """Return a byte range of a blob or result that is being previewed or downloaded.
+
+        Raises Unavailable if the data ends early.
+        """
         url = self._input.sources[request.source]
         data = bytearray()
         assert isinstance(url, str)

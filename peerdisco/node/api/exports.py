@@ -132,7 +132,10 @@ class ExportsApi:
         )
 
     async def _handle_preview_results(self, request: web.Request) -> web.Response:
-        """Preview the first rows of a job's results. The status is 202 if `wait_s` is exceeded."""
+        """Preview the first rows of a job's results.
+
+        The status is 202 if the preview is not ready within `wait_s` seconds.
+        """
         job = await self._jobs.status(request.match_info["name"])
         return _build_preview_response(
             await self.results_preview(job, wait_s=_parse_wait_s(request))
@@ -160,7 +163,10 @@ class ExportsApi:
         return json_response(await self.copies(tag_name(request), caller=caller_of(request)))
 
     async def _handle_preview_file(self, request: web.Request) -> web.Response:
-        """Preview a file or a whole tag. The status is 202 if `wait_s` is exceeded."""
+        """Preview a file or a whole tag.
+
+        The status is 202 if the preview is not ready within `wait_s` seconds.
+        """
         preview = await self.file_preview(
             tag_name(request),
             request.match_info.get("file", ""),
@@ -348,7 +354,10 @@ class ExportsApi:
 
 
 def _redirect(path: str) -> web.Response:
-    """Redirect to a URL that contains the file's ID, because only such a URL may be cached."""
+    """Return a temporary redirect to `path`, which the browser must not cache.
+
+    Callers redirect from a file's name to a URL with its ID, because only that URL may be cached.
+    """
     return web.Response(status=307, headers={hdrs.LOCATION: path, hdrs.CACHE_CONTROL: "no-store"})
 
 
@@ -407,7 +416,7 @@ def _build_listing(entries: Sequence[Sequence[str]], attributes: Mapping[str, st
 
 
 def _are_parts_of_one_output(files: Sequence[StoredFile]) -> bool:
-    """Return True if all files are part files of one job's output, or were appended to it later."""
+    """Return True if a tag's files together form one job's output, plus any later appends."""
     names = [file.content_name for file in files]
     parts = [part for name in names if (part := parsed(name))]
     marks = {part.mark for part in parts if not part.write}
@@ -422,7 +431,10 @@ def _is_table(files: Sequence[StoredFile]) -> bool:
 
 
 def _build_tag_input(tag: str, files: Sequence[StoredFile]) -> ExportInput:
-    """Describe the export of a whole tag. A Parquet table also gets its partition columns."""
+    """Return the `ExportInput` for previewing or downloading all files of a tag together.
+
+    For a Parquet table, the export includes the partition columns.
+    """
     export_input = _build_files_input(tag, files)
     if not _is_table(files):
         return export_input
@@ -438,7 +450,7 @@ def _build_tag_input(tag: str, files: Sequence[StoredFile]) -> ExportInput:
 
 
 def _build_files_input(tag: str, files: Sequence[StoredFile]) -> ExportInput:
-    """Describe the export of one file, or of several files that are concatenated."""
+    """Return the `ExportInput` for previewing or downloading some files, concatenated."""
     sources = [_choose_url(entry) for file in files for entry in file.entries]
     first_name = printable_name(files[0].content_name) if files else ""
     name = first_name if first_name and len(files) == 1 else _to_file_name(tag)

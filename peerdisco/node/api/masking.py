@@ -45,10 +45,10 @@ def mask_credentials(text: str) -> str:
 
 
 def choose_mask(request: web.Request) -> Mask:
-    """Return the function that masks strings for the caller of a request.
+    """Return a function that hides the credentials that a request's sender may not see in a string.
 
-    Nothing is hidden from a caller with write access, who can read the serialized job anyway. That
-    caller can therefore use the URLs of failed inputs.
+    For a sender with write access, the function hides nothing. That sender could read the
+    credentials in the serialized job anyway.
     """
     return str if may_write(request) else mask_credentials
 

@@ -36,7 +36,7 @@ class Intent(Message, frozen=True, array_like=True):
 
 
 async def adopt(machine: Machine, secret: ClusterSecret, seeds: tuple[Address, ...]) -> None:
-    """Make the data directory belong to the cluster that has this secret.
+    """Switch this node's data directory to the cluster that has this secret.
 
     Raises JoinRefused, and changes nothing, if the directory contains data of another cluster.
     """
@@ -51,7 +51,7 @@ async def adopt(machine: Machine, secret: ClusterSecret, seeds: tuple[Address, .
 
 
 async def finish_adoption(machine: Machine) -> None:
-    """Finish moving the data directory to another cluster, if such a move was begun.
+    """Complete an interrupted switch of this node's data directory to another cluster, if any.
 
     Call this before every start.
     """
@@ -92,7 +92,7 @@ async def has_joined_by(disk: Disk, token: Token) -> bool:
 
 
 async def note_joined_by(disk: Disk, token: Token) -> None:
-    """Record that this node has joined with a token, so that `has_joined_by` recognizes it."""
+    """Record on disk that this node has joined its cluster with `token`; see `has_joined_by`."""
     await disk.write(JOINED_PATH, token.fingerprint.encode())
 
 

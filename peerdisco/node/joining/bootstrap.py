@@ -47,7 +47,7 @@ class _Response:
 
 
 class Bootstrap:
-    """Decides whether a new node must found the cluster, or join a cluster that exists."""
+    """Decides whether a new node must create a new cluster, or join an existing one."""
 
     def __init__(
         self, me: str, peers: Peers, reachability: Reachability, layout: Callable[[], Layout]
@@ -59,7 +59,7 @@ class Bootstrap:
         peers.serve(WHO, self._on_who)
 
     async def must_found(self, seeds: tuple[Address, ...]) -> bool:
-        """Wait for the seeds, and return True if this node must found the cluster.
+        """Contact the seed nodes, and return True if this node must create a new cluster.
 
         Returns False as soon as a cluster exists. Raises JoinFailed if the other nodes respond by
         TCP, but not by UDP.
@@ -95,7 +95,7 @@ class Bootstrap:
         return self._layout().epoch > 0
 
     def _find_obstacle(self, first_seed: list[_Response], responses: list[_Response]) -> str:
-        """Return the reason why this node may not found the cluster now, or "" if it may."""
+        """Return why this node may not create a new cluster now, or "" if it may."""
         failures = dict.fromkeys(response.failure for response in responses if response.failure)
         if failures:
             return (

@@ -33,13 +33,13 @@ logger = logging.getLogger(__name__)
 
 
 class Reading(Message, frozen=True, array_like=True):
-    """The response to a clock request, in whole seconds since the epoch."""
+    """A node's report of its current time, in whole seconds since the epoch."""
 
     wall_time: Annotated[int, msgspec.Meta(ge=0, lt=1 << 40)]
 
 
 class ClockCheck:
-    """Compares this node's clock with a few other clocks, and announces a large difference."""
+    """Compares this node's clock with a few other nodes', and gossips any large difference."""
 
     def __init__(
         self, me: str, peers: Peers, membership: Membership, wall_time: Callable[[], float]
@@ -51,7 +51,7 @@ class ClockCheck:
         peers.serve(METHOD, self._on_request)
 
     async def run(self) -> None:
-        """Check the clock until cancelled. Announce when it becomes wrong, and when it recovers."""
+        """Keep comparing clocks until cancelled, and gossip when ours goes wrong or recovers."""
         announced = 0
         while True:
             differences = [await self._measure_lead(node) for node in self._choose_peers()]
@@ -65,7 +65,10 @@ class ClockCheck:
             await asyncio.sleep(INTERVAL_S)
 
     def _choose_peers(self) -> list[str]:
-        """Return the next non-ephemeral nodes in ID order, so that connections are reused."""
+        """Return the nodes to compare clocks with: the next few live, permanent nodes by ID.
+
+        The choice rarely changes, so connections can be reused.
+        """
         alive = self._membership.permanent()
         return [
             *(node for node in alive if node > self._me),

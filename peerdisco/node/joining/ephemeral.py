@@ -33,9 +33,11 @@ CLOSING_S_MAX = 300.0
 async def check_directory(disk: Disk, config: NodeConfig) -> None:
     """Record in the data directory whether its node is ephemeral.
 
-    Call this before `load_identity`, whose new key would make the directory look used. Raises
-    ConfigurationError, and changes nothing, if an ephemeral node would found a cluster or would
-    reuse the directory of a permanent node. The cluster may rely on that node's data and votes.
+    Raises ConfigurationError, and changes nothing, if an ephemeral node would create a new cluster.
+    The same happens if it would reuse a permanent node's directory, because the cluster may rely on
+    that node's data and votes.
+
+    Call this before `load_identity`, which writes a key that makes the directory look used.
     """
     is_marked = await disk.size(MARK_PATH) is not None
     if not config.is_ephemeral:
@@ -83,7 +85,10 @@ class Lifetime:
 
     @contextlib.asynccontextmanager
     async def limit(self) -> AsyncIterator[None]:
-        """Leave the `with` block at the time limit, even if the node is still joining."""
+        """Interrupt the `with` block when the node has run for `exit_after_s` seconds.
+
+        This applies even if the node is still joining its cluster.
+        """
         after_s = self._config.exit_after_s
         if after_s is None:
             yield
@@ -103,7 +108,7 @@ class Lifetime:
             closing.cancel()
 
     async def until_idle(self) -> None:
-        """Return when no job has needed this node for long enough."""
+        """Wait until no job has needed this node for `exit_when_idle_s` seconds."""
         loop = asyncio.get_running_loop()
         idle_s = self._config.exit_when_idle_s
         if idle_s is None:

@@ -23,7 +23,7 @@ KEY_BYTES = 32
 
 @dataclass(frozen=True, slots=True)
 class Identity:
-    """The identity of a node during one of its starts.
+    """A node's ID and private key, and the number of times that the node has started.
 
     Attributes:
         node_id: A 160-bit ID in base32, which is the same at every start.
@@ -38,7 +38,7 @@ class Identity:
 
 
 async def load_identity(disk: Disk, entropy: Callable[[int], bytes]) -> Identity:
-    """Load the identity from the data directory, or create it, and count this start.
+    """Load or create this node's ID and key, and increase its saved count of starts.
 
     Raises ConfigurationError, and changes nothing, if the stored identity is corrupt.
     """

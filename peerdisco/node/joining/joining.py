@@ -126,7 +126,7 @@ def join_token(
 
 
 def with_addresses(secret: ClusterSecret, grant: str, addresses: tuple[Address, ...]) -> str:
-    """Build a join token from a grant (a token's signed part) and the addresses of some nodes."""
+    """Build a join token from its signed part, `grant`, and the addresses of some nodes."""
     certificate = _encode_authority(secret)
     return str(Token(JOIN_PREFIX, fingerprint(certificate), grant, addresses))
 
@@ -136,8 +136,8 @@ async def redeem_token(
 ) -> ClusterSecret:
     """Exchange a join token for the secret of its cluster.
 
-    `own` is this node's current secret, if it has one. That secret is returned if the token comes
-    from this node's own cluster, but was issued before the cluster changed its secret.
+    `own` is this node's current cluster secret, if it has one. If this node's own cluster issued
+    the token before changing its secret, `own` is returned.
 
     Raises JoinRefused if the cluster rejects the token. Any other failure raises a JoinFailed that
     describes what happened at each address.
@@ -154,22 +154,22 @@ def is_for(token: Token, secret: ClusterSecret) -> bool:
 
 
 class _RevocationUnknown(Exception):
-    """The contacted node cannot find out whether the token was revoked."""
+    """Raised when the node that received a join token cannot tell whether it was revoked."""
 
 
 class _Impostor(Exception):
-    """The contacted node belongs to a different cluster than the token."""
+    """Raised when a node at one of a join token's addresses belongs to a different cluster."""
 
 
 class _WrongPort(Exception):
-    """The address is not the peer port of a node."""
+    """Raised when an address in a join token is not a port on which a node serves other nodes."""
 
 
 class _Redemption:
-    """One try to exchange a join token for the cluster secret, at all of the token's addresses.
+    """Exchanges a join token for the cluster secret, trying all of the token's addresses.
 
-    The cluster's first response is final. Each further try has longer timeouts, in case the nodes
-    are slow.
+    The first response from the cluster decides the result. Each retry has longer timeouts, in case
+    the nodes are slow.
     """
 
     def __init__(
@@ -274,7 +274,7 @@ def _encode_authority(secret: ClusterSecret) -> bytes:
 
 
 def _build_join_error(failures: dict[str, Exception]) -> JoinFailed:
-    """Build the error that lists what went wrong at each address."""
+    """Build the error for a failed join, which lists what went wrong at each node's address."""
     tried = "; ".join(f"{where}: {_describe_failure(error)}" for where, error in failures.items())
     tried = f"could not join: {tried}. "
     if any(isinstance(error, _Impostor) for error in failures.values()):

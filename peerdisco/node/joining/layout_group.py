@@ -89,8 +89,9 @@ class Join(Message, frozen=True, array_like=True):
     Attributes:
         recoveries: How many forced recoveries the group has had (see
             `peerdisco_election.recovery`).
-        floor: The index and term of a committed entry. The node may have been a member before and
-            lost its log, so it must not vote for a candidate that lacks this entry.
+        floor: The index and term of a committed Raft log entry. The node must not vote for a
+            candidate that lacks this entry, because the node may be a former member that has lost
+            its log.
     """
 
     recoveries: int = 0
@@ -110,10 +111,11 @@ class ChangeResponse(Message, frozen=True, array_like=True):
 
 
 class LayoutGroup:
-    """Keeps this node's copy of the layout (the list of storage nodes) up to date.
+    """Keeps this node's copy of the cluster's list of storage nodes up to date.
 
-    A Raft group maintains the layout. While this node leads that group, this class also proposes
-    the changes. Every node has an instance, even if the node is not a member of the group.
+    A Raft group maintains that list, which is called the layout. While this node leads the group,
+    this class also proposes the changes. Every node has an instance, even if it is not a member of
+    the group.
     """
 
     def __init__(
@@ -158,14 +160,17 @@ class LayoutGroup:
         storage.subscribe(self._on_adopted)
 
     async def found(self) -> None:
-        """Found the Raft group for the list of storage nodes, as the cluster's first node."""
+        """Create the Raft group that maintains the list of storage nodes, in a new cluster."""
         group = await self._groups.create(LAYOUT_GROUP, [self._me.id], self._machine, campaign=True)
         if self._stores:
             await self._propose(group, AddNodes((self._me,)))
         await self._propose(group, SetVoters((self._me.id,)))
 
     def reopen(self) -> bool:
-        """Reopen the Raft group after a restart. Return False if this node has no log of it."""
+        """After a restart, reopen the Raft group that maintains the list of storage nodes.
+
+        Returns False if this node has no log of that group.
+        """
         if LAYOUT_GROUP not in self._groups.names():
             return False
         try:
@@ -176,7 +181,10 @@ class LayoutGroup:
         return True
 
     async def run(self) -> None:
-        """Fetch newer lists of storage nodes, and update the list while this node is the leader."""
+        """Keep this node's list of storage nodes current, until cancelled.
+
+        While this node leads the Raft group that maintains the list, it also proposes changes.
+        """
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self._follow_announcements())
             tasks.create_task(self._lead())
@@ -189,7 +197,7 @@ class LayoutGroup:
 
     @property
     def join_after_s(self) -> float:
-        """How long a node must be alive before it stores data."""
+        """How many seconds a new node must be alive before it is added to the storage nodes."""
         return self._config.join_after_s
 
     def has_left(self, node: str) -> bool:
@@ -231,9 +239,10 @@ class LayoutGroup:
         )
 
     def _list_without_register_sets(self, also: Sequence[str] = ()) -> list[str]:
-        """Return the names of live nodes too old to have separate replica sets for metadata.
+        """Return the names of live nodes that are too old to replicate metadata separately.
 
-        The nodes in `also` are checked even if they are down.
+        Such nodes place metadata, such as tags, on the same nodes as blobs. The nodes in `also` are
+        checked even if they are down.
         """
         members = (
             member
@@ -243,7 +252,7 @@ class LayoutGroup:
         return [name_of(member) for member in members if lacks_register_sets(member)]
 
     def can_forget(self) -> bool:
-        """Return True if all live nodes can remove the tombstones of deleted metadata records."""
+        """Return True if all live nodes are new enough to remove tombstones of deleted metadata."""
         return not self._list_without_forgetting()
 
     def _list_without_forgetting(self) -> list[str]:
@@ -251,11 +260,11 @@ class LayoutGroup:
         return [name_of(member) for member in living if lacks_forgetting(member)]
 
     def _list_join_blockers(self) -> list[str]:
-        """Return the names of the nodes whose old release keeps other nodes from storing data.
+        """Return the names of nodes that must be upgraded before new storage nodes can be added.
 
-        A node that becomes a storage node again must wipe its metadata records if tombstones were
-        removed in the meantime. An earlier release does not do that. It also drops the record of
-        the removal when it passes on the list of storage nodes.
+        If tombstones were removed while a node was not a storage node, that node must wipe its
+        metadata when it returns. An old release does not do that. When it forwards the list of
+        storage nodes, it also loses the note that tombstones were removed.
         """
         return self._list_without_forgetting() if self._storage.layout.forgetting.epoch else []
 
@@ -329,7 +338,7 @@ class LayoutGroup:
             logger.info("layout_fetch_failed peer=%s error=%s", peer, error)
 
     def _on_adopted(self, layout: Layout) -> None:
-        """Handle a newer list of storage nodes from the Raft group, a peer or a storage call."""
+        """React to a newer list of storage nodes, however this node has learned of it."""
         group = self._groups.get(LAYOUT_GROUP)
         if group is not None and group.is_leader:
             self._announce(layout)
@@ -337,7 +346,7 @@ class LayoutGroup:
         self._layout_news.set()
 
     def _announce(self, layout: Layout) -> None:
-        """Gossip the version of the storage node list, unless enough live nodes already do."""
+        """Gossip the version number of the list of storage nodes, unless enough other nodes do."""
         if self._is_ephemeral:
             return
         announcers = len(self._list_announcers(layout.epoch))
@@ -345,7 +354,10 @@ class LayoutGroup:
             self._membership.set_metadata(LAYOUT_KEY, b"%d" % layout.epoch)
 
     def _list_announcers(self, epoch: int) -> list[Member]:
-        """Return the live permanent nodes announcing a storage node list of `epoch` or later."""
+        """Return the nodes that claim to have version `epoch` or later of the storage node list.
+
+        Only live nodes that are not ephemeral are included.
+        """
         return [
             member
             for member in self._membership.members()
@@ -363,7 +375,10 @@ class LayoutGroup:
         return encode_layout(self._storage.layout)
 
     async def _on_form(self, _: str, body: bytes) -> bytes:
-        """Join the Raft group at the leader's request. The leader then sends the log entries."""
+        """Handle an invitation to join the Raft group that maintains the list of storage nodes.
+
+        The group's leader sends the invitation, and then sends the log entries.
+        """
         # A leader of an earlier release does not know that this node is ephemeral.
         if self._is_ephemeral:
             return DAMAGED
@@ -386,7 +401,7 @@ class LayoutGroup:
         return b""
 
     async def _on_is_out(self, peer: str, _: bytes) -> bytes:
-        """Respond with b"yes" if the caller is certainly not a voter.
+        """Respond with b"yes" if `peer` is certainly not a voter in this Raft group.
 
         Only the leader can be certain of that, and only while the voters are not changing.
         """
@@ -398,7 +413,10 @@ class LayoutGroup:
     # -- leading the group
 
     async def _lead(self) -> None:
-        """Watch the members, and update the list of storage nodes while leading. Runs forever."""
+        """While this node is the Raft leader, update the list of storage nodes as members change.
+
+        This runs until it is cancelled.
+        """
         loop = asyncio.get_running_loop()
         # A restarted node first needs time to hear of a newer layout, which may have other voters.
         grace_until = loop.time() + LEADERLESS_S
@@ -465,10 +483,10 @@ class LayoutGroup:
         return group.leader is None or 0 < self._machine.layout.epoch < self._storage.layout.epoch
 
     async def recreate_log(self, confirmed: bool) -> Recovery:
-        """Found the Raft group again on this node, from its current list of storage nodes.
+        """Recreate the Raft group for the list of storage nodes, from this node's copy of the list.
 
-        This is for the case that no log is left, because the voters are lost for good or their logs
-        are corrupt. Without `confirmed`, the recovery is only described.
+        Use this if no Raft log is left, because all voters are lost for good or their logs are
+        corrupt. Without `confirmed`, this is a dry run.
         """
         if self._is_ephemeral:
             raise Dropped("an ephemeral node cannot keep the layout: keep a permanent node instead")
@@ -492,19 +510,22 @@ class LayoutGroup:
         return recovery
 
     async def _commit_current_layout(self, group: Group) -> None:
-        """Commit this node's list of storage nodes, if the Raft log has lost that version."""
+        """Commit this node's list of storage nodes, if the Raft log has only an older list."""
         if self._machine.layout.epoch < self._storage.layout.epoch:
             await group.read_index(timeout=PROPOSE_TIMEOUT_S)
         if self._machine.layout.epoch < self._storage.layout.epoch:
             await self._propose(group, Resume(self._storage.layout))
 
     async def _restate_for_old_voters(self, group: Group) -> None:
-        """Commit the whole storage node list again, as older voters skip newer commands."""
+        """Commit the complete list of storage nodes again, for voters that run an old release.
+
+        Those voters ignore newer kinds of commands, and would otherwise miss a change.
+        """
         if not self._machine.layout.has_register_sets:
             await self._propose(group, Resume(self._machine.layout))
 
     async def _is_removal_confirmed(self, voters: Sequence[str]) -> bool:
-        """Ask the voters whether one of them leads a group that excludes this node."""
+        """Ask `voters`, and return True if their leader confirms that this node is no voter."""
         for voter in voters:
             try:
                 if await self._peers.call(voter, "layout/is-out", b"", timeout=CALL_TIMEOUT_S):
@@ -555,7 +576,10 @@ class LayoutGroup:
             await self._propose(group, SetVoters(tuple(sorted(group.voters))))
 
     async def _all_respond(self, layout: Layout) -> bool:
-        """Return True if all storage nodes respond now. Gossip may not know of a failure yet."""
+        """Call every storage node, and return True if all of them respond.
+
+        This detects failures that gossip has not noticed yet.
+        """
 
         async def call(node: str) -> None:
             await self._peers.call(node, "layout/is-out", b"", timeout=CALL_TIMEOUT_S)
@@ -570,9 +594,9 @@ class LayoutGroup:
     async def _add_if_reachable(self, nodes: Sequence[StorageNode], now: float) -> AddNodes | None:
         """Return a command that adds the reachable `nodes` to storage, or None if there are none.
 
-        The waiting period of the unreachable nodes starts again. A node can be alive in gossip and
-        still be unreachable, because a firewall lets the responses to the node's own datagrams
-        through.
+        An unreachable node must wait `join_after_s` again before the next try. A node can seem
+        alive in gossip and still refuse connections, because a firewall lets in the responses to
+        the node's own datagrams.
         """
 
         async def accepts_calls(node: StorageNode) -> bool:
@@ -611,7 +635,7 @@ class LayoutGroup:
         ]
 
     async def _change_voters(self, group: Group, voters: Sequence[str]) -> None:
-        """Change the group's voters, after each new voter has started a replica of the log."""
+        """Have each new voter join the Raft group, and then make `voters` the group's voters."""
         for voter in voters:
             if voter not in group.voters:
                 try:
@@ -624,10 +648,10 @@ class LayoutGroup:
         logger.info("layout_voters voters=%s", ",".join(voters))
 
     async def _reinvite_lagging_voters(self, group: Group, members: Sequence[MemberView]) -> None:
-        """Repeat the invitation to each live voter that lacks committed entries.
+        """Ask each live voter that lacks committed log entries to join the Raft group again.
 
-        A replaced voter may have left the group just as it became a voter again. A voter's log may
-        also be corrupt, which its response then reveals.
+        Such a voter may have left the group just as it became a voter again. Its log may also be
+        corrupt, which its response then reveals.
         """
         core = group.status().core
         living = [member.node.id for member in members if member.alive]

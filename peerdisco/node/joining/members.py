@@ -77,7 +77,7 @@ class ClusterMembers:
         return [*left, *gone, *layout.lost]
 
     def zones(self) -> dict[str, str]:
-        """Return the zone of each storage node. A node without a zone counts as its own zone."""
+        """Return each storage node's failure zone. A node without one is a zone by itself."""
         nodes = self._layout().nodes
         return {node.id: node.zone or node.id for node in nodes if node.state is NodeState.UP}
 
@@ -109,8 +109,8 @@ class ClusterMembers:
     def wires(self) -> dict[str, tuple[int, int]]:
         """Return the lowest and the highest protocol version that each node has announced.
 
-        A node is left out if no job would wait for it. That is the case if the node has been down
-        for longer than `AWAY_S`, or if it is ephemeral and down.
+        A node is left out if it has been down for longer than `AWAY_S`, or if it is ephemeral and
+        down. Jobs do not wait for such nodes.
         """
         awaited = (member for member in self._list_recent() if not has_vanished(member))
         return {node: facts_of(facts).wire for node, facts in _collect_facts(awaited).items()}
@@ -133,7 +133,7 @@ class ClusterMembers:
 
 
 class PermanentMembers:
-    """The members of the cluster, as storage sees them.
+    """Lists the members of the cluster that are not ephemeral, for the storage layer.
 
     Ephemeral nodes are left out, because the blobs that they cache must not count as replicas.
     """

@@ -50,8 +50,8 @@ class SeedJoiner:
     """Joins the cluster through seed addresses, and reconnects to it after a network partition.
 
     Attributes:
-        knows_others: Whether this node has seeds or saved members. If so, it must not found a new
-            cluster, even if no other node responds.
+        knows_others: Whether this node has seed addresses or a saved member list. If so, it must
+            not create a new cluster, even if no other node responds.
     """
 
     def __init__(self, disk: Disk, membership: Membership, reachability: Reachability) -> None:

@@ -63,7 +63,7 @@ class Webhook(Message, frozen=True, array_like=True):
 
 
 class Alarm(Message, frozen=True, array_like=True):
-    """A problem that is reported only once it has lasted long enough.
+    """Tracks how long a problem has lasted, so that brief problems cause no notification.
 
     `since` is the time at which the problem began, or 0 while there is no problem.
     """
@@ -73,12 +73,12 @@ class Alarm(Message, frozen=True, array_like=True):
 
 
 class Cursor(Message, frozen=True, array_like=True):
-    """What has been reported about one schedule.
+    """Records which events of one job schedule have already been reported to the webhook.
 
     Attributes:
         runs: The names of the newest finished runs.
-        held_after: The newest finished run at the time when the schedule was reported as stopped
-            after a failure. It is None if the schedule is not stopped.
+        held_after: If the schedule was reported as stopped after a failure, its newest finished run
+            at that time. It is None if the schedule is not stopped.
         is_troubled: True if a problem was reported, but no recovery has been reported since.
         is_revoked: True once the schedule was reported as paused because its token was revoked.
     """
@@ -91,7 +91,7 @@ class Cursor(Message, frozen=True, array_like=True):
 
 
 class State(Message, frozen=True, array_like=True):
-    """The stored state of the cluster's notifications: webhook, queue and what was reported.
+    """The cluster's stored webhook settings, queued messages and already reported events.
 
     Attributes:
         had_tolerance: Whether the cluster has ever had enough nodes to survive a failure.
@@ -105,7 +105,7 @@ class State(Message, frozen=True, array_like=True):
 
 
 class Health(NamedTuple):
-    """The cluster's fault tolerance, and the sentence with which `status` describes it."""
+    """Whether the cluster can survive the loss of a node, with a summary sentence for users."""
 
     can_lose_node: bool
     has_enough_nodes: bool
@@ -117,8 +117,8 @@ def set_webhook(
 ) -> State:
     """Return the notification state with the webhook set.
 
-    If the webhook replaces another, it receives the queued messages. A first webhook is not
-    notified of runs that have already finished.
+    If there was a webhook before, the new one receives the messages that are still queued. If there
+    was none, scheduled runs that have already finished are not reported.
     """
     if state.webhook is not None:
         cleared = replace(state.outbox, error="", dropped=0, last_dropped=())
@@ -134,9 +134,9 @@ def observe(
     now: float,
     config: NotificationsConfig,
 ) -> State:
-    """Queue a notification for each schedule or health event since the previous call.
+    """Queue a notification for each unreported change in the schedules or the cluster's health.
 
-    The schedules must have been read after the state, or old events would be reported again.
+    Read `schedules` after `state`. Otherwise old events would be reported again.
     """
     assert state.webhook is not None
     reports: list[Report] = []
@@ -154,7 +154,7 @@ def observe(
 
 
 def _follow_runs(cursor: Cursor, view: ScheduleView, reports: list[Report]) -> Cursor:
-    """Report each run of a schedule that has finished since the last report, oldest first."""
+    """Add a notification to `reports` for each newly finished run of a schedule, oldest first."""
     finished = _finished_runs(view)
     is_troubled = cursor.is_troubled
     for run in reversed(list(takewhile(lambda run: run.name not in cursor.runs, finished))):
@@ -175,7 +175,11 @@ def _follow_state(
     config: NotificationsConfig,
     reports: list[Report],
 ) -> Cursor:
-    """Report that a schedule has stopped after a failure, is overdue, or has lost its token."""
+    """Add a notification to `reports` if a schedule has a new problem.
+
+    The schedule may have stopped after a failure, be overdue, or be paused because its access token
+    was revoked.
+    """
     reported_before = len(reports)
     # A hold is identified by its run, because one may follow another between two observations.
     held_after = "".join(cursor.runs[:1]) if view.held else None

@@ -119,7 +119,10 @@ class Notifier:
             await self.ports.rpc.call(node, method, b"", timeout=CALL_TIMEOUT_S)
 
     def _find_able(self) -> list[str]:
-        """Return the live storage nodes that support notifications, in storage node order."""
+        """Return the IDs of the live storage nodes that are new enough to send notifications.
+
+        They are in the same order as in the cluster's list of storage nodes.
+        """
         members = self.ports.members
         wire = Feature.NOTIFICATIONS.since
         able = frozenset(supporting_nodes(members.alive(), members.wires(), wire))

@@ -32,7 +32,9 @@ class Report(Message, frozen=True, array_like=True):
 
 
 class Outbox(Message, frozen=True, array_like=True):
-    """The undelivered messages, oldest first. See `WebhookView` for the other fields.
+    """The queue of undelivered webhook messages, oldest first.
+
+    See `WebhookView` for the fields that are not listed here.
 
     Attributes:
         prefix: A random prefix for message IDs, so that they differ from the IDs for an earlier
@@ -60,7 +62,7 @@ def add(outbox: Outbox, reports: Iterable[Report], now: float) -> Outbox:
 
 
 def note_delivery(outbox: Outbox, report_id: str, now: float) -> Outbox:
-    """Remove a message that the webhook has accepted."""
+    """Remove a message from the queue, because the webhook has accepted it."""
     waiting = tuple(report for report in outbox.waiting if report.id != report_id)
     return replace(outbox, waiting=waiting, error=outbox.error if waiting else "", delivered_at=now)
 
@@ -68,7 +70,8 @@ def note_delivery(outbox: Outbox, report_id: str, now: float) -> Outbox:
 def note_failure(outbox: Outbox, error: str, oldest_time: float) -> Outbox:
     """Record a failed delivery, and drop the queued messages older than `oldest_time`.
 
-    Messages expire only here, so a long outage of the cluster does not discard them untried.
+    Messages expire only when a delivery fails. After a long outage of the cluster, delivery is
+    therefore tried before anything is dropped.
     """
     expired = [report for report in outbox.waiting if report.time < oldest_time]
     return _drop(replace(outbox, error=error), expired) if outbox.waiting else outbox

@@ -23,10 +23,10 @@ class NotificationStore:
         return (await self._read_versioned())[1]
 
     async def change(self, change: Callable[[State], Awaitable[State]]) -> State:
-        """Update the state atomically, and return the new state.
+        """Atomically apply the function `change` to the notification state, and return the result.
 
-        `change` is called again if another node interferes. It may read other replicated keys.
-        Their values are then at least as new as the state that it receives.
+        `change` is called again if another node writes concurrently. It may read other replicated
+        values, which are then at least as new as the state that it receives.
         """
         for _ in range(TRIES_MAX):
             version, old = await self._read_versioned()

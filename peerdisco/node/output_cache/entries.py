@@ -104,7 +104,10 @@ class Heading:
 
 @dataclass(frozen=True, slots=True)
 class TagContents:
-    """A snapshot of a tag. `live` lists its unexpired entries, newest first."""
+    """A snapshot of a tag that stores cached task outputs.
+
+    `live` lists the unexpired cache entries, newest first.
+    """
 
     tag: Tag
     table: Table
@@ -126,10 +129,10 @@ class EntryTags:
     # For jobs.
 
     async def open(self, spec: JobSpec, stage: int) -> str:
-        """Create the tag of a cached stage, unless a quota forbids it. Call this before `add`.
+        """Create the tag for a stage's cached outputs, unless a quota forbids it.
 
-        Returns a sentence that explains why the outputs of the previous job with this name cannot
-        be reused, or "" if there is nothing to explain.
+        Call this before `add`. If the stage cannot reuse the outputs of the previous job with the
+        same name, this returns a sentence that explains why. Otherwise it returns "".
         """
         assert spec.reuse is not None
         tag = cache_tag(spec, stage)
@@ -152,7 +155,10 @@ class EntryTags:
         return await note_run(self._storage.registers, spec, stage, is_empty=is_empty)
 
     async def read(self, tag: str) -> dict[bytes, StoredTask]:
-        """Return the unexpired, undamaged entries by key. A missing tag has no entries."""
+        """Return the unexpired, undamaged cache entries in a tag, by cache key.
+
+        The result is empty if the tag does not exist.
+        """
         contents = await self.contents(tag)
         if contents is None:
             return {}
@@ -171,9 +177,10 @@ class EntryTags:
         return found
 
     async def add(self, tag: str, entries: Sequence[StoredTask]) -> None:
-        """Add entries to a cache. Results that exist only in a job's log are stored as blobs.
+        """Add finished tasks' outputs to the cache in `tag`. Call `open` first.
 
-        Call `open` first. Raises NotCached if the tag is gone or full, or a quota is exceeded.
+        Small results that exist only in the job's Raft log are stored as blobs. Raises NotCached if
+        the tag is gone or full, or a quota is exceeded.
         """
         now = self._wall_time()
         new = [
@@ -192,7 +199,7 @@ class EntryTags:
             raise NotCached("the stage's cache is full, or the task has too many outputs")
 
     async def used(self, tag: str, keys: Iterable[bytes]) -> None:
-        """Mark entries as used now, which restarts their lifetime."""
+        """Mark the cache entries with these keys as just used, which postpones their expiry."""
         rows = use_rows(keys, self._wall_time())
         found = await self._read_head(tag) if rows else None
         if found is not None:
@@ -214,7 +221,10 @@ class EntryTags:
             await self._record_job(tag, None, spec, stage, spec.name, spec.resumable_s)
 
     async def drop(self, tag: str, *, if_version: int | None = None) -> list[EncodedEntry]:
-        """Delete a cache tag and the blobs that only it owns. Return its unexpired entries."""
+        """Delete a tag of cached outputs, and the blobs that nothing else needs.
+
+        Returns the unexpired cache entries that the tag contained.
+        """
         contents = None
         caller = await self._make_caller(tag)
         with suppress(Unavailable):  # a tag that has lost a segment must be removable too
@@ -230,7 +240,7 @@ class EntryTags:
     # For users and the sweep.
 
     async def names(self, prefix: str = REUSE_TAG) -> tuple[list[str], bool]:
-        """Return the names of the tags that hold entries, and whether the list is complete."""
+        """Return the names of the tags that store cached outputs, and whether all were found."""
         names: list[str] = []
         after: str | None = ""
         is_whole = True
@@ -242,7 +252,10 @@ class EntryTags:
         return names, is_whole
 
     async def heading(self, tag: str) -> Heading | None:
-        """Return a tag's metadata without reading its entries, or None if it does not exist."""
+        """Return the metadata of a tag of cached outputs, or None if the tag does not exist.
+
+        The cache entries themselves are not read.
+        """
         found = await self._read_head(tag)
         return Heading.of(found) if found else None
 
@@ -261,7 +274,7 @@ class EntryTags:
         )
 
     async def remove(self, tag: str, keys: Collection[bytes]) -> list[EncodedEntry]:
-        """Remove entries and the blobs that nothing else needs. Return the removed entries."""
+        """Delete and return the cache entries with these keys, and delete their unshared blobs."""
         for _ in range(REWRITES_MAX):
             contents = await self.contents(tag)
             removed = [entry for entry in contents.live if entry.key in keys] if contents else []
@@ -275,7 +288,7 @@ class EntryTags:
         raise Unavailable("a running job keeps adding to this cache; retry when it has ended")
 
     async def expire(self, tag: str) -> tuple[float, float] | None:
-        """Remove a tag's expired and superseded entries, or the whole tag if it has expired.
+        """Remove the expired and replaced cache entries in a tag, or the whole tag if it expired.
 
         Returns the time at which the next entry expires and the lifetime of entries in seconds, or
         None if the tag no longer exists. Raises Conflict if the tag is changed concurrently.
@@ -301,9 +314,10 @@ class EntryTags:
     async def _record_job(
         self, tag: str, found: Tag | None, spec: JobSpec, stage: int, job: str, keep_s: float
     ) -> None:
-        """Record the job and the stage in a tag's attributes.
+        """Record in a cache tag's attributes which job and stage use it, and for how long.
 
-        The job's attribute is written even if it is unchanged, because that marks the tag as used.
+        The job's attribute is written even if it is unchanged, because any write marks the tag as
+        recently used.
         """
         caller = await self._make_caller(tag, spec.owner)
         known = Heading.of(found) if found else None
@@ -315,13 +329,16 @@ class EntryTags:
             await self._tags.delete_attribute(tag, JOB + name, caller=caller)
 
     async def _store_logged_results(self, tag: str, stored: StoredTask) -> StoredTask:
-        """Store a task's small results as blobs, because an entry outlives the job's log."""
+        """Copy a task's small results from the job's Raft log to blobs, so they can be cached.
+
+        A cache entry must outlive that log.
+        """
         for data in stored.outcome.logged_results:
             await self._storage.blobs.put_bytes(data, owner=tag)
         return replace(stored, outcome=replace(stored.outcome, logged_results=()))
 
     async def _admit(self, tag: str, new: Sequence[EncodedEntry]) -> tuple[Tag, list[Row]]:
-        """Check that new entries fit the size limits and quotas. Raises NotCached if not.
+        """Check that a cache tag has room and quota for `new` entries. Raises NotCached if not.
 
         Returns the tag, and the encoded rows of the entries that fit.
         """
@@ -344,7 +361,7 @@ class EntryTags:
         )
 
     async def _release_rest(self, contents: TagContents, kept: Sequence[EncodedEntry]) -> None:
-        """Give up a tag's ownership of all its blobs, except the blobs of the `kept` entries."""
+        """Delete a cache tag's blobs, unless a `kept` entry or another owner still needs them."""
         blobs: dict[str, None] = {}
         async for row in in_steps(contents.tag.urls):
             blobs |= dict.fromkeys(ids_in(row))
@@ -354,9 +371,9 @@ class EntryTags:
         await self._release(contents.tag.name, list(blobs))
 
     async def _release(self, tag: str, blobs: Sequence[str]) -> None:
-        """Give up a tag's ownership of blobs, which deletes the blobs that have no other owner.
+        """Remove a cache tag as an owner of `blobs`, which deletes those that have no other owner.
 
-        A concurrently added entry that uses a deleted blob becomes a cache miss.
+        If a cache entry that needs a deleted blob is added concurrently, it becomes a cache miss.
         """
         with suppress(StorageError):  # garbage collection deletes the rest
             await each(blobs, lambda blob: self._storage.blobs.delete(blob, owner=tag))
@@ -368,7 +385,10 @@ class EntryTags:
             return None
 
     async def _make_caller(self, tag: str, owner: str = "") -> Caller:
-        """Return credentials for a tag. Protected tags need a token that clients cannot read."""
+        """Return the credentials with which this node accesses a tag of cached outputs.
+
+        For a protected tag, they include a token that clients cannot read.
+        """
         if not tag.startswith(PROTECTED_CACHE_TAG):
             return Caller(name=owner)
         if not self._token:
@@ -378,7 +398,7 @@ class EntryTags:
 
 
 async def _select_fitting_rows(entries: Sequence[EncodedEntry], rows_before: int) -> list[Row]:
-    """Encode cache entries as tag rows, as many as fit beside `rows_before` existing rows."""
+    """Encode as many cache entries as fit into a tag that already has `rows_before` rows."""
     rows: list[Row] = []
     async for entry in in_steps(entries):
         row = entry.row
@@ -390,7 +410,7 @@ async def _select_fitting_rows(entries: Sequence[EncodedEntry], rows_before: int
 
 
 def _parse_lifetime(text: str) -> float:
-    """Parse the lifetime in a job's attribute, or return the default if it is invalid."""
+    """Parse how many seconds a job wants its outputs cached, or return the default if invalid."""
     with suppress(ValueError):
         seconds = float(text)
         if not math.isnan(seconds):

@@ -18,10 +18,10 @@ PARTS_NAMED_MAX = 8
 
 
 class LastRun(Message, frozen=True, array_like=True):
-    """The fingerprint of a stage in the latest job with a given name, to explain cache misses.
+    """A stage's fingerprint in the latest job with a given name, kept to explain cache misses.
 
-    `change` is the explanation for that job. It is stored so that a new coordinator reports the
-    same explanation after a failover.
+    `change` explains why that job could not reuse the outputs of the job before it. It is stored so
+    that a new coordinator reports the same explanation after a failover.
     """
 
     job: str
@@ -30,8 +30,9 @@ class LastRun(Message, frozen=True, array_like=True):
 
 
 async def note_run(registers: Registers, spec: JobSpec, stage: int, *, is_empty: bool) -> str:
-    """Record a job as the latest with its name. Return why its stage misses the cache, or "".
+    """Save a stage's fingerprint, and compare it with that of the last job with the same name.
 
+    Returns an explanation of why the stage cannot reuse that job's cached outputs, or "".
     `is_empty` tells whether the stage's cache has no entries. Raises Unavailable.
     """
     assert spec.reuse is not None

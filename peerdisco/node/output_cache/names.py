@@ -20,7 +20,10 @@ not match the cached ones."""
 
 
 def cache_tag(spec: JobSpec, stage: int) -> str:
-    """Return a stage's cache tag, shared by jobs with the same owner and stage fingerprint."""
+    """Return the name of the tag that stores a stage's cached outputs.
+
+    Jobs share that tag if they have the same owner, and their stages have the same fingerprint.
+    """
     assert spec.reuse is not None
     is_last = stage == len(spec.stages) - 1
     name = hash_parts(spec.owner, spec.reuse.recipes[stage].key, stage, is_last)
@@ -28,21 +31,28 @@ def cache_tag(spec: JobSpec, stage: int) -> str:
 
 
 def cuts_text(spec: JobSpec) -> str:
-    """Encode a job's partition count and input file divisions for the tag attribute `CUTS`."""
+    """Encode a job's partition count, and how its input files are divided among tasks.
+
+    The string is stored in the cache tag's attribute `CUTS`.
+    """
     assert spec.reuse is not None
     return encode((spec.reuse.labels, spec.cuts)).hex()
 
 
 def labels_and_cuts(text: str) -> tuple[int, tuple[Cut, ...]]:
-    """Decode a job's partition count and input file divisions from the tag attribute `CUTS`.
+    """Decode a job's partition count, and how its input files are divided among tasks.
 
-    Raises ValueError or BadMessage if the value is invalid.
+    `text` is the value of the cache tag's attribute `CUTS`. Raises ValueError or BadMessage if it
+    is invalid.
     """
     return decode(bytes.fromhex(text), tuple[int, tuple[Cut, ...]])
 
 
 def resume_tag(job: str, stage: int) -> str:
-    """Return the name of the tag that keeps a stage's finished tasks after a failure or kill."""
+    """Return the name of the tag that keeps a stage's outputs after a job fails or is killed.
+
+    A later job can resume from those outputs.
+    """
     return f"{RESUME_TAG}{job}:{stage}"
 
 
@@ -52,5 +62,5 @@ def plain_name(job: str) -> str:
 
 
 def hash_parts(*parts: object) -> str:
-    """Hash values of any length into a short part of a name."""
+    """Return a short hash of the given values, for use in a name."""
     return blake3(encode(parts)).hexdigest(HASH_BYTES)

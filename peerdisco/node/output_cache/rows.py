@@ -37,7 +37,7 @@ Row = tuple[str, ...]
 
 @dataclass(slots=True)
 class EncodedEntry:
-    """A `StoredTask` in encoded form, with the fields that are needed without decoding it.
+    """An encoded cache entry for one task (a `StoredTask`), with its size, blobs and last use.
 
     Attributes:
         at: Wall time of the entry's last use.
@@ -79,7 +79,9 @@ class EncodedEntry:
 
 
 class Table:
-    """Reads the rows of a cache tag, and keeps each key's newest entry and time of last use.
+    """Builds the current set of cache entries from the rows of the tag that stores them.
+
+    For each cache key, it keeps the newest entry and the time of its last use.
 
     Attributes:
         characters: The size of all rows.
@@ -126,7 +128,7 @@ def use_rows(keys: Iterable[bytes], at: float) -> list[Row]:
 
 
 def characters(row: Sequence[str]) -> int:
-    """Return the total length of a row's strings."""
+    """Return the total number of characters in the strings of one tag entry."""
     return sum(map(len, row))
 
 

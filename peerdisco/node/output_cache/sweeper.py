@@ -41,7 +41,10 @@ class ReuseConfig:
 
 
 class Sweeper:
-    """Periodically removes expired cache entries, but only while `is_first` returns True."""
+    """Periodically removes expired task outputs from the cluster's cache.
+
+    It works only while the callback `is_first` returns True, so that only one node does this.
+    """
 
     def __init__(
         self,
@@ -66,7 +69,10 @@ class Sweeper:
                 logger.info("event=entries_not_listed error=%s", error)
 
     async def sweep(self) -> None:
-        """Remove the expired entries from all tags that are due. Raises StorageError."""
+        """Remove expired task outputs from each cache tag that is due for a check.
+
+        Raises StorageError.
+        """
         names, _ = await self._entries.names()
         self._due = {tag: self._due[tag] for tag in names if tag in self._due}
         for tag in names:

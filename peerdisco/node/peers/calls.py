@@ -43,7 +43,7 @@ class NotServed(ConnectionError):
 
 
 class CallOutcome(enum.IntEnum):
-    """The status code in a response frame."""
+    """The status code with which a node responds to a remote procedure call."""
 
     DONE = 0
     NOT_SERVED = 1
@@ -53,7 +53,7 @@ class CallOutcome(enum.IntEnum):
 
 
 def encode_request(number: int, method: str, body: bytes) -> bytes:
-    """Return the frame for a request."""
+    """Encode a remote procedure call as a WebSocket message. `number` identifies the call."""
     name = method.encode()
     return _REQUEST.pack(number, len(name)) + name + body
 
@@ -69,7 +69,7 @@ def decode_request(frame: bytes) -> tuple[int, str, bytes]:
 
 
 def encode_response(number: int, outcome: CallOutcome, body: bytes) -> bytes:
-    """Return the frame for a response."""
+    """Encode the response to the remote procedure call `number` as a WebSocket message."""
     return _RESPONSE.pack(number, outcome) + body
 
 
@@ -100,7 +100,7 @@ class _Stream:
             future.set_exception(ConnectionResetError("the peer failed to handle the call"))
 
     def fail(self, error: Exception) -> None:
-        """Fail all pending calls after the stream is lost. The peer may have executed them."""
+        """Fail all pending calls because the connection was lost. The peer may have run them."""
         if not self.opened.done():
             self.opened.set_exception(error)
             # Mark the exception as retrieved. If the caller is gone, asyncio would log it.
@@ -123,7 +123,7 @@ class Calls:
 
     @contextlib.asynccontextmanager
     async def running(self) -> AsyncIterator[None]:
-        """Allow calls within the block, and close all streams when it ends."""
+        """Allow calls to peers within the `with` block, and then close all connections."""
         async with asyncio.TaskGroup() as self._tasks:
             try:
                 yield
@@ -171,7 +171,7 @@ class Calls:
         return stream
 
     def _give_up(self, peer: str, stream: _Stream) -> None:
-        """Abandon a stream, so that the next call opens a new one."""
+        """Abandon the connection to a peer, so that the next call opens a new one."""
         if self._streams.get(peer) is stream:
             del self._streams[peer]
         if stream.task is not None:
@@ -197,7 +197,7 @@ class Calls:
             stream.fail(error)
 
     async def _receive(self, stream: _Stream, socket: aiohttp.ClientWebSocketResponse) -> bool:
-        """Receive one response. Return False if the stream has ended or is idle."""
+        """Receive a peer's response to a call. Return False if the connection ends or is idle."""
         try:
             message = await socket.receive(IDLE_S)
         except TimeoutError:
@@ -209,11 +209,10 @@ class Calls:
 
 
 class OwnCalls:
-    """Serves this node's calls to itself, without the network but with the same guarantees.
+    """Executes the remote procedure calls that this node addresses to itself, without a network.
 
-    A handler runs to completion even if its caller times out or is cancelled, as it would on
-    another node. A handler that was cancelled halfway would release its locks while its commit was
-    still in flight.
+    As on another node, a handler runs to completion even if its caller times out or is cancelled.
+    Otherwise it could release its locks while its write to disk was still in progress.
     """
 
     def __init__(self, me: str, handlers: Handlers, failures: tuple[type[Exception], ...]) -> None:
@@ -225,7 +224,7 @@ class OwnCalls:
 
     @contextlib.asynccontextmanager
     async def running(self) -> AsyncIterator[None]:
-        """Serve this node's calls to itself within the block, and cancel unfinished calls after."""
+        """Allow this node's calls to itself during the `with` block, then cancel any left."""
         async with asyncio.TaskGroup() as self._tasks:
             try:
                 yield

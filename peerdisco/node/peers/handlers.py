@@ -25,7 +25,7 @@ class Handlers:
         self.calls[method] = handler
 
     def serve_fetch(self, method: str, handler: FetchHandler) -> None:
-        """Register an async generator that streams the responses to fetches of `method`."""
+        """Register the async generator that streams the responses to requests for `method`."""
         assert method not in self.fetches, f"{method} already has a handler"
         self.fetches[method] = handler
 

@@ -46,7 +46,7 @@ class Links:
     async def running(self) -> AsyncIterator[None]:
         """Open connections and send queued frames while the block runs.
 
-        Frames that are submitted before the block starts wait in the queues.
+        Messages that `send` has queued before the block starts are sent too.
         """
         async with asyncio.TaskGroup() as self._tasks:
             for peer in self._queues:
@@ -107,7 +107,7 @@ class Links:
 
 
 async def _pump(queue: asyncio.Queue[bytes], socket: aiohttp.ClientWebSocketResponse) -> None:
-    """Send queued frames until the socket closes. Frames in flight at that time may be lost."""
+    """Send the messages in `queue` over a WebSocket until it closes. The last few may be lost."""
 
     async def send() -> None:
         try:

@@ -133,7 +133,7 @@ class _Server:
             return web.Response(status=503)
 
     async def link(self, request: web.Request) -> web.StreamResponse:
-        """Receive the frames of a peer's one-way connection, in order."""
+        """Accept a peer's one-way connection, and receive its Raft messages in order."""
 
         def receive(frame: bytes) -> None:
             self._on_frame(request[SENDER], frame)
@@ -141,7 +141,10 @@ class _Server:
         return await self._listen(request, receive, _socket(LINK_HEARTBEAT_S))
 
     async def calls(self, request: web.Request) -> web.StreamResponse:
-        """Serve calls concurrently, and respond to each as soon as it is done."""
+        """Accept a peer's connection for remote procedure calls, and execute them concurrently.
+
+        Each response is sent as soon as it is ready.
+        """
         running = 0
 
         async def respond(number: int, method: str, body: bytes) -> None:
@@ -207,7 +210,7 @@ class _Server:
         return socket
 
     async def close_streams(self, _: web.Application) -> None:
-        """Close all streams at shutdown: they would never end by themselves."""
+        """Close all peers' WebSocket connections at shutdown, as they never end by themselves."""
         self._is_stopping = True
         for request in self._streams:
             _hang_up(request)

@@ -65,7 +65,11 @@ class Peers:
         failures: tuple[type[Exception], ...] = (OSError,),
         movers: Callable[[PeerPort], Movers] = lambda _: NoMovers(),
     ) -> None:
-        """`failures` lists the exceptions that handlers may raise without it being a bug."""
+        """Set up the communication with other nodes.
+
+        `failures` lists the exception types that request handlers are expected to raise, and that
+        do not indicate a bug.
+        """
         self.me = me
         self._failures = failures
         self.security = security
@@ -135,7 +139,7 @@ class Peers:
     async def call_address(
         self, address: Address, method: str, body: bytes, *, timeout: float
     ) -> bytes:
-        """Like `call`, but accept any node of this cluster that listens at the address."""
+        """Send a request to whichever node of this cluster is at `address`; return its response."""
         return await self._call(
             _base(address, self._context is not None), ANY_NODE, method, body, timeout
         )

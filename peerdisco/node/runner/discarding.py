@@ -48,10 +48,10 @@ class Discarder:
         environments: Environments,
         variables: ProcessVariables,
     ) -> None:
-        """Remove the temporary files and uploads of `jobs` from the folder of the job `spec`.
+        """Remove the temporary files and uploads that `jobs` have left in an output folder.
 
-        If `jobs` is empty, only abort the uploads of the job `spec`. Raises OSError, BadMessage and
-        NoEnvironment.
+        `spec` describes the job that writes to that folder. If `jobs` is empty, only that job's own
+        uploads are aborted. Raises OSError, BadMessage and NoEnvironment.
         """
         name = f"%discard-{next(self._numbers)}"  # no job has such a directory
         directory = f"{SPOOL}/{name}"
@@ -104,4 +104,4 @@ class Discarder:
 
 class _NullSink:
     def write(self, data: bytes) -> None:
-        """Discard what the job's modules print while they are loaded."""
+        """Discard output that a worker process prints while it imports a job's modules."""

@@ -48,11 +48,14 @@ Copy = Callable[[SpoolFile], Awaitable[None]]
 
 
 class OtherVersion(OSError):
-    """Raised when an input has changed at its source since the download began."""
+    """Raised when a task's remote input file changes while it is being downloaded."""
 
 
 class SourceFailed(Exception):
-    """Wraps an `error` from a stream's source, to distinguish it from errors of the local disk."""
+    """Raised when reading a task's remote input fails. `error` is the original exception.
+
+    Failures of the local disk are not wrapped, so callers can tell the two apart.
+    """
 
     def __init__(self, error: Exception) -> None:
         super().__init__(str(error))
@@ -72,7 +75,10 @@ async def with_retries(fetch: Callable[[], Awaitable[T]], config: ExecutionConfi
 
 @dataclass(slots=True)
 class _Window:
-    """A range of a stream that is stored in one file. `arrived` counts the bytes written so far."""
+    """One byte range of a task's input, which is being downloaded to its own temporary file.
+
+    `arrived` counts the bytes that have been written so far.
+    """
 
     path: str = ""
     arrived: int = 0
@@ -87,7 +93,7 @@ class _Window:
 
 @dataclass(slots=True)
 class _Download:
-    """The state of one streamed input: its source, and the ranges that are on the local disk."""
+    """The download state of one task input, including the byte ranges that are already on disk."""
 
     size: int
     source: Source
@@ -101,12 +107,12 @@ class _Download:
 
 
 class Downloads:
-    """Downloads the inputs that one attempt reads as streams.
+    """Downloads one task attempt's inputs range by range, while the task is reading them.
 
     Attributes:
-        window_bytes: The size of the ranges in which newly added streams are downloaded; see
+        window_bytes: The size of each downloaded range, for inputs that are added from now on; see
             `expect`.
-        turns: Limits how many sources are read at a time.
+        turns: Limits how many inputs are downloaded at the same time.
     """
 
     def __init__(self, spool: Spool, spawn: Spawn, config: ExecutionConfig) -> None:
@@ -121,13 +127,13 @@ class Downloads:
         self.expect(1)
 
     def expect(self, streams: int) -> None:
-        """Choose a download range size at which this many streams fit into the buffer together."""
+        """Set the download range size so that `streams` inputs can be buffered on disk at once."""
         buffer = self._config.fetch_buffer_bytes
         fair_bytes = buffer // (WINDOWS_HELD * max(1, streams))
         self.window_bytes = max(fair_bytes, min(PIECE_BYTES, buffer))
 
     def local(self, extents: Sequence[Extent]) -> Stream:
-        """Return a stream over bytes that are already on this node."""
+        """Return a stream that concatenates `extents`, which are byte ranges of local files."""
         self._count += 1
         return Stream(self._count, sum(extent.size for extent in extents), tuple(extents))
 
@@ -140,11 +146,11 @@ class Downloads:
         window_bytes: int = 0,
         move: Move | None = None,
     ) -> Stream:
-        """Start to download an input, and return its stream.
+        """Start to download a task's input, and return the stream from which the task reads it.
 
-        The input is downloaded in ranges of `window_bytes`. If the first range has already been
-        requested, pass its pieces as `begun`. A small input is read at once, so this call raises
-        the errors of its source.
+        The input is downloaded in ranges of `window_bytes`. If the request for the first range was
+        already sent, pass its response as `begun`. A small input is downloaded at once, so this
+        call may raise any error of `source`.
         """
         self._count += 1
         number = self._count
@@ -163,7 +169,10 @@ class Downloads:
     def add_file(
         self, size: int, source: Source, copy: Copy, block_bytes: int = 1, move: Move | None = None
     ) -> Stream:
-        """Add an input of the job as a stream; nothing is fetched until the worker asks for it."""
+        """Register a job's input file as a stream that is downloaded only when the task reads it.
+
+        Returns the new stream.
+        """
         self._count += 1
         window_bytes = min(self.window_bytes, FILE_WINDOW_BYTES_MAX)
         window_bytes = window_bytes // block_bytes * block_bytes or window_bytes
@@ -171,10 +180,10 @@ class Downloads:
         return Stream(self._count, size, block_bytes=block_bytes)
 
     async def extent(self, wanted: ExtentWanted) -> Extent:
-        """Wait for the requested bytes, and return their location on disk.
+        """Wait until the input bytes that a task wants are on disk, and return their file range.
 
-        An empty location means that the input has changed, and that the worker needs a whole copy.
-        Raises SourceFailed, or OSError if the local disk cannot be written.
+        An empty range means that the remote input has changed, so the worker must request a
+        complete new copy. Raises SourceFailed, or OSError if the local disk cannot be written.
         """
         download = self._downloads[wanted.stream]
         download.keeps_all |= wanted.keep
@@ -202,7 +211,10 @@ class Downloads:
         return Extent(file.path, 0, file.size)
 
     async def _fetch_exact(self, download: _Download, offset: int, size: int) -> Extent:
-        """Fetch exactly this range, and delete the file of the previous exact request."""
+        """Download `size` bytes of an input from `offset`, without reading ahead.
+
+        Returns their location on disk. The file from the previous call for this input is deleted.
+        """
         if download.exact is not None:
             await self.spool.remove(download.exact.path, download.exact.arrived)
         window = download.exact = _Window()
@@ -212,7 +224,11 @@ class Downloads:
         return Extent(window.path, 0, window.arrived)
 
     async def _wait_for_window(self, download: _Download, wanted: ExtentWanted) -> Extent:
-        """Wait for the wanted byte, prefetch the next range, and delete distant ranges."""
+        """Wait until an input is downloaded at `wanted.offset`, and return that file range.
+
+        This also prefetches the input's next range, and deletes the files of ranges that are far
+        away.
+        """
         number, within = divmod(wanted.offset, download.window_bytes)
         start, stop = wanted.within
         needed = range(0)
@@ -253,9 +269,9 @@ class Downloads:
         window: _Window,
         begun: AsyncGenerator[bytes, None] | None = None,
     ) -> None:
-        """Download a byte range into the file of `window`.
+        """Download `size` bytes of an input, from `start`, into the temporary file of `window`.
 
-        An error is not raised, but stored in `window` for the reader of that range.
+        An error is not raised here. It is stored in `window`, and raised when those bytes are read.
         """
         size = min(size, download.size - start)
 
@@ -294,12 +310,12 @@ class Downloads:
 
 
 class _SpoolFailed(Exception):
-    """Wraps an OSError from the local disk, so that the source is not blamed for it."""
+    """Wraps an OSError from the local disk, so that it is not mistaken for a download error."""
 
 
 @contextmanager
 def _blame_spool() -> Iterator[None]:
-    """Mark an OSError in the block as a failure of the local disk."""
+    """Re-raise any OSError from the `with` block as a failure of the local disk."""
     try:
         yield
     except OSError as error:

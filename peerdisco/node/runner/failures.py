@@ -17,19 +17,23 @@ from peerdisco.node.runner.staging import Unreadable
 
 
 class FailureReporter:
-    """Builds the outcomes of failed attempts. `node` is this node's name in error messages."""
+    """Builds the error reports for task attempts that have failed on this node.
+
+    `node` is the name by which the error messages refer to this node.
+    """
 
     def __init__(self, node: str) -> None:
         self._node = node
 
     def fail(self, kind: ErrorKind, message: str) -> Failed:
-        """Return a failed attempt's outcome, for an error in the node rather than in the task."""
+        """Build the failure report for an attempt that failed because of the node, not the task."""
         return Failed(TaskError(kind, message, node=self._node))
 
     def explain(self, assignment: Assignment, error: TaskError) -> Outcome:
-        """Convert a task's error to an outcome that names the node and the input at fault.
+        """Build the failure report for a task's error, naming this node and the faulty input.
 
-        Returns InputsLost instead if recomputing the input may cure the error.
+        If an earlier task produced that input and running it again may help, this returns
+        InputsLost instead.
         """
         job_inputs = [given for given in assignment.inputs if given.producer < 0 and given.urls]
         if not error.input and len(job_inputs) == len(assignment.inputs) == 1:
@@ -50,7 +54,7 @@ class FailureReporter:
     def report_unreadable(
         self, assignment: Assignment, unreadable: Iterable[Unreadable]
     ) -> Outcome:
-        """Return the outcome of an attempt whose inputs cannot be read.
+        """Build the failure report for a task attempt whose inputs cannot be read.
 
         Outputs of other tasks are reported as lost, because they can be recomputed. A job input
         that does not exist is the user's error. A job input that is only unreachable counts as a

@@ -61,7 +61,10 @@ OnVersion = Callable[[str], object]
 
 
 class BadResponse(OSError):
-    """The server did not return the document. `wait_s` is its `Retry-After` delay, if any."""
+    """Raised when a web server responds with something other than the requested document.
+
+    `wait_s` is the delay from the response's `Retry-After` header, if there is one.
+    """
 
     def __init__(self, reason: str, wait_s: float | None = None) -> None:
         super().__init__(reason)
@@ -69,14 +72,14 @@ class BadResponse(OSError):
 
 
 class NoDocument(BadResponse):
-    """The URL has no document, so a retry is useless."""
+    """Raised when there is no web document at a URL, so that retrying is useless."""
 
 
 class _MoverAccess:
-    """Lets movers (data transfer processes) download byte ranges of a web document.
+    """Downloads byte ranges of one web document in separate data transfer processes.
 
-    A mover repeats a request that has already succeeded. Movers are not used through a proxy, or
-    after a mover has failed to deliver a whole range.
+    Those processes repeat an HTTP request that has already succeeded in the daemon. They are not
+    used if a proxy is needed, or after one of them has failed to deliver a whole range.
     """
 
     def __init__(self, movers: Movers, response: aiohttp.ClientResponse, size: int) -> None:
@@ -91,7 +94,10 @@ class _MoverAccess:
         self._is_usable = proxy_for(request.url) is None
 
     async def move(self, offset: int, size: int, file: FileWriter) -> AsyncGenerator[int, None]:
-        """Append a range of the document to `file`, yielding the byte counts; see `Move`."""
+        """Append a byte range of the web document to `file`, yielding the size of each new part.
+
+        This may stop early, or deliver nothing. The caller must then download the rest itself.
+        """
         if not self._is_usable or size < self._movers.bytes_min:
             return
         span = f"{offset}-{offset + size - 1}"
@@ -107,7 +113,7 @@ class _MoverAccess:
 
 @dataclass(frozen=True, slots=True)
 class Document:
-    """One version of a document whose server supports range requests."""
+    """One version of a web document that can be downloaded with HTTP range requests."""
 
     url: str
     size: int
@@ -117,7 +123,7 @@ class Document:
     async def pieces(
         self, config: ExecutionConfig, offset: int, size: int
     ) -> AsyncGenerator[bytes, None]:
-        """Yield a byte range of the document in pieces.
+        """Download `size` bytes of the web document from `offset`, and yield them in pieces.
 
         Raises OtherVersion if the document has changed, and OSError with a reason for the user.
         """
@@ -177,9 +183,9 @@ async def fetch_http(
     on_version: OnVersion | None = None,
     movers: Movers | None = None,
 ) -> None:
-    """Copy a document to `file`. If `validator` is given, the document must still match it.
+    """Download a whole web document to `file`. Raises OSError with a reason for the user.
 
-    Raises OSError with a reason for the user.
+    If `validator` is given, the document must still have that version, such as an ETag.
     """
     async with _request(url, _first_headers(validator, in_ranges=False), config) as response:
         size = 0 if movers is None else _size_in_ranges(response)
@@ -195,12 +201,12 @@ async def fetch_http(
 async def current_version(
     url: str, config: ExecutionConfig, validator: str, *, in_ranges: bool
 ) -> str:
-    """Return a document's current version, or an empty string if it has none. Raises OSError.
+    """Return a string that identifies a web document's current version, or "" if it has none.
 
-    The first request uses the headers of `open_http` if `in_ranges` is set, and otherwise the
-    headers of `fetch_http`. The headers must match because an ETag depends on the content encoding.
-    If its response yields no version, for example because compression hides the size, a plain
-    request follows.
+    An ETag depends on the content encoding, so this sends the same request headers as the download
+    does. Those are the headers of `open_http` if `in_ranges` is set, and of `fetch_http` otherwise.
+    If the response reveals no version, for example because compression hides the size, a plain
+    request follows. Raises OSError.
     """
     for headers in (_first_headers(validator, in_ranges=in_ranges), {}):
         async with _request(url, headers, config) as response:
@@ -216,9 +222,10 @@ async def current_version(
 
 
 def _first_headers(validator: str, *, in_ranges: bool) -> dict[str, str]:
-    """Return the headers of the first request for a document.
+    """Return the HTTP headers for the request that starts the download of a web document.
 
-    To match a `validator`, the request refuses gzip, because an ETag depends on the encoding.
+    `validator` is the expected version. If it is given, the headers refuse gzip, because an ETag
+    depends on the encoding.
     """
     wanted = {"Range": f"bytes=0-{0 if validator else SMALL_BYTES - 1}"} if in_ranges else {}
     return wanted if validator else wanted | GZIP
@@ -232,7 +239,10 @@ def _version(response: aiohttp.ClientResponse, size: int | None) -> str:
 async def _request(
     url: str, headers: Mapping[str, str], config: ExecutionConfig
 ) -> AsyncIterator[aiohttp.ClientResponse]:
-    """Request a document or a range of it, and retry as `Retry-After` asks."""
+    """Send an HTTP request, and provide its response for the `with` block.
+
+    If the server asks for a short wait with `Retry-After`, the request is repeated a few times.
+    """
     async with AsyncExitStack() as stack:
         for waits in range(WAITS_MAX + 1):
             try:
@@ -250,7 +260,10 @@ async def _request(
 async def _follow(
     url: str, headers: Mapping[str, str], silence_s: float
 ) -> AsyncIterator[aiohttp.ClientResponse]:
-    """Follow a URL's redirects and yield the last response; errors get readable reasons."""
+    """Request a URL, follow its redirects, and yield the final response.
+
+    Errors of the HTTP client are re-raised with messages that users can understand.
+    """
     limits = aiohttp.ClientTimeout(total=None, sock_connect=silence_s, sock_read=silence_s)
     target = _parse_url(url)
     accepted = (WHOLE, *RANGE_STATUSES) if "Range" in headers else (WHOLE,)
@@ -273,7 +286,7 @@ async def _follow(
 
 @contextmanager
 def _translate_errors(target: URL, proxy: URL | None, silence_s: float) -> Iterator[None]:
-    """Translate the HTTP client's errors into errors with a reason for the user."""
+    """Re-raise HTTP client errors from the `with` block with messages that users understand."""
     try:
         yield
     except (aiohttp.InvalidURL, UnicodeError) as error:  # a host like a..b raises UnicodeError
@@ -319,7 +332,7 @@ async def _copy(response: aiohttp.ClientResponse, file: SpoolFile, validator: st
 
 
 def _size_in_ranges(response: aiohttp.ClientResponse) -> int:
-    """Return the document's size if range requests can fetch the same bytes again, or else 0."""
+    """Return a web document's size, or 0 if it cannot be downloaded again with range requests."""
     size = response.content_length or 0
     has_ranges = response.headers.get("Accept-Ranges", "").strip().lower() == "bytes"
     return size if has_ranges and _coding(response) in PLAIN and _version(response, size) else 0
@@ -334,9 +347,10 @@ async def _copy_with_mover(
     config: ExecutionConfig,
     movers: Movers,
 ) -> None:
-    """Download a document in a data transfer process, and fetch any missing bytes here.
+    """Download a web document to `file`, leaving as much as possible to a data transfer process.
 
-    The original response stays open as the last resort, because the URL may work only once.
+    This process downloads whatever is still missing. The already open `response` is kept as a last
+    resort, because the URL may work only once.
     """
     validator = validator_of_headers(response.headers.get)
     document = Document(url, size, validator, _MoverAccess(movers, response, size).move)

@@ -35,7 +35,10 @@ class _Copy:
 
 
 class JobBlobs:
-    """An LRU cache of blobs on disk. A job's copies are dropped when the job ends."""
+    """A disk cache of the blobs that a job's tasks share, with least-recently-used eviction.
+
+    A job's cached blobs are dropped when the job ends.
+    """
 
     def __init__(self, disk: Disk, blobs: Blobs, config: ExecutionConfig) -> None:
         self._disk = disk
@@ -51,8 +54,9 @@ class JobBlobs:
     ) -> AsyncIterator[dict[str, str]]:
         """Make blobs available on this node for the `with` block, and yield their paths by URL.
 
-        Local replicas of the URLs in `hashed` are not verified here, so their reader must verify
-        them; see `find_damaged`. Raises blob storage errors and OSError.
+        For the URLs in `hashed`, this does not verify a replica that is already on this node. The
+        code that reads the file must check its hash; see `find_damaged`. Raises blob storage errors
+        and OSError.
         """
         paths: dict[str, str] = {}
         used: list[_Copy] = []
@@ -92,7 +96,10 @@ class JobBlobs:
         return next(iter(damaged), None)
 
     def forget(self, job: str) -> None:
-        """Forget an ended job's copies; their files are removed with the job's directory."""
+        """Drop an ended job's blobs from the cache's index, without deleting their files.
+
+        The files are deleted later, together with the job's directory.
+        """
         for key in [key for key in self._copies if key[0] == job]:
             self._bytes -= self._copies.pop(key).size
 
@@ -117,7 +124,7 @@ class JobBlobs:
         copy.size = size
 
     async def _trim(self) -> None:
-        """Evict the least recently used copies that are not in use, until the cache fits."""
+        """Shrink the cache to its size limit, evicting the least recently used idle blobs."""
         while self._bytes > self._config.shared_bytes_max:
             key = next((key for key, copy in self._copies.items() if not copy.users), None)
             if key is None:

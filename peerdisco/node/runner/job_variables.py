@@ -41,7 +41,9 @@ async def _no_secrets(secrets: Variables) -> Variables:
 
 
 class JobVariables:
-    """Finds the variables of jobs. Its methods raise MissingSecret and StorageError.
+    """Determines the environment variables of each job's processes, including its secrets.
+
+    Its methods raise MissingSecret and StorageError.
 
     Args:
         look_up: Returns the values of the cluster's secrets.
@@ -61,15 +63,20 @@ class JobVariables:
         self._of_jobs: dict[str, ProcessVariables] = {}
 
     async def admit(self, spec: JobSpec) -> None:
-        """Check that the secrets of a new job exist, and record its program's environment."""
+        """Check that all secrets that a newly submitted job requests exist.
+
+        On an embedded node, this also saves the submitting program's environment variables for the
+        job.
+        """
         await self.find(spec.name, spec.options.env, spec.options.secrets)
 
     async def of_running_job(
         self, job: str, env: Variables, secrets: Variables
     ) -> ProcessVariables:
-        """Return the result of `find`, cached until `forget` is called.
+        """Return the environment variables of a running job's processes, from a cache.
 
-        All processes of the job thus get the same secrets, and one mask covers them all.
+        The cache lasts until `forget` is called. All processes of the job therefore receive the
+        same secret values, even if a secret is changed meanwhile.
         """
         if job not in self._of_jobs:
             self._of_jobs.setdefault(job, await self.find(job, env, secrets))
@@ -81,7 +88,8 @@ class JobVariables:
     async def find(self, job: str, env: Variables, secrets: Variables) -> ProcessVariables:
         """Return the environment variables of a job's processes, with its secrets' current values.
 
-        A secret that is marked with `MASK_ONLY` is masked in the output, but is not passed on.
+        A secret that is marked with `MASK_ONLY` is hidden in the job's printed output, but is not
+        set as a variable.
         """
         given = tuple(secret for secret in secrets if not secret[0].startswith(MASK_ONLY))
         inherited, values = await self._find_values(job, given)

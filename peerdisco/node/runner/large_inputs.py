@@ -67,7 +67,10 @@ async def open_document(
     on_version: OnVersion,
     movers: Movers,
 ) -> Stream | SpoolFile:
-    """Open a web document as a stream, or copy it to the file `name`. Raises OSError."""
+    """Open a web document as a stream, or else download it to the temporary input file `name`.
+
+    Raises OSError.
+    """
     validator = given.split.validator if given.split else ""
     copy = partial(
         fetch_http, url, config=config, validator=validator, on_version=on_version, movers=movers
@@ -82,16 +85,19 @@ async def open_document(
 
 
 async def document_version(url: str, given: Input, config: ExecutionConfig) -> str:
-    """Return a web document's current version, as `open_document` records it. Raises OSError."""
+    """Return a string that identifies a web document's current version. Raises OSError.
+
+    The string can be compared with the version that `open_document` reported earlier.
+    """
     validator = given.split.validator if given.split else ""
     return await current_version(url, config, validator, in_ranges=_may_stream(url, given))
 
 
 def _may_stream(url: str, given: Input) -> bool:
-    """Return True if the URL may be read with several requests over time.
+    """Return True if a task's web input may be downloaded range by range while the task runs.
 
-    A stream cannot fail over to a mirror, so inputs with mirrors are copied. A URL with a query
-    string may hold a signature that expires. Such a URL is copied too, unless the input is only a
-    byte range of the file.
+    An input with mirrors must be downloaded in advance, because a stream cannot switch to a mirror.
+    So must a URL with a query string, which may contain a signature that expires, unless the task
+    reads only a byte range of the file.
     """
     return len(given.urls) == 1 and ("?" not in url or given.split is not None)

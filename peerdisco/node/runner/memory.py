@@ -76,9 +76,9 @@ class MemoryWatch:
         self.changed = asyncio.Event()
 
     def warnings(self, since: float) -> tuple[str, ...]:
-        """Return a warning for the job if memory has been short at any time after `since`.
+        """Return a warning if this node has been low on memory at any time after `since`.
 
-        The text contains no figures, so that the warnings of a job's tasks collapse into one.
+        The text contains no figures, so that identical warnings from a job's tasks can be merged.
         """
         text = f"{self._name} is short of memory, and runs fewer tasks than it has slots"
         return () if self.intake is Intake.FULL and self._recovered_at <= since else (text,)
@@ -100,7 +100,10 @@ class MemoryWatch:
             await asyncio.sleep(pause_s)
 
     def _check(self, pool: WorkerPool) -> float:
-        """Check the free memory, act on it, and return the seconds until the next check."""
+        """Check the free memory, and limit or kill tasks if it is low.
+
+        Returns the seconds until the next check.
+        """
         levels = self._levels()
         # The memory that an eviction freed was too little for the evicted task. While any task from
         # that time still runs, require twice as much, or the next task would be evicted too.
@@ -119,7 +122,10 @@ class MemoryWatch:
         return min(max(pause_s, POLL_S_MIN), POLL_S_MAX)
 
     def _spare_bytes(self, level: MemoryLevel) -> int:
-        """Return the margin that must stay free, because tasks keep growing between two checks."""
+        """Return how many bytes of memory the node keeps free as a safety margin.
+
+        The margin is needed because tasks keep allocating memory between two checks.
+        """
         share = max(int(level.total_bytes * self._config.memory_spare), SPARE_BYTES_MIN)
         return min(share, SPARE_BYTES_MAX, level.total_bytes // 16)
 
@@ -204,9 +210,10 @@ def explain_eviction(
 ) -> TaskError:
     """Return the error to report for a task that the node has killed to free memory.
 
-    `memory_bytes` is the node's memory. The kill counts as running out of memory only if no other
-    task was running on the node. Otherwise it uses up no retry, and the task's memory reservation
-    at least doubles. The task therefore eventually either fits or runs alone.
+    `memory_bytes` is the node's total memory. If the task was running alone, the error is an
+    out-of-memory failure. Otherwise the error does not count against the task's retry limit, and
+    the next attempt reserves at least twice as much memory. The task therefore eventually has
+    enough memory, or runs alone.
     """
     reserved_bytes = assignment.resources.memory_bytes
     was_alone = 0 < memory_bytes < reserved_bytes

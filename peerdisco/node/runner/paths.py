@@ -26,7 +26,7 @@ NAME_CHARACTERS_MAX = 255
 
 
 def job_directory(root: str, job: str) -> str:
-    """Return a job's directory under `root`. Any job name is safe to pass.
+    """Return a job's directory under `root`. No job name can produce a path outside `root`.
 
     `root` is `SEGMENTS` for intermediate outputs, or `SPOOL` for temporary files such as inputs.
     """
@@ -41,17 +41,23 @@ def job_of(directory_name: str) -> str:
 
 
 def attempt_directory(root: str, job: str, attempt: int, run: int) -> str:
-    """Return the directory under `root` for one execution, `run`, of a task attempt."""
+    """Return the directory under `root` for the files of one task attempt.
+
+    `run` distinguishes repeated executions of the same attempt.
+    """
     return f"{job_directory(root, job)}/{attempt}.{run}"
 
 
 def work_directory(job: str, attempt: int, run: int) -> str:
-    """Return the working directory for one execution of an attempt. Success removes it."""
+    """Return the working directory of a task attempt, which is deleted if the attempt succeeds.
+
+    `run` distinguishes repeated executions of the same attempt.
+    """
     return f"{job_directory(SPOOL, job)}/work-{attempt}.{run}"
 
 
 def merged_directory(job: str, stage: int) -> str:
-    """Return the directory of the merged outputs that a stage reads."""
+    """Return the directory for the files that combine many small shuffle inputs of a stage."""
     return f"{job_directory(SPOOL, job)}/merged/{stage}"
 
 

@@ -17,10 +17,9 @@ from peerdisco.spec.resources import Variables
 
 @dataclass(frozen=True, slots=True)
 class Allocation:
-    """The resources and variables of a task's process.
+    """The resources and environment variables that a task's worker process receives.
 
-    A persistent worker process, which stays alive between tasks, accepts only tasks with the same
-    allocation.
+    A worker process that stays alive between tasks accepts only tasks with the same allocation.
     """
 
     job: str
@@ -32,10 +31,10 @@ class Allocation:
     inherited: Variables = ()
 
     def is_like(self, other: Allocation) -> bool:
-        """Return True if both allocations have the same resources, GPUs and memory limit.
+        """Return True if `other` has the same resources, GPUs and memory limit as this allocation.
 
-        Only then can one process serve both allocations, because a process's variables and memory
-        limit cannot change.
+        Only then can one worker process run both tasks, because its environment variables and
+        memory limit cannot change.
         """
         has_same = (self.resources, self.devices) == (other.resources, other.devices)
         return has_same and self.memory_limit == other.memory_limit
@@ -46,17 +45,17 @@ class Allocation:
         return bool(self.devices or self.resources.memory_bytes)
 
     def share_of(self, device: int) -> int:
-        """Return how many thousandths of the GPU `device` the process holds."""
+        """Return how many thousandths of the GPU `device` are reserved for the worker process."""
         return min(self.resources.gpus, GPU) if device in self.devices else 0
 
 
 def choose_processes_to_end(
     new: Allocation, running: Sequence[Allocation], idle: Sequence[Allocation], memory_bytes: int
 ) -> list[int]:
-    """Return the indexes of the `idle` processes that must end to make room for `new`.
+    """Choose which `idle` worker processes must exit to free the resources that `new` needs.
 
-    Processes earlier in the list are ended first. `memory_bytes` is the node's memory, or 0 if it
-    is unknown.
+    Returns indexes into `idle`, preferring earlier ones. `memory_bytes` is the node's memory, or 0
+    if it is unknown.
     """
     surviving = dict(enumerate(idle))
     for index, process in enumerate(idle):
@@ -80,9 +79,9 @@ def choose_processes_to_end(
 
 
 def _make_room(surviving: dict[int, Allocation], amounts: dict[int, int], free: int) -> None:
-    """Remove processes from `surviving` until the remaining processes fit into `free`.
+    """Remove worker processes from `surviving` until the rest use at most `free` of a resource.
 
-    `amounts` contains how much of the resource each process uses.
+    The resource is memory or a GPU. `amounts` contains how much of it each process uses.
     """
     excess = sum(amounts.values()) - free
     for index, amount in amounts.items():

@@ -104,7 +104,7 @@ class PooledWorker:
     up."""
 
     def serves(self, allocation: Allocation) -> bool:
-        """Return True if the process stays alive between tasks and suits this allocation."""
+        """Return True if this worker stays alive between tasks and has the requested resources."""
         own = (
             replace(self.allocation, stage=allocation.stage)
             if self.spans_stages
@@ -152,7 +152,7 @@ class WorkerPool:
         self._evicted_at = 0.0
 
     async def supervise(self) -> None:
-        """Start spare worker processes, end idle processes, and reap those that have exited.
+        """Keep starting spare worker processes, stopping idle ones, and reaping exited ones.
 
         Cancelling this call ends all worker processes.
         """
@@ -226,7 +226,7 @@ class WorkerPool:
             raise NoSlot(f"no slot became free within {self._config.slot_wait_s:.0f} s") from None
 
     def allow(self, slots: int) -> None:
-        """Raise the number of slots to at least `slots`. The number never shrinks."""
+        """Let the pool run at least `slots` tasks at the same time. This never lowers the limit."""
         while self._slots_max < slots:
             self._slots_max += 1
             self._slots.release()
@@ -245,7 +245,7 @@ class WorkerPool:
 
     @property
     def is_freeing(self) -> bool:
-        """True if the processes that were last killed to free memory may not have exited yet."""
+        """True if worker processes were just killed to free memory, and may still be exiting."""
         if asyncio.get_running_loop().time() >= self._evicted_at + self._config.end_timeout_s:
             return False
         return any(worker in self._busy or worker in self._ended for worker in self._evicted)
@@ -280,7 +280,10 @@ class WorkerPool:
         return any(worker.allocation.job == job for worker in self._list_idle_persistent())
 
     def end_stages(self, job: str, stages: Collection[int]) -> None:
-        """End the idle worker processes that were kept for these completed stages. Idempotent."""
+        """Stop the idle worker processes that were kept for a job's now completed `stages`.
+
+        Calling this again is harmless.
+        """
         for worker in self._list_idle_persistent():
             if (
                 worker.allocation.job == job
@@ -290,9 +293,10 @@ class WorkerPool:
                 self._discard(worker)
 
     async def wait_for_run(self, job: str) -> None:
-        """Wait until an ended job's program has cleaned up or has been killed.
+        """Wait, with a timeout, until the process that runs an ended job's program has exited.
 
-        This applies only to a job whose single task executes a whole program.
+        This applies only to a job whose single task executes a whole program. For other jobs, it
+        returns at once.
         """
         for worker in [*self._busy, *self._ended]:
             if worker.allocation.job == job and worker.allocation.resources.is_run:
@@ -368,7 +372,7 @@ class WorkerPool:
         )
 
     def _release(self, worker: PooledWorker, request: RunTask, completed: Completed | None) -> None:
-        """Keep a process for further tasks, or end it."""
+        """After a task, either keep its worker process for further tasks or stop the process."""
         worker.is_persistent = worker.is_persistent or (completed is not None and completed.lasts)
         worker.spans_stages = completed is not None and completed.spans_stages
         is_over = worker.pack not in self._tasks
@@ -390,11 +394,15 @@ class WorkerPool:
             self._paths.get(worker.pack, {}).pop(worker.allocation.stage, None)
 
     def _list_idle_persistent(self) -> list[PooledWorker]:
-        """Return the idle persistent processes, the longest idle first."""
+        """Return the idle worker processes that stay alive between tasks, longest idle first."""
         return [worker for worker in self._idle if worker.is_persistent]
 
     def _take_idle(self, pack: str, allocation: Allocation) -> PooledWorker | None:
-        """Take the most recently used idle process that fits, preferring a persistent one."""
+        """Remove and return an idle worker process that suits a task, or return None.
+
+        A process that stays alive between tasks is preferred, and then the most recently used
+        process.
+        """
         own = [worker for worker in reversed(self._idle) if worker.pack == pack]
         fitting = [worker for worker in own if worker.serves(allocation)]
         if not fitting:
@@ -409,7 +417,10 @@ class WorkerPool:
         return fitting[0]
 
     async def _wait_for_idle(self, pack: str, allocation: Allocation) -> PooledWorker | None:
-        """Wait briefly for a process to become idle, so a job's first short tasks share one."""
+        """Wait briefly for one of a job's worker processes to become idle, instead of starting one.
+
+        This lets a job's first short tasks share a single process.
+        """
         worker = None
         with suppress(TimeoutError):
             async with asyncio.timeout(SHARE_S):
@@ -420,7 +431,7 @@ class WorkerPool:
         return worker
 
     async def _make_room(self, allocation: Allocation) -> None:
-        """End the idle persistent processes whose resources the newest task needs."""
+        """Stop the idle worker processes that occupy GPUs or memory that a new task needs."""
         idle = self._list_idle_persistent()
         allocations = [worker.allocation for worker in idle]
         for index in choose_processes_to_end(
@@ -437,7 +448,10 @@ class WorkerPool:
             self._changed.set()
 
     def _lacks_spare(self, busy: PooledWorker) -> bool:
-        """Return True if the stage running in the worker `busy` needs a spare worker process."""
+        """Return True if another worker process should be started in advance for a stage.
+
+        The stage is the one whose task is running in the worker `busy`.
+        """
         own = (
             worker for worker in self._idle if worker.pack == busy.pack and not worker.is_persistent
         )
@@ -513,7 +527,7 @@ class WorkerPool:
             ) from None
 
     async def _start_spares(self) -> None:
-        """Start a process for each job that is likely to have another task soon."""
+        """Start a worker process in advance for each job that will probably need one soon."""
         for pack, busy in {worker.pack: worker for worker in self._busy}.items():
             if self._lacks_spare(busy):
                 try:
@@ -534,10 +548,10 @@ class WorkerPool:
                 self._discard(worker)
 
     def _discard(self, worker: PooledWorker, *, has_grace: bool = False) -> None:
-        """Take a process out of service, and leave it for `supervise` to reap.
+        """Remove a worker process from the pool and stop it. `supervise` reaps it later.
 
-        With `has_grace`, the process receives SIGTERM and time to clean up. A process that has
-        objects to close is killed only after closing them.
+        With `has_grace`, the process receives SIGTERM and time to clean up. A process in which the
+        job's code keeps objects open between tasks is killed only after it has closed them.
         """
         for workers in (self._idle, self._busy):
             if worker in workers:
@@ -551,7 +565,7 @@ class WorkerPool:
         self._changed.set()
 
     async def _reap(self) -> None:
-        """Wait for all discarded processes to exit."""
+        """Wait until all worker processes that were removed from the pool have exited."""
         await each([ended for ended in self._ended if ended.closing_output], self._close)
         while self._ended:
             worker = self._ended[0]
@@ -562,7 +576,7 @@ class WorkerPool:
             processes.forget(pack)
 
     async def _close(self, worker: PooledWorker) -> None:
-        """Let a process close its objects, and end it."""
+        """Ask a worker process to close the objects that it kept between tasks, then kill it."""
         if (output := worker.closing_output) is None:
             return
         with suppress(TimeoutError, ConnectionError):
@@ -591,7 +605,7 @@ class WorkerPool:
 async def _await_without_timeout(
     waiting: Awaitable[bytes | None], limit: asyncio.Timeout
 ) -> bytes | None:
-    """Await `waiting` with the task's timeout paused, because the task did not cause the wait."""
+    """Await `waiting`, and do not count the elapsed time towards the task's timeout `limit`."""
     loop = asyncio.get_running_loop()
     end = limit.when()
     began = loop.time()

@@ -23,7 +23,7 @@ LOGGED_OUTPUTS_MAX = 16
 
 
 class PublishFailed(Exception):
-    """An attempt's outputs cannot be stored; the message is for the user."""
+    """Raised when a task attempt's outputs cannot be stored. The message is meant for users."""
 
 
 class Publisher:
@@ -73,7 +73,7 @@ class Publisher:
         return replace(output, url=blob_url(info.id))
 
     async def _attach_results(self, outcome: Finished, inline: Mapping[str, bytes]) -> Finished:
-        """Attach the bytes of the results to the outcome, for the coordinator to store."""
+        """Embed a task's result bytes in its completion report, for the coordinator to store."""
         outputs = []
         contents = []
         for output in outcome.outputs:

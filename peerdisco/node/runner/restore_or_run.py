@@ -73,9 +73,9 @@ class RunnableAttempt:
 
     Attributes:
         target: The directory of the attempt's outputs.
-        run: Runs the task in a worker, or lets the worker only check the task's inputs and output.
-            It records what the task depends on.
-        side_result: Reads the value, stored with `put`, that the task's functions would `get` now.
+        run: Runs the task in a worker process, and records what the task's outputs depend on. It
+            can instead just check the task's inputs and output destination.
+        side_result: Returns the current value of a key that earlier tasks have stored with `put`.
     """
 
     assignment: Assignment
@@ -85,11 +85,14 @@ class RunnableAttempt:
 
 
 class _Miss(Exception):
-    """Outputs cannot be restored or cached. The message gives the reason for the warning."""
+    """Raised when a task's outputs cannot be restored from the cache, or cannot be cached.
+
+    The message explains why, and is shown to the user in a warning.
+    """
 
 
 class OutputReuser:
-    """Restores a task's stored outputs, or else runs the task and caches its outputs."""
+    """Reuses a task's outputs from an earlier job, or else runs the task and caches its outputs."""
 
     def __init__(
         self,
@@ -110,7 +113,10 @@ class OutputReuser:
         """The library versions that each job first saw here. Its processes keep those loaded."""
 
     async def run(self, attempt: RunnableAttempt) -> Outcome:
-        """Restore an attempt's outputs, or else run its task. Raises OSError if the disk fails."""
+        """Reuse a task's outputs from an earlier job if possible, and otherwise run the task.
+
+        Raises OSError if the disk fails.
+        """
         assignment = attempt.assignment
         dependencies = Dependencies()
         if not _may_reuse(assignment):
@@ -141,7 +147,10 @@ class OutputReuser:
     async def _restore(
         self, attempt: RunnableAttempt, stored: StoredTask, installed: Installed
     ) -> Finished:
-        """Check that the stored outputs are still valid, and restore them. Raises on any miss."""
+        """Restore a task's outputs from an earlier job, after checking that they are still valid.
+
+        Raises an exception if they cannot be reused for any reason.
+        """
         assignment = attempt.assignment
         outcome = stored.outcome
         stamp = Stamp.decode(outcome.stamp)
@@ -169,7 +178,7 @@ class OutputReuser:
         )
 
     def _compare_facts(self, assignment: Assignment, stamp: Stamp, installed: Installed) -> None:
-        """Raise _Miss if stored outputs are outdated, using only the checks that need no I/O.
+        """Raise _Miss if a task's cached outputs are outdated, using only checks that need no I/O.
 
         `stamp` records what those outputs depended on when they were computed.
         """
@@ -244,7 +253,10 @@ class OutputReuser:
     async def _cache(
         self, attempt: RunnableAttempt, outcome: Finished, installed: Installed
     ) -> None:
-        """Add a finished task's outputs to the cache, if its stage is cached. Raises _Miss."""
+        """Add a finished task's outputs to the cache, if caching is enabled for its stage.
+
+        Raises _Miss if the outputs cannot be cached.
+        """
         assignment = attempt.assignment
         place = assignment.cache
         if place is None or assignment.missing:
@@ -297,17 +309,20 @@ class OutputReuser:
 
 
 def _may_reuse(assignment: Assignment) -> bool:
-    """Return True if the task's outputs may be reused.
+    """Return True if a task's outputs may be cached and reused by another job.
 
-    Tasks that process a batch of items are excluded, because the items differ from job to job.
-    Tasks that commit an output are excluded because they have side effects.
+    That excludes tasks that run a batch of `map` or Executor calls, whose arguments differ from job
+    to job. It also excludes tasks that commit a job's output, because they have side effects.
     """
     is_commit = assignment.writes_output and assignment.stage_name == COMMIT
     return supports(assignment.wire, Feature.REUSE) and assignment.batch is None and not is_commit
 
 
 def _make_check_assignment(assignment: Assignment, inputs: Sequence[Input]) -> Assignment:
-    """Return a copy of an assignment that checks `inputs` and the output, but runs no task."""
+    """Return a copy of a task assignment for a worker that only checks, and does not run, the task.
+
+    The copy reads only `inputs`, and has no shuffle inputs or cached outputs.
+    """
     return replace(assignment, inputs=tuple(inputs), bundled=None, stored=None, indexed=False)
 
 

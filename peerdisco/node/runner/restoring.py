@@ -54,7 +54,10 @@ Pieces = AsyncGenerator[bytes, None]
 
 
 class OutputRestorer:
-    """Copies and verifies stored outputs. Its methods raise OSError and blob storage errors."""
+    """Copies and verifies the task outputs that earlier jobs have left for reuse.
+
+    Its methods raise OSError and blob storage errors.
+    """
 
     def __init__(
         self, me: str, disk: Disk, blobs: Blobs, shuffle: ShuffleClient, config: ExecutionConfig
@@ -68,7 +71,10 @@ class OutputRestorer:
         self._silent_at: BoundedDict[str, float] = BoundedDict(SILENT_NODES_MAX)
 
     async def restore(self, assignment: Assignment, stored: StoredTask, target: str) -> Finished:
-        """Restore a task, writing intermediate outputs to `target`, and return its outcome."""
+        """Recreate a finished task's result from the cache entry `stored`, and return the result.
+
+        Intermediate outputs are copied to the directory `target`.
+        """
         outcome = stored.outcome
         urls = [output.url for output in outcome.outputs] if assignment.final else []
         if outcome.side_results is not None:
@@ -106,14 +112,14 @@ class OutputRestorer:
             return b"".join([piece async for piece in pieces])
 
     async def _verify(self, blob: str) -> None:
-        """Read a whole blob, so that a damaged blob raises an error now."""
+        """Read a whole blob just to verify it, and raise an error if it is damaged."""
         async with self._open(blob) as reader:
             verified = sum([size async for size in reader.move(0, reader.size, None)])
             async for _ in self._with_timeouts(reader.pieces(verified, None)):
                 pass
 
     async def _restore_intermediate(self, stored: StoredTask, target: str) -> bytes:
-        """Write the data and the index of intermediate outputs, and return the index."""
+        """Copy a task's cached intermediate outputs to `target`, and return their encoded index."""
         data = f"{target}/{DATA}"
         if stored.blob:
             index = await self._restore_from_blob(blob_id(stored.blob), stored.outcome, data)
@@ -133,7 +139,10 @@ class OutputRestorer:
         return await self._copy(self._read_blob(blob), outcome, data)
 
     async def _restore_from_segments(self, outcome: Finished, target: str) -> bytes:
-        """Link or copy the outputs that a failed job left on some node, and return their index."""
+        """Link or copy a task's outputs from a failed job's files on any node to `target`.
+
+        Returns the encoded index that lists those outputs.
+        """
         node, path = split_segment_url(outcome.outputs[0].url)
         directory = path.rpartition("/")[0]
         source = f"{directory}/{DATA}"
@@ -162,16 +171,16 @@ class OutputRestorer:
             raise
 
     def _is_bulk(self, outcome: Finished) -> bool:
-        """Return True if the outputs are large enough to be worth a data transfer process."""
+        """Return True if a task's outputs are large enough to copy in a data transfer process."""
         return _data_bytes(outcome) >= self._movers.bytes_min
 
     async def _move_outputs(
         self, node: str, path: str, start: int, index: bytes, outcome: Finished, data: str | None
     ) -> bool:
-        """Verify large outputs in a node's file, and copy them to `data` if it is set.
+        """Have a data transfer process verify a task's outputs in the file `path` on `node`.
 
-        A mover (data transfer process) does the work. Returns False if the outputs are too small
-        for a mover, or if the mover did not finish.
+        If `data` is set, the outputs are also copied to that local path. Returns False if they are
+        too small to be worth a separate process, or if that process did not finish.
         """
         if not self._is_bulk(outcome):
             return False
@@ -201,9 +210,10 @@ class OutputRestorer:
     async def _copy(
         self, source: Pieces, outcome: Finished, data: str | None, index: bytes = b""
     ) -> bytes:
-        """Verify outputs, write them to `data` if it is set, and return their index.
+        """Verify a stream of a task's outputs, and return the encoded index that lists them.
 
-        `source` must yield the index before the data, unless `index` is passed.
+        If `data` is set, the outputs are also written to that path. Unless `index` is passed,
+        `source` must yield the index first.
         """
         verifier = _Verifier(outcome)
         _require_intact(not verifier.add(index))
@@ -283,7 +293,10 @@ class _Verifier:
         self._checksum = Checksum()
 
     def add(self, piece: bytes) -> bytes:
-        """Verify the next piece of the stream, and return its bytes that follow the index."""
+        """Verify the next piece of a stream of task outputs, and return the output data in it.
+
+        Bytes that belong to the index at the start of the stream are not returned.
+        """
         if missing := self._index_bytes - len(self._index):
             self._index += piece[:missing]
             piece = piece[missing:]
@@ -307,7 +320,7 @@ class _Verifier:
         return piece
 
     def finish(self) -> bytes:
-        """Check that all data has arrived, and return the index."""
+        """Check that all of a task's output data has arrived, and return the outputs' index."""
         _require_intact(len(self._index) == self._index_bytes and not self._waiting)
         return self._index
 

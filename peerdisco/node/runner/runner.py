@@ -108,7 +108,7 @@ MASKED_FIELDS = ("error", "warnings", "item_errors", "heavy_keys")
 
 @dataclass(slots=True)
 class _Pack:
-    """The local copy of a serialized job. Its lock keeps attempts from fetching it twice."""
+    """This node's copy of a serialized job, with a lock that prevents duplicate downloads."""
 
     lock: asyncio.Lock = field(default_factory=asyncio.Lock)
     path: str = ""
@@ -128,8 +128,8 @@ class JobServices:
     """The callbacks through which attempts reach their job's coordinator and the output cache.
 
     Attributes:
-        side_result: Reads the values that tasks have stored under a key with `put`, as far as an
-            attempt may see them.
+        side_result: Reads the values that tasks have stored under a key with `put`. It returns only
+            the values that are visible to the asking attempt.
         more_inputs: Waits for inputs that an attempt still lacks.
         logged_pack: Reads a serialized job from the job's Raft log, given the job and the ID of the
             serialized data. Returns None if that data is stored as a blob.
@@ -152,13 +152,16 @@ class JobServices:
 
 
 def _mark_as_stored(local: LocalInput) -> LocalInput:
-    """Mark an input from another job's intermediate outputs to be read like a stored result."""
+    """Relabel a task input that is another job's temporary output as a stored result.
+
+    The worker then reads both kinds of input in the same way.
+    """
     is_segment = local.kind is InputKind.RECORDS
     return msgspec.structs.replace(local, kind=InputKind.LINES) if is_segment else local
 
 
 class _InputsUnavailable(Exception):
-    """An attempt cannot get its inputs. `args[0]` is the outcome to report."""
+    """Raised when a task attempt's inputs cannot be fetched. `args[0]` is the failure report."""
 
 
 class Runner:
@@ -292,7 +295,7 @@ class Runner:
         return {**modules, **await self.installation.versions(libraries)}
 
     async def run(self, assignment: Assignment, devices: tuple[int, ...] = ()) -> Outcome:
-        """Run an attempt to its end, and return its outcome, which also reports any failure.
+        """Run a task attempt until it ends, and return a report of its success or failure.
 
         Cancelling the call kills the attempt. The caller must have reserved the attempt's
         resources. `devices` lists its GPUs as indexes into this node's GPUs.
@@ -389,7 +392,7 @@ class Runner:
         return "The attempt waits for a slot on its node, or has just ended."
 
     def read_segment(self, url: str, offset: int) -> AsyncGenerator[bytes, None]:
-        """Stream an intermediate output from any node, starting at `offset`.
+        """Stream a task's intermediate output from the node that has it, starting at `offset`.
 
         The first 8 bytes of the stream contain the size. Raises ValueError if `url` does not name
         an intermediate output, and OSError if the read fails.
@@ -397,9 +400,9 @@ class Runner:
         return self._stager.segment(url, offset)
 
     async def check_segment(self, url: str, digest: str, offset: int) -> None:
-        """Verify an intermediate output on any node, before it is read from `offset`.
+        """Verify a task's intermediate output on its node, before it is read from `offset`.
 
-        See `SegmentFetcher.check`.
+        See `SegmentFetcher.check` for the errors.
         """
         await self._stager.check_segment(url, digest, offset)
 
@@ -426,9 +429,10 @@ class Runner:
             return await self._disk.read(paths[url])
 
     def release(self, job: str, stage: int, last: int) -> None:
-        """Remove the outputs of a stage's attempts numbered up to `last`. Idempotent.
+        """Delete the outputs of a stage's attempts whose numbers are at most `last`.
 
-        Outputs from before a restart of this node stay until the job is over.
+        Calling this again is harmless. Outputs that were written before this node restarted stay
+        until the job ends.
         """
         kept = self._kept.get(job, {}).get(stage, {})
         released = [directory for directory, attempt in kept.items() if attempt <= last]
@@ -469,7 +473,10 @@ class Runner:
             self._jobs_with_files[job] = None
 
     async def discard(self, spec: JobSpec, pack: bytes, jobs: Sequence[str]) -> None:
-        """Remove the temporary files and uploads of `jobs` from the job `spec`'s output folder."""
+        """Remove the temporary files and uploads that `jobs` have left in an output folder.
+
+        `spec` describes the job that writes to that folder.
+        """
         find = partial(self._services.variables.find, spec.name, spec.options.env)
         try:
             variables = await find(spec.options.secrets)
@@ -480,9 +487,10 @@ class Runner:
     async def _restore_or_run(
         self, running: Running, downloads: Downloads, target: str, work: str
     ) -> Outcome:
-        """Wait until the node is ready, find the job's secrets, and restore or run the attempt.
+        """Run a task attempt, unless the task's outputs can be reused from an earlier job.
 
-        `target` is the directory for the outputs, and `work` is the task's working directory.
+        This first waits until the node is ready, and looks up the job's secrets. `target` is the
+        directory for the outputs, and `work` is the task's working directory.
         """
 
         async def run(
@@ -693,7 +701,10 @@ class Runner:
         return found
 
     def set_throttled(self, assignment: Assignment, *, is_throttled: bool) -> None:
-        """Record whether an attempt has given up its slots while its calls are being throttled."""
+        """Record whether an attempt is idle because a rate or concurrency limit blocks its calls.
+
+        While the attempt is blocked, its slots do not count as busy.
+        """
         for running in self._running.values():
             task = running.assignment
             if (task.job, task.attempt) == (assignment.job, assignment.attempt):
@@ -716,7 +727,7 @@ class Runner:
     async def _wait_for_extent(
         self, running: Running, staging: Staging, wanted: ExtentWanted
     ) -> Extent:
-        """Wait for bytes of a stream, and return their location on disk.
+        """Wait until the input bytes that a task wants are on disk, and return their file range.
 
         Raises _InputsUnavailable and OSError.
         """
@@ -729,7 +740,10 @@ class Runner:
             ) from None
 
     async def _fetch_more(self, running: Running, staging: Staging) -> InputsArrived:
-        """Wait for more inputs of the attempt, and fetch them. Raises _InputsUnavailable."""
+        """Wait until the coordinator assigns more inputs to a running attempt, and fetch them.
+
+        Raises _InputsUnavailable.
+        """
         before = running.assignment
         more = await self._services.more_inputs(before)
         if more.must_yield:
@@ -745,7 +759,7 @@ class Runner:
     async def _stage(
         self, assignment: Assignment, inputs: Sequence[Input], staging: Staging, first: int = 0
     ) -> list[LocalInput]:
-        """Bring inputs of an attempt to this node. Raises _InputsUnavailable and SpoolFull."""
+        """Download or open a task attempt's inputs. Raises _InputsUnavailable and SpoolFull."""
         staged = await self._stager.inputs(inputs, staging, first)
         local_inputs = [item for item in staged if isinstance(item, LocalInput)]
         if len(local_inputs) < len(staged):
@@ -796,7 +810,10 @@ class Runner:
             self._has_garbage.set()
 
     async def _remove(self, *directories: str) -> None:
-        """Remove the queued directories one at a time, because concurrent removals may fail."""
+        """Delete the directories that are queued for removal, one at a time.
+
+        Concurrent deletions could fail.
+        """
         async with self._removing:
             await self._disk.remove_tree(*directories)
 

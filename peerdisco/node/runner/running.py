@@ -33,7 +33,8 @@ class PrintBuffer:
 
     Arguments:
         lines_max: How many of the last lines are kept.
-        taken_max: The most lines that `take` returns; see `LINE_CHARACTERS`.
+        taken_max: The most lines that `take` returns. A long line counts as several; see
+            `LINE_CHARACTERS`.
         characters_max: The maximum length of a line; longer ones are cut.
     """
 
@@ -74,7 +75,7 @@ class PrintBuffer:
         return tuple(lines)
 
     def tail(self) -> str:
-        """Return the last printed lines, including those that `take` has returned."""
+        """Return the task's last printed lines, whether or not they were already reported."""
         unfinished = [self._decode_line(self._rest)] if self._rest else []
         return "\n".join([*self._last, *unfinished])
 
@@ -95,9 +96,11 @@ class Running:
     Attributes:
         started_at: The start time on the event loop's clock.
         forgotten: True if the job is over. All of the attempt's files must then be deleted.
-        ranges: The path of the blob that the assignment names as `ranges`.
-        blob_paths: The paths of the blobs that the attempt's batch of items needs, by their URLs.
-        held: Keeps the batch's blobs on this node until the attempt ends.
+        ranges: The local path of the blob with the key ranges by which the task partitions its
+            output.
+        blob_paths: The local paths of the blobs that the task's `map` or Executor calls need, by
+            URL.
+        held: Keeps the blobs in `blob_paths` on this node until the attempt ends.
         inline: The contents of results that the worker has sent instead of writing files, by path.
         has_files: Whether the directory of the attempt's outputs may exist.
         devices: The numbers of the attempt's GPUs.
@@ -106,7 +109,8 @@ class Running:
         is_throttled: Whether the attempt waits because its function calls are throttled, so that
             its slots are not busy.
         counted_at: The time up to which the attempt has been added to the node's busy time.
-        stopwatch: Times the node's own phases. It counts all time in the worker as loading.
+        stopwatch: Times the phases of the attempt that the node performs. All time in the worker
+            process is counted as loading.
         counters, timing: The counters and timings from the worker's last message. `timing` also
             includes the node's phases.
     """
@@ -144,12 +148,15 @@ class Running:
         self.record_timing(progress.timing)
 
     def record_timing(self, in_worker: Timing | None) -> None:
-        """Combine the timing that the worker has reported with the node's own phases."""
+        """Update the attempt's timing from the worker's measurements and the node's own."""
         if in_worker is not None:
             self.timing = with_node(in_worker, self.stopwatch.timing())
 
     def attach_timing(self, outcome: Outcome) -> Outcome:
-        """Return the outcome with this attempt's timing, replacing any timing from the cache."""
+        """Return a task's completion report with its timing set to this attempt's measurements.
+
+        This replaces any timing that was restored from the cache.
+        """
         if isinstance(outcome, InputsLost):
             return outcome
         timing = self.timing and self.timing.plus(Timing(storing=self.stopwatch.timing().storing))

@@ -68,12 +68,12 @@ MISSING = (1 << 64) - 1
 
 
 class SegmentRead(Message, frozen=True, array_like=True):
-    """A request to read or verify one segment, which is an intermediate output of a task.
+    """A request to read or verify one intermediate output of a task.
 
     Attributes:
         offset: The first byte to send, to resume after a broken connection.
-        digest: The expected hash of the output's index, for verification. It is empty if there is
-            no index.
+        digest: The expected hash of the index file that lists the task's outputs and their
+            checksums. It is empty if there is no index.
     """
 
     path: str
@@ -104,7 +104,7 @@ class LocalSegments:
         rpc.serve(PLACE_METHOD, self._serve_place)
 
     async def check(self, path: str, digest: str) -> AsyncGenerator[None, None]:
-        """Verify an intermediate output against its index, yielding regularly to signal progress.
+        """Verify a task's intermediate output by its checksum, yielding regularly to show progress.
 
         Raises SegmentMissing if the output must be recomputed, and OSError for other failures.
         """
@@ -121,7 +121,7 @@ class LocalSegments:
             raise SegmentMissing(DAMAGED)
 
     async def index(self, directory: str, digest: str) -> bytes:
-        """Return the verified index of an output directory.
+        """Read and verify the index file that lists the task outputs in `directory`.
 
         Raises SegmentMissing if the index is missing or damaged, and OSError for other failures.
         """
@@ -135,7 +135,10 @@ class LocalSegments:
         return index
 
     async def part(self, directory: str, digest: str, first: int, last: int) -> IndexPart:
-        """Read the index entries of the partitions `first` to `last`. Raises like `index`."""
+        """Read the part of a task's output index that covers the partitions `first` to `last`.
+
+        Raises SegmentMissing if the index is missing or damaged, and OSError for other failures.
+        """
         pages = None if digest in self._indexes else self._pages.use(digest)
         if pages is None:
             index = await self.index(directory, digest)
@@ -151,10 +154,11 @@ class LocalSegments:
         return part.between(first, last)
 
     async def _locate(self, path: str, digest: str) -> tuple[str, IndexEntry]:
-        """Return the file that contains an intermediate output, and the output's index entry.
+        """Return the file that contains a task's intermediate output, and its position there.
 
-        Without a digest, the entry from the last check is used. If there is no such entry, the
-        output is assumed to be a whole file.
+        `digest` is the hash of the index that lists the position. Without it, this uses the
+        position that the last `check` of this output found. If there is none, the output is assumed
+        to be the whole file at `path`.
         """
         directory, _, name = path.rpartition("/")
         if digest:
@@ -239,8 +243,8 @@ def _decode_request(body: bytes) -> SegmentRead:
 async def place_of(rpc: Peers, node: str, path: str) -> FileRange | None:
     """Ask a node for the file and byte range in which it stores an intermediate output.
 
-    A data transfer process can then fetch that range. Returns None on any failure. The caller must
-    then stream the output, which reports the error.
+    A data transfer process can then fetch that range. Returns None on any failure. The caller
+    should then request the output as an ordinary stream, which raises a proper error.
     """
     with suppress(OSError, BadMessage):
         body = encode(SegmentRead(path))
@@ -295,7 +299,7 @@ class SegmentFetcher:
         return file.path
 
     async def stream(self, node: str, request: SegmentRead) -> AsyncGenerator[bytes, None]:
-        """Yield an intermediate output's size in 8 bytes, and then its unverified bytes.
+        """Yield a task's intermediate output, unverified, after an 8-byte header with its size.
 
         Raises OSError on any failure, including a truncated response.
         """

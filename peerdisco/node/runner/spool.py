@@ -16,7 +16,7 @@ file. Yields the byte counts as they arrive, and may stop early; see `Movers.cop
 
 
 class SpoolFull(OSError):
-    """The attempt's inputs exceed the disk space that one attempt may use."""
+    """Raised when a task attempt's downloaded inputs exceed its disk space limit."""
 
 
 class Spool:
@@ -42,7 +42,7 @@ class Spool:
 
     @asynccontextmanager
     async def creating(self, name: str) -> AsyncIterator[SpoolFile]:
-        """Create a file, and close it after the block. Raises OSError."""
+        """Create a temporary input file for the `with` block, and then close it. Raises OSError."""
         file = await self.create(name)
         try:
             yield file
@@ -64,7 +64,7 @@ class Spool:
             await self._disk.remove(path)
 
     def reserve(self, size: int) -> None:
-        """Count `size` bytes towards the size limit before they are written. Raises SpoolFull."""
+        """Count `size` more bytes towards the attempt's disk limit. Raises SpoolFull above it."""
         self._bytes += size
         if self._bytes > self._bytes_max:
             limit = f"the inputs of one task exceed the spool limit of {self._bytes_max} bytes"
@@ -93,9 +93,10 @@ class SpoolFile:
     async def move(
         self, move: Move, offset: int, size: int, on_growth: Callable[[], None] = lambda: None
     ) -> None:
-        """Let a data transfer process append a byte range, which it may deliver only in part.
+        """Have a data transfer process download a byte range and append it to this file.
 
-        Raises the same errors as `write`.
+        The process may deliver only the first part of the range. Raises SpoolFull or another
+        OSError.
         """
         async with aclosing(move(offset, size, self._writer)) as sizes:
             async for moved in sizes:

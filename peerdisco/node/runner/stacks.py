@@ -35,10 +35,10 @@ _Frames = tuple[tuple[str, str, str], ...]
 
 
 def format_stacks(dump: bytes) -> str:
-    """Format each thread's stack like a traceback, starting with the task's own thread.
+    """Format a worker's `faulthandler` dump as tracebacks, starting with the task's own thread.
 
-    The stacks of calls to functions with rate or concurrency limits follow. Calls with identical
-    stacks are shown once, with a count.
+    The threads that are calling functions with rate or concurrency limits come next. Threads with
+    identical stacks are shown once, with a count.
     """
     text = _ESCAPE.sub(
         lambda match: chr(int(match[1] or match[2], 16)), dump.decode(errors="replace")
@@ -69,7 +69,7 @@ def _format_stack(title: str, frames: Iterable[tuple[str, str, str]]) -> list[st
 
 
 def _select_call_frames(frames: list[tuple[str, str, str]]) -> _Frames:
-    """Return the frames of the user's function, or () if this stack is not inside it."""
+    """Return the stack frames inside the user's function, or () if the thread is not calling it."""
     ours = [index for index, (file, _, _) in enumerate(frames) if file.endswith(_CALL_FILE)]
     inner = tuple(frames[ours[-1] + 1 :]) if ours else ()
     return () if inner and inner[0][0].endswith(_LOOP_FILE) else inner

@@ -61,13 +61,13 @@ GONE = (SegmentMissing, NoDocument, LookupError, ValueError)
 
 @dataclass(frozen=True, slots=True)
 class Unreadable:
-    """An input that no replica could serve.
+    """Describes a task input that could not be read from any of its replicas.
 
     Attributes:
         reasons: The error of each replica.
         is_gone: Whether no replica exists any more, so that a retry is useless.
-        bundle: If the input is a bundle (one node's shuffle outputs) and that node does not
-            respond, the bundle's ID.
+        bundle: The ID of a node's group of shuffle outputs, if that is the input and the node does
+            not respond.
     """
 
     input: Input
@@ -108,7 +108,7 @@ class Staging:
         self.blames[stream.number] = blame
 
     def take_streams(self) -> tuple[Stream, ...]:
-        """Remove and return the streams that have not been announced to the worker yet."""
+        """Remove and return the opened input streams that the worker does not know about yet."""
         streams = tuple(self.streams)
         self.streams = []
         return streams
@@ -167,10 +167,10 @@ class Stager:
     async def inputs(
         self, given: Sequence[Input], staging: Staging, first: int = 0
     ) -> list[LocalInput | Unreadable]:
-        """Fetch or open inputs, and return a `LocalInput` or an `Unreadable` for each, in order.
+        """Download or open a task's inputs, and return a `LocalInput` or `Unreadable` for each.
 
-        Downloaded files are numbered from `first`. Raises SpoolFull if they exceed the attempt's
-        disk limit.
+        The results are in the order of `given`. Downloaded files are numbered from `first`. Raises
+        SpoolFull if they exceed the attempt's disk limit.
         """
         staged: dict[int, LocalInput | Unreadable] = {}
         by_node: dict[str, list[int]] = {}
@@ -206,7 +206,10 @@ class Stager:
         return [staged[number] for number in range(len(given))]
 
     async def bundles(self, assignment: Assignment, staging: Staging) -> list[Unreadable]:
-        """Open a stream of each node's shuffle outputs for an attempt; return unreadable inputs."""
+        """Open a task's shuffle inputs, with one stream from each node that has some of them.
+
+        The streams are added to `staging`. Returns the inputs that could not be opened.
+        """
         bundled = assignment.bundled
         if bundled is None:
             return []
@@ -248,7 +251,10 @@ class Stager:
     async def _stage_outputs(
         self, node: str, inputs: Sequence[Input], staging: Staging
     ) -> Sequence[LocalInput | Unreadable]:
-        """Open one node's indexed outputs as a stream. If any is unreadable, none is opened."""
+        """Open several intermediate outputs on `node` as one stream, and return a result for each.
+
+        If any of the outputs is unreadable, none is opened.
+        """
         outputs = tuple((split_segment_url(given.urls[0])[1], given.digest) for given in inputs)
         blame = partial(self._blame_outputs, node, OutputSelection(outputs), inputs)
         try:
@@ -346,12 +352,19 @@ class Stager:
 
 
 def why_unreadable(error: Exception) -> str:
-    """Describe an error for the user. The message of NoSuchBlob alone is only the blob's id."""
+    """Return a message for the user that explains the error from reading a task's input.
+
+    A NoSuchBlob error needs this, because its own message is only the blob's ID.
+    """
     return f"no node has {error}" if isinstance(error, NoSuchBlob) else str(error)
 
 
 def sort_nearest_first(urls: tuple[str, ...], me: str = "") -> list[str]:
-    """Sort URLs with this node's intermediate outputs first, and worker-only URLs last."""
+    """Sort the URLs of an input's replicas into the order in which to try them.
+
+    Intermediate outputs on the node `me` come first. URLs that only a worker process can open come
+    last.
+    """
     ours = segment_url(me, "")
     return sorted(urls, key=lambda url: (not url.startswith(ours), prefix_of(url) not in STAGED))
 
@@ -359,7 +372,7 @@ def sort_nearest_first(urls: tuple[str, ...], me: str = "") -> list[str]:
 def _describe_remote_input(
     url: str, given: Input, opened: Stream | SpoolFile, staging: Staging
 ) -> LocalInput:
-    """Describe a job input that was opened as a stream or downloaded to a temporary file."""
+    """Return the `LocalInput` that tells a worker where to read a streamed or downloaded input."""
     if not isinstance(opened, Stream):
         # A blob gets the same size as on a node that has a replica.
         size = given.size if prefix_of(url) == BLOB else opened.size
@@ -379,7 +392,7 @@ def _scheme(url: str) -> str:
 
 
 def prefix_of(url: str) -> str:
-    """Return a URL's lower-case scheme as a prefix like those in `peerdisco_common.urls`."""
+    """Return a URL's scheme in lower case with its separator, such as "https://"."""
     prefix = f"{_scheme(url)}:"
     return prefix if prefix == BLOB else f"{prefix}//"
 

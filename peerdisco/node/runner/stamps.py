@@ -31,7 +31,9 @@ MANY_SIDE_RESULTS = f"they get more than {SIDE_RESULTS_MAX} side results"
 
 
 class Stamp(Message, frozen=True, array_like=True):
-    """What a finished task's outputs depend on. It is stored, encoded, in `Finished.stamp`.
+    """Records what a finished task's outputs depend on, to decide if a later job may reuse them.
+
+    It is stored, encoded, in `Finished.stamp`.
 
     Attributes:
         inputs: A hash of the versions of the inputs that can change; UNKNOWN if such an input has
@@ -67,7 +69,7 @@ class Stamp(Message, frozen=True, array_like=True):
 
     @property
     def reuse_obstacle(self) -> str:
-        """The reason why no other job can reuse these outputs, or an empty string if one can."""
+        """The reason why other jobs cannot reuse this task's outputs, or "" if they can."""
         if self.inputs == UNKNOWN:
             return NO_VERSION
         if len(self.side_results) > SIDE_RESULTS_MAX:
@@ -79,7 +81,7 @@ class Stamp(Message, frozen=True, array_like=True):
 
 @dataclass(slots=True)
 class Dependencies:
-    """The dependencies of an attempt that the node and the worker have observed so far."""
+    """Collects what a running task has read, to decide later if its outputs can be reused."""
 
     versions: InputVersions = field(default_factory=InputVersions)
     side_results: InputVersions = field(default_factory=InputVersions)
@@ -91,7 +93,7 @@ class Dependencies:
             self.versions.note(url, version)
 
     def make_stamp(self, assignment: Assignment, node: str, warnings: tuple[str, ...]) -> Stamp:
-        """Return a `Stamp`, the stored record of these dependencies, for a finished attempt."""
+        """Return the record of what a finished task's outputs depend on, to be stored with them."""
         known = facts_of(assignment, node) if self.observed.asked else {}
         return Stamp(
             inputs=hash_of_versions(assignment.inputs, self.versions),
@@ -105,9 +107,10 @@ class Dependencies:
 
 
 def facts_of(assignment: Assignment, node: str) -> dict[str, str]:
-    """Return the values of the `Task` attributes that a task's cache key does not cover.
+    """Return the values of the `Task` attributes that are not part of a task's cache key.
 
-    Outputs depend on such a value only if the task has read it; see `Observed.asked`.
+    If the task's code reads such an attribute, its cached outputs are valid only for the same
+    value; see `Observed.asked`.
     """
     return {
         "jobname": assignment.job,
@@ -120,14 +123,15 @@ def facts_of(assignment: Assignment, node: str) -> dict[str, str]:
 
 
 def can_change(given: Input) -> bool:
-    """Whether an input's content can change while its task's key stays the same."""
+    """Return True if a task's input may get new content under the same URL, as a web page may."""
     return not given.digest and not all(url.startswith(FIXED) for url in given.urls)
 
 
 def hash_of_versions(inputs: Sequence[Input], versions: InputVersions) -> str:
-    """Hash the versions of the inputs that can change, counting only the mirrors that were read.
+    """Return one hash of the versions of a task's mutable inputs, such as web documents.
 
-    Returns UNKNOWN if such an input has no version, and an empty string if no input can change.
+    For an input with mirrors, only the mirrors that were read count. Returns UNKNOWN if a mutable
+    input has no version, and "" if no input is mutable.
     """
     read = versions.by_url
     found = [

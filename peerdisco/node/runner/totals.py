@@ -9,7 +9,9 @@ from peerdisco.messages import Assignment, Finished
 
 @dataclass(slots=True)
 class ByteTotals:
-    """The bytes that successful attempts have read and written, measured as stored.
+    """Counts the bytes that this node's successful task attempts have read and written.
+
+    Data is counted in its stored form.
 
     Attributes:
         shuffled_bytes: The size of the outputs for later stages.
@@ -20,7 +22,7 @@ class ByteTotals:
     result_bytes: int = 0
 
     def add(self, assignment: Assignment, finished: Finished) -> None:
-        """Add an attempt's bytes to the totals, unless the attempt only restored stored outputs."""
+        """Add a finished attempt's bytes to the totals, unless it only reused cached outputs."""
         if finished.made_by:
             return
         written = sum(output.size for output in finished.outputs)

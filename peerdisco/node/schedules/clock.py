@@ -20,7 +20,10 @@ SAME_WITHIN_S = 1.0 + TIMEOUT_S
 
 
 async def read_clocks(ports: Ports, storage_nodes: Sequence[str]) -> Now:
-    """Return the current time. Raises Unavailable if no other storage node responds."""
+    """Estimate the current time from several nodes' clocks.
+
+    Raises Unavailable if no other storage node responds.
+    """
     elapsed = asyncio.get_running_loop().time
     own_offset = ports.wall_time() - elapsed()
     offsets = [own_offset]

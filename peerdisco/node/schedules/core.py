@@ -59,7 +59,7 @@ class Now(NamedTuple):
 
 
 class Authors(NamedTuple):
-    """Records whether a watched tag was changed by the schedule's own run or by other writers.
+    """Records who changed the tag that a schedule watches: the schedule's own run, or others.
 
     Only the changes that are still in the tag's history are known.
     """
@@ -92,10 +92,10 @@ class Outcome(NamedTuple):
 
 
 def covered_until(schedule: Schedule, now: Now) -> float | None:
-    """Return the time up to which a schedule needs no further run.
+    """Return the time after which to look for a schedule's next cron time.
 
-    That is the time of the latest run or the schedule's start time, whichever is later. Times too
-    far in the future are ignored. Returns None if that leaves no time.
+    That is the time of the latest run or the schedule's start time, whichever is later. Times far
+    in the future come from a wrong clock, and are ignored. Returns None if all times are ignored.
     """
     horizon = now.latest + FUTURE_S_MAX
     times = [run.time for run in schedule.regular_runs if run.time <= horizon][:1]
@@ -159,7 +159,8 @@ def is_overdue(schedule: Schedule, now: Now) -> bool:
 def follow_clock(schedule: Schedule, now: Now) -> Schedule:
     """Reset a schedule's start time to now if the clocks were set far back.
 
-    This applies only if all of the schedule's recorded times are now in the future.
+    This is assumed if the schedule's start time and the times of all its runs are far in the
+    future.
     """
     if covered_until(schedule, now) is None:
         return replace(schedule, starts_at=now.latest)
@@ -170,10 +171,10 @@ def follow_clock(schedule: Schedule, now: Now) -> Schedule:
 
 
 def begin_run(schedule: Schedule, name: str, now: Now, contents: Contents) -> Schedule:
-    """Return the schedule with a new active run. A run must be due.
+    """Return the schedule with a newly started run. Call this only if a run is due.
 
-    Unless it is a backfill, this single run covers all cron times, tag changes, triggers and
-    repetitions that are due.
+    Unless the run is a backfill, it satisfies all pending reasons to run at once: cron times,
+    changes of the watched tag, manual triggers and retries.
     """
     if schedule.backfills and _is_turn_of_backfill(schedule, now):
         interval = schedule.backfills[0]
@@ -232,7 +233,7 @@ def _add_run(schedule: Schedule, run: Run) -> Schedule:
 
 
 def trim_history(schedule: Schedule) -> Schedule:
-    """Shorten a schedule's history, and mark the runs that it no longer keeps for purging."""
+    """Return a schedule with its oldest runs dropped, and their jobs queued for deletion."""
     kept_count = schedule.policy.keep_runs
     # No number of backfills may displace the position. It needs two runs, because the newer run
     # can still be withdrawn.
@@ -324,7 +325,7 @@ def withdraw_run(schedule: Schedule) -> Schedule:
 def note_contents(schedule: Schedule, contents: Contents, authors: Authors, now: Now) -> Schedule:
     """Mark a run as due if the contents of the schedule's watched tag have changed.
 
-    Changes made by the schedule's own active run are ignored.
+    Changes that the schedule's own active run has made are ignored.
     """
     if schedule.owed or (contents.digest == schedule.seen.digest and not authors.has_run):
         return schedule
@@ -343,7 +344,7 @@ def note_contents(schedule: Schedule, contents: Contents, authors: Authors, now:
 
 
 def must_hold(schedule: Schedule, outcome: Outcome) -> bool:
-    """Return True if a schedule must stop, to avoid duplicating a failed run's appended rows."""
+    """Return True if a failed run must stop its schedule, because a retry would duplicate rows."""
     if outcome.state is RunState.DONE or not schedule.policy.hold:
         return False
     return outcome.has_used_interval and bool(outcome.doubled_tables)
@@ -363,9 +364,9 @@ def _build_hold(run: Run, outcome: Outcome) -> Hold:
 
 
 def release_hold(schedule: Schedule) -> Schedule:
-    """Let a schedule continue if a failed run has put it on hold.
+    """Return a schedule that a failed run has stopped to normal operation.
 
-    The stored list of that run's appends is marked for deletion.
+    The stored list of the tables to which that run has appended is marked for deletion.
     """
     if schedule.hold is None or not schedule.hold.run:
         return replace(schedule, hold=None)
@@ -374,9 +375,10 @@ def release_hold(schedule: Schedule) -> Schedule:
 
 
 def may_append(schedule: Schedule) -> bool:
-    """Return True unless a schedule's recent runs are known to have appended to no table.
+    """Return True if a schedule's program may append to a table, judging by its recent runs.
 
-    Runs of an earlier program count only until the current program has succeeded once.
+    If the program was replaced, the old program's runs count only until the new program has
+    succeeded once.
     """
     if not schedule.runs:  # Resetting the interval clears the history.
         return schedule.definition.version > 1

@@ -58,7 +58,10 @@ def next_due(cron: str, timezone: str, after: float) -> float:
 
 
 def _normalize(cron: str) -> str:
-    """Expand an alias, and write Sunday as 7 where it ends a range, as in `sat-sun`."""
+    """Expand an alias such as `@daily` in a cron expression, and fix weekday ranges.
+
+    Sunday is written as 7 where it ends a range, as in `sat-sun`.
+    """
     others, _, weekdays = ALIASES.get(cron.lower(), cron).rpartition(" ")
     return others + " " + _RANGE_TO_SUNDAY.sub(r"\1-7", weekdays)
 

@@ -29,7 +29,7 @@ class StillWriting(Exception):
 async def find_outcome(
     ports: Ports, jobs: Jobs, run: JobStatus
 ) -> tuple[Outcome, Sequence[TableAppend]]:
-    """Return the outcome of a run that has ended, and the appends that must not be repeated.
+    """Return how a scheduled run ended, including the tables that a retry would append to twice.
 
     Raises StillWriting, JobUnreachable and storage errors.
     """
@@ -66,7 +66,7 @@ def _classify(run: JobStatus) -> tuple[RunState, str]:
 
 
 async def _may_be_applied(records: JobRecords, jobs: Jobs, append: TableAppend) -> bool:
-    """Return True unless a recorded attempt to append to a table has certainly changed nothing."""
+    """Return True if a job's attempt to append to a table may have added rows."""
     record = await records.read(append.job) if append.job else None
     if record is None:
         return True
@@ -88,9 +88,10 @@ async def _may_be_applied(records: JobRecords, jobs: Jobs, append: TableAppend) 
 
 
 def _has_rolled_back(job: ArchivedJob) -> bool:
-    """Return True if the database has refused the only attempt of a write.
+    """Return True if a job's write to a database was certainly rolled back.
 
-    In any other case, an attempt may have lost its connection or its node just after its commit.
+    That is certain only if the job made one attempt, and the database rejected it. Otherwise an
+    attempt may have committed just before it lost its connection or its node.
     """
     error = job.status.error
     attempts = sum(group.count for group in job.errors or ())

@@ -18,7 +18,10 @@ REVOKED = "was revoked"
 
 
 def redefine(old: Schedule, new: Schedule, *, keeps_place: bool) -> Schedule:
-    """Replace a schedule's definition and policy. An active run continues with the old program."""
+    """Return the schedule `old` with the program, timing and policy of `new`.
+
+    A run that is in progress continues with the old program.
+    """
     before = old.definition
     after = new.definition
     old = _replace_program(old, after)
@@ -50,7 +53,7 @@ def redefine(old: Schedule, new: Schedule, *, keeps_place: bool) -> Schedule:
 
 
 def _replace_program(schedule: Schedule, new: Definition) -> Schedule:
-    """Install a new program, and keep the current program for a rollback."""
+    """Return a schedule with a new program, keeping its current program for a rollback."""
     current = schedule.definition
     if schedule.is_removed:  # The cleanup may already be deleting both programs.
         old_tags = (*schedule.old_tags, *filter(None, (current.program_tag, schedule.previous_tag)))
@@ -107,7 +110,7 @@ def pause(schedule: Schedule, reason: str) -> Schedule:
 def revoke(schedule: Schedule, token: str) -> Schedule:
     """Pause a schedule if it was created with the given revoked token.
 
-    The schedule can then be resumed without the token.
+    The schedule can be resumed afterwards, and then no longer depends on the token.
     """
     if schedule.token != token:
         return schedule
@@ -160,15 +163,16 @@ def require_hold(schedule: Schedule, run: str) -> Hold:
 def begin_undo(schedule: Schedule, run: str) -> Schedule:
     """Record in a schedule that a failed run's appended rows are about to be removed.
 
-    From then on, nobody can accept that run's time interval as done.
+    Afterwards, the failed run can no longer be accepted as if it had succeeded.
     """
     return replace(schedule, hold=replace(require_hold(schedule, run), is_undoing=True))
 
 
 def resolve(schedule: Schedule, decision: Decision, run: str, now: Now) -> Schedule:
-    """Apply a person's decision to a schedule that a failed run has stopped, so that it continues.
+    """Restart a schedule that a failed run has stopped, as the operator's `decision` specifies.
 
-    For `Decision.UNDO`, the caller must already have removed the run's rows.
+    The run is either accepted or repeated. For `Decision.UNDO`, the caller must already have
+    removed the rows that the run appended.
     """
     hold = require_hold(schedule, run)
     released = core.release_hold(schedule)

@@ -96,7 +96,7 @@ class Scheduler:
         jobs.before_run_purge = self._record_before_purge
 
     async def now(self) -> Now:
-        """Return the cluster's time. Raises StorageError."""
+        """Estimate the current time from several nodes' clocks. Raises StorageError."""
         nodes = [node.id for node in self._layout().nodes if node.state is NodeState.UP]
         return await read_clocks(self.ports, nodes)
 
@@ -142,7 +142,10 @@ class Scheduler:
         return next((node.id for node in self._layout().nodes if node.id in able), "")
 
     async def _check_all(self, spawn: Spawn) -> float:
-        """Start a task for each schedule that needs work, and return the seconds to sleep."""
+        """Spawn a background task for each schedule that needs attention.
+
+        Returns the seconds until the schedules should be checked again.
+        """
         elapsed = asyncio.get_running_loop().time()
         schedules: Mapping[str, Schedule] = {}
         if self._find_first() != self.ports.me:
@@ -227,9 +230,10 @@ class Scheduler:
         return core.begin_run(schedule, job_name(name, now.earliest, self._entropy), now, contents)
 
     async def _measure_chain(self, name: str, tag: str) -> int:
-        """Return the length of the chain of scheduled runs that caused a tag's latest change.
+        """Count the scheduled runs that triggered each other in a row to cause a tag's last change.
 
-        Raises ValueError if the chain is so long that the schedules probably form a cycle.
+        Raises ValueError if there are so many that the schedules probably trigger each other in a
+        cycle.
         """
         schedules = await self.store.read()
         owners = {run.name: owner for owner, entry in schedules.items() for run in entry.runs}
@@ -307,7 +311,10 @@ class Scheduler:
         return core.note_contents(schedule, contents, authors, now)
 
     async def _end_run(self, schedule: Schedule) -> Schedule:
-        """Return the schedule with the outcome of its active run. Raises StillWriting."""
+        """Return the schedule with the result of its just finished run recorded.
+
+        Raises StillWriting if a job that the run started may still append to a table.
+        """
         name = schedule.runs[0].name
         now = await self.now()
         schedule = await self._watch_during_run(schedule, now)
@@ -344,7 +351,8 @@ class Scheduler:
     async def _clean_up(self, name: str, schedule: Schedule) -> None:
         """Delete a schedule's old runs and unused programs.
 
-        If the schedule was removed, its record is deleted too, once nothing else remains.
+        If the schedule was removed, the schedule itself is deleted too, after all its runs and
+        programs.
         """
         in_use = schedule.active.program_tag if schedule.active else ""
         tags = [tag for tag in schedule.old_tags if tag != in_use]

@@ -37,7 +37,10 @@ class Definition(Message, frozen=True, array_like=True):
 
 
 class Policy(Message, frozen=True, array_like=True):
-    """How a schedule treats its finished runs. See `Schedules.add` for the fields."""
+    """Settings for how a schedule treats its finished runs, such as how many it keeps.
+
+    See `Schedules.add` for the fields.
+    """
 
     hold: bool = True
     repeat_failed: int = 0
@@ -79,7 +82,7 @@ class Run(Message, frozen=True, array_like=True):
 
 
 class Interval(Message, frozen=True, array_like=True):
-    """The period that a backfill covers."""
+    """The past period for which a schedule must run its program (a backfill)."""
 
     since: float
     time: float
@@ -118,9 +121,10 @@ class Schedule(Message, frozen=True, array_like=True):
         is_cancelled: Whether the active run is to be withdrawn unless its job already exists.
         seen: The last version of the watched tag that has been handled.
         owed: If set, the reason why a run is due regardless of the time.
-        owed_at: When the owed run, the triggered run or the backfill became due.
+        owed_at: When the run for `owed`, a manual trigger or a backfill became due.
         trigger_id: The ID of the latest trigger request, by which its retries are recognized.
-        uncertain_runs: See `UNCERTAIN_RUNS_MAX`.
+        uncertain_runs: How many runs in a row were started for tag changes that the schedule has
+            probably made itself; see `UNCERTAIN_RUNS_MAX`.
         old_runs, old_tags: The jobs and the internal tags that remain to be deleted.
         is_removed: True if the schedule was removed, and only awaits its last run and its cleanup.
         chain: How many scheduled runs have triggered each other in a row to cause the newest run.
@@ -130,7 +134,8 @@ class Schedule(Message, frozen=True, array_like=True):
         backfills: The backfills that wait for their start. There are two only if a backfill is
             being retried.
         previous_tag, previous_version: The program to which a rollback returns, if any.
-        request_id: Like `trigger_id`, for backfills, rollbacks and decisions about a hold.
+        request_id: The ID of the latest request for a backfill, a rollback or a decision about
+            `hold`, by which its retries are recognized.
     """
 
     definition: Definition

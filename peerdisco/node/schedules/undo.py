@@ -35,7 +35,11 @@ class CannotUndo(Exception):
 
 
 class _Removal(NamedTuple):
-    """A tag version's new entries, without a failed run's rows. None deletes the tag."""
+    """A planned change to a tag that removes the rows that a failed scheduled run appended.
+
+    The change applies to the tag's `version`. `entries` are the entries that remain, or None if the
+    tag must be deleted.
+    """
 
     version: int
     entries: Sequence[Urls] | None
@@ -61,12 +65,15 @@ class Undo:
             await self._plan(tag, authors)
 
     async def apply(self, user: str) -> None:
-        """Remove the run's rows from all tags, one tag at a time."""
+        """Remove the rows that the failed scheduled run has appended, from one tag at a time."""
         for tag, authors in (await self._list_tags()).items():
             await self._remove_from(tag, authors, Caller(name=user))
 
     async def _list_tags(self) -> dict[str, set[str]]:
-        """Return the tags that the failed run changed, with its author names in each history."""
+        """Map each tag that the failed run appended to, to the names of the jobs that appended.
+
+        The tag's history lists those names as the authors of its changes.
+        """
         run = self._hold.run
         _, entries = await self._tags.entries(run_logs.appends_tag(run)) if run else (0, ())
         if not entries:
@@ -103,7 +110,7 @@ class Undo:
         raise CannotUndo(f"other writers keep changing the tag {tag}, so try again later")
 
     async def _plan(self, tag: str, authors: Collection[str]) -> _Removal | None:
-        """Return the change that removes the failed run's rows from a tag, or None without rows."""
+        """Plan how to remove a failed run's rows from a tag. Return None if it has no such rows."""
         try:
             current = await self._tags.get(tag)
         except NoSuchTag:
@@ -150,7 +157,7 @@ class Undo:
         return events
 
     async def _take_back(self, tag: str, append: Event, entries: Sequence[Urls]) -> Sequence[Urls]:
-        """Return `entries` without the entries that one append has added."""
+        """Return a tag's `entries` without those that the change `append` has added."""
         try:
             after = (await self._tags.get_version(tag, append.version)).urls
             before: Sequence[Urls] = ()

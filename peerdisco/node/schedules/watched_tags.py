@@ -48,9 +48,10 @@ class WatchedTags:
         return contents
 
     async def find_authors(self, tag: str, old: Contents, new: Contents, run: str) -> Authors:
-        """Determine whether `run` or other writers changed a tag between two versions.
+        """Determine who changed a tag between the versions `old` and `new`.
 
-        `run` names the run that was active during that time.
+        The result tells apart the scheduled run named `run`, which was active during that time, and
+        all other writers.
         """
         if new.version in (0, old.version):
             return Authors(has_others=False)

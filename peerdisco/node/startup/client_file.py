@@ -30,8 +30,8 @@ logger = logging.getLogger(__name__)
 def maintain_client_file(root: Path) -> Iterator[Callable[[Node], None]]:
     """Yield a callback that saves a connection string for local programs in a file.
 
-    Call it once the node is ready. The file is then renewed until the `with` block ends. The
-    callback may raise OSError.
+    Call the callback once the node is ready. It may raise OSError. The access token in the file is
+    then renewed until the `with` block ends.
     """
     with ExitStack() as stack:
 
@@ -52,7 +52,10 @@ def _write(node: Node, root: Path) -> str:
 
 
 async def _renew(node: Node, root: Path, client: str) -> None:
-    """Replace the token in the file whenever it is old or has been revoked, until cancelled."""
+    """Keep the access token in the saved connection string valid, until cancelled.
+
+    The token is replaced whenever it is old or has been revoked.
+    """
     verify = node.access.policy().verify
     now = node.access.wall_time
     written_at = now()

@@ -220,7 +220,11 @@ async def _serve(machine: Machine, root: Path, options: Options, manager: Servic
 
 
 async def _run_node(machine: Machine, config: NodeConfig, on_ready: Callable[[Node], None]) -> None:
-    """Run a node, with a token for local programs if the kernel cannot identify their user."""
+    """Run a node until it is stopped.
+
+    If the kernel cannot identify the user of a local connection, a token is saved for the programs
+    of the node's own user.
+    """
     with contextlib.ExitStack() as stack:
         if is_loopback(config.http_host) and not kernel_reports_users(machine.from_own_user):
             config = replace(config, local_token=machine.entropy(LOCAL_TOKEN_BYTES).hex())
@@ -319,7 +323,10 @@ def _build_config(
 
 
 def _check_worker_user(options: Options, users: LocalUsers) -> None:
-    """Raise ConfigurationError if `--worker-user` could read the node's data over REST anyway."""
+    """Raise ConfigurationError if the `--worker-user` account needs no token for the REST API.
+
+    That account could then read the node's data, which the option is meant to prevent.
+    """
     if not options.worker_user:
         return
     if users is not LocalUsers.OWN:

@@ -79,7 +79,10 @@ async def read_invitation(
 
 
 async def accept_invitation(invitation: Invitation, machine: Machine, config: NodeConfig) -> None:
-    """Make the data directory belong to the cluster in the join options. Raises PeerdiscoError."""
+    """Switch this node's data directory to the cluster that the command-line options name.
+
+    Raises PeerdiscoError.
+    """
     current_secret = await load_secret(machine.disk)
     if invitation.token is not None:
         await _join(machine, config, invitation.token, current_secret)

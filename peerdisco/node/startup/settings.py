@@ -101,7 +101,7 @@ def parse_settings(texts: Sequence[str]) -> Mapping[str, Number]:
 def parse_setting(text: str, known: Mapping[str, Number]) -> list[tuple[str, Number]]:
     """Parse one NAME=VALUE into a list with one (name, value) pair. Raises ConfigurationError.
 
-    The list is empty for a retired setting. Conflicts with other settings are not checked.
+    The list is empty if the setting is obsolete. Conflicts with other settings are not checked.
     """
     name, equals, value = text.partition("=")
     if not equals:

@@ -165,7 +165,10 @@ def _make_printable(name: str) -> str:
 
 
 def check_names(*names: str | None) -> None:
-    """Raise ConfigurationError if a node's names together are too long for gossip."""
+    """Raise ConfigurationError if `--name`, `--zone` and `--http` are too long to gossip.
+
+    The limit applies to the total size of the values, which are passed as `names`.
+    """
     size = sum(len((name or "").encode(errors="replace")) for name in names)
     if size > NAMES_BYTES_MAX:
         raise ConfigurationError(

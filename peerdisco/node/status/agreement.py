@@ -21,7 +21,7 @@ _LAYOUT = ""
 
 
 class Comparison:
-    """Compares this node's view of the cluster with others, and tracks how long they differ."""
+    """Detects nodes that keep disagreeing with this node about the members or storage nodes."""
 
     def __init__(self, me: str, name_of: Callable[[str], str]) -> None:
         self._me = me
@@ -30,16 +30,17 @@ class Comparison:
         self._compared_at = -math.inf
 
     def choose_peers(self, own: MembershipView) -> list[str]:
-        """Return the nodes to compare views with: the next ones by ID, which rarely change."""
+        """Return the nodes with which to compare cluster membership: the next few by ID."""
         others = sorted(set(own.living) - {self._me}, key=lambda node: (node < self._me, node))
         return others[:COMPARED_NODES]
 
     def judge(
         self, own: MembershipView, views: Mapping[str, MembershipView | str], now: float
     ) -> Agreement:
-        """Sort other nodes into those that agree with this node, disagree, or are undecided.
+        """Classify other nodes by whether they see the same cluster membership as this node.
 
-        In `views`, a string stands for a node that has not sent its view.
+        A node agrees, disagrees, or is undecided if the difference is still recent. A string in
+        `views` means that the node has not responded, so it is undecided too.
         """
         earlier = self._first_seen if now <= self._compared_at + PAUSE_S_MAX else {}
         self._first_seen = {}
@@ -81,10 +82,11 @@ class Comparison:
 
 
 def _find_differences(own: MembershipView, other: MembershipView) -> dict[str, object]:
-    """Return each subject on which two views differ, with a detail that identifies the difference.
+    """Return how two nodes' views of the live members and the storage node list differ.
 
-    If the detail changes, the difference counts as new. That happens while a node catches up with
-    the list of storage nodes.
+    Each key is a member's ID, or a constant for the storage node list. Its value identifies the
+    difference, so that a changed difference counts as new. That happens while a node is catching up
+    with the storage node list.
     """
     living = set(own.living)
     differences: dict[str, object] = {

@@ -57,7 +57,10 @@ async def announce_exempt_tags(storage: Storage, membership: Membership) -> None
 
 
 def exempt_tags(living: Iterable[Member], key: str) -> tuple[str, ...]:
-    """Return the first few tag names that these members announce under a metadata key."""
+    """Return the names of a few tags that lack the usual fault tolerance, according to gossip.
+
+    `key` is the metadata key under which the members in `living` announce those names.
+    """
     names = {name for member in living for name in _decode_names(member.metadata.get(key))}
     return tuple(sorted(names)[:NAMES_MAX])
 

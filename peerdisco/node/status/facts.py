@@ -86,7 +86,8 @@ class NodeLoad(Message, frozen=True, array_like=True):
             lost its majority.
         groups: The names of a few of the weakest groups, if they tolerate fewer failures than the
             blobs do.
-        safe_s: How long the node's handover, scan and urgent repairs will take, or -1 if unknown.
+        safe_s: How many seconds the node needs to hand over data, check its blobs and finish urgent
+            repairs, or -1 if that is unknown.
         ended: How many attempts have succeeded, failed transiently and failed permanently since the
             node started.
         memory_taken_bytes: The memory that the running attempts have reserved.
@@ -137,7 +138,7 @@ class NodeUse(Message, frozen=True, array_like=True):
 
 
 class NodeClock(Message, frozen=True, array_like=True):
-    """The error of a node's clock, as measured in `joining/clocks.py`.
+    """How far a node's clock is from the other nodes' clocks; see `joining/clocks.py`.
 
     Attributes:
         ahead_s: How far the clock is ahead of most other clocks. A slow clock has a negative value.
@@ -172,16 +173,16 @@ def is_permanent(member: Member, layout: Layout) -> bool:
 
 
 def lacks_register_sets(member: Member) -> bool:
-    """Return True if a member's release is known to lack separate replica sets for metadata.
+    """Return True if a member is known to be too old to replicate metadata separately.
 
-    Such a release places replicated keys, such as tags, in the same way as blobs.
+    Such a member chooses the nodes for metadata, such as tags, in the same way as for blobs.
     """
     facts = member.metadata.get(FACTS_KEY)
     return facts is not None and not supports(facts_of(facts).wire[1], Feature.REGISTER_SETS)
 
 
 def lacks_forgetting(member: Member) -> bool:
-    """Return True unless a member's release is known to support the removal of tombstones."""
+    """Return True if a member may be too old to remove the tombstones of deleted metadata."""
     return not supports(facts_of(member.metadata.get(FACTS_KEY)).wire[1], Feature.FORGETTING)
 
 
@@ -224,7 +225,7 @@ def facts_of_workers(members: Iterable[Member]) -> list[NodeFacts]:
 
 
 def build_of(member: Member) -> str:
-    """Return the hash of the source that a member runs, or "" for a release before 0.4.0."""
+    """Return the hash of the peerdisco source code that a member runs, or "" before 0.4.0."""
     return member.metadata.get(BUILD_KEY, b"").decode(errors="replace")
 
 

@@ -88,7 +88,7 @@ class Feed:
         return list(reversed(self._events))
 
     def since(self, node: str) -> float:
-        """Return when a member entered its current state, or 0 if this node missed the change."""
+        """Return when a member's state (such as alive or dead) last changed, or 0 if unknown."""
         return self._since.get(node, 0.0)
 
     def on_member(self, change: MemberChanged) -> None:

@@ -23,7 +23,10 @@ VALUES = Point.__struct_fields__[2:]
 
 
 class SamplesWanted(Message, frozen=True, array_like=True):
-    """A request for a node's usage samples of the time steps after `after`, up to `until`.
+    """A request for a node's resource usage samples in a range of time.
+
+    Time is counted in steps of `STEP_S` seconds. The range begins after step `after`, and ends with
+    step `until`.
 
     Attributes:
         now: The caller's wall time. If the clocks differ, the step numbers are shifted to match.
@@ -35,7 +38,7 @@ class SamplesWanted(Message, frozen=True, array_like=True):
 
 
 class UsageSample(Message, frozen=True, array_like=True):
-    """One node's resource usage during the step that ends at the time `step * STEP_S`."""
+    """One node's resource usage during one sampling interval, which ends at `step * STEP_S`."""
 
     step: int
     values: tuple[float, ...]
@@ -80,7 +83,10 @@ class Sampler:
             began = now()
 
     def samples(self, wanted: SamplesWanted) -> Samples:
-        """Return the requested samples, numbered according to the caller's clock."""
+        """Return this node's resource usage samples for the time range in `wanted`.
+
+        Their times are adjusted to the requesting node's clock.
+        """
         shift = round((wanted.now - self._wall_time()) / STEP_S)
         shifted = (UsageSample(sample.step + shift, sample.values) for sample in self._samples)
         chosen = (sample for sample in shifted if wanted.after < sample.step <= wanted.until)
@@ -106,16 +112,19 @@ def _compute_values(before: Usage, after: Usage, seconds: float) -> tuple[float,
 
 
 class Sum:
-    """Adds up several nodes' usage samples for each time step, including nodes that have gone."""
+    """Adds up the resource usage of several nodes for each sampling interval.
+
+    Samples from nodes that have since left the cluster stay in the totals.
+    """
 
     def __init__(self) -> None:
         self._totals: dict[int, tuple[int, tuple[float, ...]]] = {}
         self._reached: dict[str, int] = {}
 
     def reached(self, node: str, until: int) -> int:
-        """Return the time step of the last sample that was added for a node.
+        """Return the number of the last sampling interval for which a node's usage was added.
 
-        If the node has none, return the step an hour before `until`.
+        If nothing was added for the node, return the interval an hour before `until`.
         """
         return self._reached.get(node, until - STEPS_MAX)
 
@@ -131,7 +140,7 @@ class Sum:
                 self._reached[node] = sample.step
 
     def keep(self, until: int) -> None:
-        """Forget samples more than an hour older than the step `until`."""
+        """Discard the usage totals from more than an hour before the sampling interval `until`."""
         if any(step > until for step in self._totals):  # The clock was set back.
             self._totals = {}
             self._reached = {}
@@ -140,7 +149,7 @@ class Sum:
         self._reached = {node: step for node, step in self._reached.items() if step > oldest}
 
     def points(self) -> tuple[Point, ...]:
-        """Return the sums as the points of a chart, oldest first."""
+        """Return the total resource usage in each sampling interval, oldest first, for a chart."""
         return tuple(
             Point(at=step * STEP_S, nodes=nodes, **dict(zip(VALUES, totals, strict=True)))
             for step, (nodes, totals) in sorted(self._totals.items())

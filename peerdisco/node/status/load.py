@@ -50,7 +50,7 @@ class TaskCounts(Protocol):
 
     @property
     def ended(self) -> tuple[int, int, int]:
-        """How many attempts have ended so far, as in `NodeUse`."""
+        """How many task attempts have succeeded, failed transiently, and failed permanently."""
 
     def taken(self) -> Reserved:
         """Return the resources that the running attempts have reserved."""
@@ -140,7 +140,7 @@ class Loads:
                     await health.news.wait()
 
     def _update_own_use(self) -> NodeUse:
-        """Update the task figures in this node's own report, and return the report."""
+        """Refresh and return this node's current slot, memory and GPU usage and attempt counts."""
         report = self._reports[self._me]
         taken = self._runner.taken()
         use = replace(
@@ -207,9 +207,10 @@ class Loads:
 
 
 def gossiped_part(load: NodeLoad) -> NodeLoad:
-    """Reduce a load to the values whose changes are worth a new gossip message.
+    """Return a simplified copy of a node's load, for deciding whether to gossip a change.
 
-    The free space is reduced to its order of magnitude, and quickly changing values are cleared.
+    The free disk space is reduced to its order of magnitude, and quickly changing values are
+    cleared.
     """
     magnitude = load.free_bytes.bit_length()
     return replace(load, slots_busy=0, free_bytes=magnitude, rebuild_bytes=0, rebuild_s=0)
@@ -223,7 +224,10 @@ def load_now(
     handover_s: float,
     weakest: Weakest,
 ) -> NodeLoad:
-    """Build a node's load from the state of its storage and groups, with rounded figures."""
+    """Build this node's load report: busy slots, free space, repairs and endangered Raft groups.
+
+    The figures are rounded.
+    """
     repair = storage.repair
     rebuild_s = -1.0 if repair.left_s is None else repair.left_s
     waits = [handover_s, 0.0 if repair.since == layout.since else repair.walk_s]
@@ -248,7 +252,7 @@ def _round_to_step(seconds: float) -> int:
 
 
 def _round_to_one_digit(seconds: float) -> int:
-    """Round to one digit, so that a long repair is not announced again every few seconds."""
+    """Round a duration to one significant digit, so that its gossiped value rarely changes."""
     return int(float(f"{_round_to_step(seconds):.1g}"))
 
 

@@ -62,19 +62,19 @@ class Pause(Message, frozen=True, array_like=True):
 
 
 class PauseOrder(Message, frozen=True, array_like=True):
-    """Asks a node to pause, or to resume if the reason is empty."""
+    """A request that a node stop accepting new tasks, or resume if the reason is empty."""
 
     reason: str
 
 
 class Fault(Message, frozen=True, array_like=True):
-    """Notifies a node that a task of this job failed there and succeeded elsewhere."""
+    """Tells a node that a job's task failed on that node, but then succeeded on another node."""
 
     job: str
 
 
 class Pauses:
-    """Pauses and resumes this node, and forwards an operator's requests to other nodes.
+    """Controls whether this node accepts new tasks, and forwards such requests to other nodes.
 
     Attributes:
         own: This node's pause, or None while the node accepts tasks.
@@ -106,7 +106,7 @@ class Pauses:
         self._callbacks.append(callback)
 
     async def load(self) -> None:
-        """Restore the pause that was saved before the node restarted, if any."""
+        """Stop accepting tasks if this node was saved as paused before it restarted."""
         if await self._disk.size(PATH) is None:
             return
         try:
@@ -115,9 +115,10 @@ class Pauses:
             logger.warning("pause_unreadable path=%s error=%s", PATH, error)
 
     async def run(self) -> None:
-        """Keep checking whether too many nodes have paused themselves, until cancelled.
+        """Keep checking that not too many nodes refuse tasks because of their own failures.
 
-        If so, and this node is among the latest to have paused itself, it resumes accepting tasks.
+        If too many do, and this node was among the last to pause itself, it accepts tasks again.
+        This runs until it is cancelled.
         """
         while True:
             await asyncio.sleep(CHECK_INTERVAL_S)
@@ -201,9 +202,10 @@ class Pauses:
             callback()
 
     def _may_pause_itself(self, mine: Pause) -> bool:
-        """Return True unless a third of the live nodes paused themselves before this node did.
+        """Return True if this node may stop accepting tasks because too many have failed here.
 
-        All nodes order the pauses in the same way, so they agree on which nodes must resume.
+        It may not if a third of the live nodes did so earlier. All nodes sort these pauses in the
+        same order, so they agree on which nodes must resume.
         """
         living = [
             member
@@ -231,7 +233,7 @@ async def wait_for_gossip(is_known: Callable[[], bool]) -> None:
 
 
 def pause_of(member: Member) -> Pause | None:
-    """Return the pause that a member announces, or None if the member accepts tasks."""
+    """Return why and since when a member refuses new tasks, or None if it accepts them."""
     return _decode_pause(member.metadata.get(PAUSE_KEY, b""))
 
 

@@ -54,7 +54,7 @@ OLDER = "it runs an earlier release, which does not report this"
 
 @dataclass(slots=True)
 class _CachedRequest:
-    """The cached response to one kind of request.
+    """A cached report from other nodes, such as a node's activity, log or usage history.
 
     Attributes:
         due_at: When the response becomes stale, by the event loop's clock.
@@ -96,7 +96,7 @@ class ReportFetcher:
         self._spawn: Spawn | None = None
 
     async def run(self) -> None:
-        """Provide the task group in which requests run, until cancelled."""
+        """Allow reports to be fetched from other nodes in the background, until cancelled."""
         try:
             async with background() as self._spawn:
                 await asyncio.Event().wait()
@@ -174,9 +174,9 @@ class ReportFetcher:
             return "it does not respond"
 
     async def _collect_samples(self, node: str, total: Sum) -> tuple[History, float]:
-        """Fetch the usage samples that are new since the last round, and add them to `total`.
+        """Fetch new resource usage samples from a node or the cluster, and add them to `total`.
 
-        Returns the history, and the seconds until the next round is due.
+        Returns the usage history, and the seconds until more samples should be fetched.
         """
         step_s = history.STEP_S
         until = math.floor(self._wall_time() / step_s - SAMPLE_DELAY)
@@ -220,7 +220,7 @@ class ReportFetcher:
 
 
 def _is_expected(member: Member) -> bool:
-    """Return True if the cluster's usage history is incomplete without this member's samples."""
+    """Return True if a member should be contributing samples to the cluster's usage history."""
     if member.is_ephemeral:
         return member.state < MemberState.DEAD
     return member.state is not MemberState.LEFT or member.back_by is not None

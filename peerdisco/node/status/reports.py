@@ -39,7 +39,7 @@ CPU_SPAN_S = 2.5
 
 
 class MembershipView(Message, frozen=True, array_like=True):
-    """The live members and the version of the storage node list that one node currently knows.
+    """One node's current knowledge of the cluster, for comparison with other nodes.
 
     Attributes:
         living: The IDs of the live members that are not ephemeral.

@@ -39,7 +39,7 @@ class RetentionWarning:
     async def update(self, is_wanted: bool) -> None:
         """Measure the disk space of finished jobs if a measurement is due. Raises storage errors.
 
-        If `is_wanted` is False, any warning of this node is withdrawn instead.
+        If `is_wanted` is False, this node stops gossiping its warning about that space instead.
         """
         now = asyncio.get_running_loop().time
         if not is_wanted:
@@ -83,7 +83,10 @@ class RetentionWarning:
 
 
 def find_retention_warning(living: Iterable[Member]) -> tuple[str, ...]:
-    """Return a tuple with any node's warning that finished jobs use much disk space, or ()."""
+    """Return the warning that finished jobs use much disk space, if any node gossips one.
+
+    The result is a tuple with one warning, or an empty tuple.
+    """
     values = (member.metadata.get(KEY, b"") for member in living)
     job_bytes = max((int(value) for value in values if value.isdigit()), default=0)
     if not job_bytes:

@@ -122,7 +122,7 @@ def are_all_living(layout: Layout, members: Sequence[Member]) -> bool:
 
 
 def warn_of_limited_replicas(layout: Layout, living: Sequence[Member]) -> tuple[str, ...]:
-    """Return a notice if nodes of an old release keep tags and jobs from having more replicas."""
+    """Return a notice if tags and jobs have fewer replicas because some nodes are outdated."""
     names = [name_of(member) for member in living if lacks_register_sets(member)]
     if not names or not register_replicas_wanted(layout):
         return ()
@@ -130,7 +130,7 @@ def warn_of_limited_replicas(layout: Layout, living: Sequence[Member]) -> tuple[
 
 
 def warn_of_blocked_joins(layout: Layout, living: Sequence[Member]) -> tuple[str, ...]:
-    """Return a notice if nodes of an old release keep new nodes from storing data."""
+    """Return a notice if new nodes cannot store data until some outdated nodes are upgraded."""
     names = [name_of(member) for member in living if lacks_forgetting(member)]
     if not (names and layout.forgetting.epoch and list_joining_nodes(layout, living)):
         return ()
@@ -144,7 +144,7 @@ def report_drained_nodes(layout: Layout, living: Sequence[Member]) -> tuple[str,
 
 
 def list_joining_nodes(layout: Layout, living: Sequence[Member]) -> tuple[str, ...]:
-    """Return the names of the new nodes that will store data after their waiting period."""
+    """Return the names of the nodes that have joined too recently to store data yet."""
     placed = {*(node.id for node in layout.nodes), *layout.lost}
     new = (member for member in living if member.id not in placed)
     offering = (member for member in new if facts_of(member.metadata.get(FACTS_KEY)).stores)

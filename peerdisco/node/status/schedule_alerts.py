@@ -13,10 +13,11 @@ KEY = "schedules"
 
 
 class ScheduleAlerts(Message, frozen=True, array_like=True):
-    """Counts the failed, overdue and held schedules, and names the first few of each kind.
+    """Counts the job schedules that have a problem, and names the first few of each kind.
 
-    A held schedule is stopped after a failed run, until a person decides how to continue. It is
-    also counted as failed, but is named only as held.
+    A schedule is failed, overdue or held. Held means that it is stopped after a failed run, until a
+    person decides how to continue. A held schedule is also counted as failed, but is named only as
+    held.
     """
 
     failed: int = 0
@@ -27,7 +28,7 @@ class ScheduleAlerts(Message, frozen=True, array_like=True):
     held_names: str = ""
 
     def notices(self) -> list[str]:
-        """Return the sentences that `peerdisco status` shows."""
+        """Return the warnings about job schedules that `peerdisco status` shows."""
         kinds = {
             "Held": self.held_names,
             "Failed": self.failed_names,
@@ -41,7 +42,7 @@ class ScheduleAlerts(Message, frozen=True, array_like=True):
 
 
 def encode_alerts(failed: Sequence[str], overdue: Sequence[str], held: Sequence[str]) -> bytes:
-    """Encode the failed, overdue and stopped schedules for gossip. It is empty without any."""
+    """Encode the failed, overdue and stopped schedules for gossip, or return b"" if none exist."""
     alerts = ScheduleAlerts(
         failed=len(failed),
         overdue=len(overdue),

@@ -25,13 +25,16 @@ SLOTS_MAX = 1024
 
 
 class SlotsOrder(Message, frozen=True, array_like=True):
-    """Asks a node to change its number of slots."""
+    """A request that a node change how many tasks it runs at once."""
 
     slots: int
 
 
 class SavedSlots(Message, frozen=True, array_like=True):
-    """The saved number of slots, which applies as long as `--slots` still equals `started_with`."""
+    """The number of task slots that an operator has set at run time, as saved on disk.
+
+    It applies after a restart only if the option `--slots` still equals `started_with`.
+    """
 
     slots: int
     started_with: int

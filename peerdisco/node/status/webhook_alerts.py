@@ -22,7 +22,7 @@ class Undelivered(Message, frozen=True, array_like=True):
     error: str = ""
 
     def notices(self) -> list[str]:
-        """Return the sentences that `peerdisco status` shows."""
+        """Return the warnings about undelivered webhook messages for `peerdisco status`."""
         sentences = {
             f"{plural(self.failing, 'notification')} not delivered yet: {self.error}": self.failing,
             f"{plural(self.dropped, 'notification')} not delivered, and given up": self.dropped,
@@ -33,7 +33,7 @@ class Undelivered(Message, frozen=True, array_like=True):
 
 
 def encode_undelivered(failing: int, dropped: int, error: str) -> bytes:
-    """Encode the counts of undelivered notifications for gossip. It is empty if both are 0."""
+    """Encode the counts of undelivered notifications for gossip, or return b"" if both are 0."""
     undelivered = Undelivered(failing, dropped, error[:ERROR_CHARACTERS_MAX])
     return encode(undelivered) if failing or dropped else b""
 

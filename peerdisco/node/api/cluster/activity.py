@@ -72,7 +72,10 @@ class ActivityApi:
         return json_response(await self.agreement(WAIT_S))
 
     async def node(self, member: MemberView, wait_s: float) -> NodeView:
-        """Return a member's current activity, or the reason why none arrived within `wait_s`."""
+        """Ask a node what it is currently doing, and return the data for its web UI page.
+
+        If the node sends no report within `wait_s`, the result explains why.
+        """
         found = _explain_absence(member) or await self._report_fetcher.activity(member.id, wait_s)
         if isinstance(found, str):
             return NodeView(member=member, missing=found)
@@ -83,10 +86,13 @@ class ActivityApi:
         return _explain_absence(member) or await self._report_fetcher.log(member.id, wait_s)
 
     def events(self, node: str = "") -> Sequence[ClusterEvent]:
-        """Return the events of the node with this ID, or of all nodes for "", newest first."""
+        """Return the recent cluster events that concern a node ID, newest first.
+
+        If `node` is "", the events of all nodes are returned.
+        """
         return [event for event in self._feed.events() if node in ("", event.node)]
 
 
 def _explain_absence(member: MemberView) -> str:
-    """Return why a member cannot be asked for a report, or "" if it can."""
+    """Return why a cluster member cannot be contacted for its status, or "" if it can be."""
     return "it is not running, or cannot be reached" if member.state in ABSENT else ""

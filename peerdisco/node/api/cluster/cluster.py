@@ -135,7 +135,10 @@ class ClusterApi:
         return json_response({"peerdisco": __version__})
 
     async def _handle_readyz(self, request: web.Request) -> web.Response:
-        """Report whether the node has joined. A full disk does not matter, as reads still work."""
+        """Report whether this node has joined its cluster and is ready for requests.
+
+        A node with a full disk counts as ready, because reads still work.
+        """
         del request
         facts = self.status()
         if not facts.ready:
@@ -229,7 +232,7 @@ class ClusterApi:
         )
 
     def health(self) -> Health:
-        """Return the cluster's fault tolerance as this node knows it, for the notifications."""
+        """Return how many node failures the cluster tolerates, for webhook notifications."""
         members = self.members()
         verdict = judge(self.status(), members)
         has_enough_nodes = sum(member.storage for member in members) >= NODES_FOR_SAFETY
@@ -242,7 +245,7 @@ class ClusterApi:
         return min((facts_of(facts).wire[1] for facts in announced if facts), default=1)
 
     def _find_scarce_blobs(self, living: Sequence[Member]) -> tuple[str, ...]:
-        """Return the under-replicated blobs of the node that reports the lowest replica count."""
+        """Return the IDs of a few blobs with too few replicas, from the worst affected node."""
         loads = [load for load in map(self._load_of, living) if load.copies and load.scarce]
         return min(loads, key=lambda load: load.copies).scarce if loads else ()
 

@@ -48,7 +48,10 @@ SETUP = (
 
 
 class DeploymentsApi:
-    """Starts deployments from this node, and tracks their progress. The methods raise ApiError."""
+    """Installs new nodes on other machines over SSH, and tracks the progress of each deployment.
+
+    The methods raise ApiError.
+    """
 
     def __init__(
         self, machine: Machine, config: NodeConfig, access: ClientAccess, issuer: Issuer
@@ -107,7 +110,10 @@ class DeploymentsApi:
         return self._deployments[name]
 
     def start(self, text: str) -> Deployment:
-        """Start deploying to the host in `text`, or return the running deployment to that host."""
+        """Start installing a node on the host that `text` names, and return the deployment.
+
+        If a deployment to that host is already running, that deployment is returned instead.
+        """
         listing = self.deployments()
         if not listing.available:
             raise Conflict(SETUP)
@@ -155,7 +161,10 @@ class DeploymentsApi:
 
 
 def _apply_output(deployment: Deployment, status: int | None, printed: bytes) -> Deployment:
-    """Update a deployment from its command's output and exit status (None while it runs)."""
+    """Update a deployment's state from the output and exit status of `peerdisco deploy`.
+
+    `status` is None while the command is still running.
+    """
     steps: dict[str, DeployStep] = {}
     last_message = ""
     for line in printed.decode(errors="replace").splitlines():

@@ -93,7 +93,7 @@ class InstallerApi:
     def _build_curl_command(self, grant: str) -> str:
         """Return the curl command that downloads the installer.
 
-        curl verifies this node's pinned public key even with `--insecure`.
+        The command pins this node's public key, which curl verifies even with `--insecure`.
         """
         key = browser_key(self._identity.private_key).public_key()
         digest = hashlib.sha256(key.public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo))

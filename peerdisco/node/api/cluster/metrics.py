@@ -71,9 +71,10 @@ class MetricsApi:
         return generate_latest(registry)
 
     async def _find_schedules(self, facts: ClusterFacts) -> Sequence[ScheduleView]:
-        """Return the schedules if any of them is reported as needing attention.
+        """Read all job schedules if gossip reports any as failed, overdue or stopped.
 
-        They must be read, because gossip carries only a few of their names.
+        Otherwise, or if they cannot be read, return (). Gossip alone is not enough for the metrics,
+        because it carries only a few schedule names.
         """
         if facts.failed_schedules or facts.overdue_schedules or facts.held_schedules:
             with suppress(ApiError, OSError):

@@ -28,7 +28,10 @@ class SchedulePrograms:
         self._options: BoundedDict[str, dict[str, str]] = BoundedDict(DESCRIBED_PACKS_MAX)
 
     async def check(self, pack: str, *, is_paused: bool) -> JobSpec:
-        """Return a serialized job's specification. Raises BadRequest if the job cannot be run."""
+        """Check that a schedule can run the serialized job `pack`, and return its specification.
+
+        Raises BadRequest if the job cannot be run.
+        """
         data = await self._ports.blobs.read(pack, limit_bytes=jobpack.PACK_BYTES_MAX)
         try:
             spec = await self._ports.read_spec(data)
@@ -42,7 +45,7 @@ class SchedulePrograms:
         return spec
 
     async def store(self, schedule: str, pack: str, spec: JobSpec) -> str:
-        """Add a serialized job and its wheels to a new tag, and return the name of that tag."""
+        """Add a schedule's serialized job and Python wheels to a new tag. Return its name."""
         tag = f"{SCHEDULE_TAG}{schedule}:{self._entropy(TAG_SUFFIX_BYTES).hex()}"
         wheels = spec.environment.wheels if spec.environment else ()
         entries = [(blob_url(pack),), *((wheel.url,) for wheel in wheels)]
@@ -50,7 +53,7 @@ class SchedulePrograms:
         return tag
 
     async def find_pack(self, tag: str) -> str:
-        """Return the blob ID of the serialized job that `store` has added to a tag."""
+        """Return the blob ID of the serialized job in a tag that stores a schedule's program."""
         return blob_id((await self._ports.tags.get(tag)).urls[0][0])
 
     async def list_options(self, pack: str) -> dict[str, str]:
@@ -63,7 +66,7 @@ class SchedulePrograms:
 
 
 def _list_run_options(spec: JobSpec) -> Iterator[tuple[str, str]]:
-    """Yield a program's options in command-line form, without any `env` values."""
+    """Yield a scheduled program's options as command-line arguments, omitting `env` values."""
     options = spec.options
     secrets = (
         name if name == variable else f"{variable}={name}" for variable, name in options.secrets

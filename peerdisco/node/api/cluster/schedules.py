@@ -114,7 +114,7 @@ class SchedulesApi:
         return await self._change(request, "resumed", lambda old, _: replace(old, paused=""))
 
     async def _handle_trigger(self, request: web.Request) -> web.Response:
-        """Request a run. A retry with the same query parameter `id` does not start a second run."""
+        """Ask a schedule to run now. A retry with the same query parameter `id` has no effect."""
         return await self._change(
             request,
             "triggered",
@@ -152,7 +152,10 @@ class SchedulesApi:
         )
 
     async def _undo(self, name: str, hold: Hold, user: str) -> None:
-        """Remove the rows appended by the failed run that stopped a schedule. Raises ApiError."""
+        """Remove the table rows that a schedule's failed run has appended. Raises ApiError.
+
+        `hold` identifies the failed run, because of which the schedule is stopped.
+        """
         undo = Undo(self._ports.tags, hold)
         has_begun = hold.is_undoing
         try:
@@ -198,7 +201,7 @@ class SchedulesApi:
         return await self._change(request, "removed", remove)
 
     async def _change_once(self, request: web.Request, action: str, change: Change) -> web.Response:
-        """Apply a change to a schedule, unless the query's `id` shows that this is a retry."""
+        """Apply `change` to a schedule, unless a request with the same `id` has already done so."""
 
         def change_once(old: Schedule, now: Now) -> Schedule:
             if _is_retry(request, old):
@@ -249,7 +252,7 @@ class SchedulesApi:
         return await self._respond(name, schedule, now)
 
     async def _prepare(self, name: str, body: NewSchedule, spec: JobSpec, now: Now) -> Schedule:
-        """Store the program under a new tag, and return a schedule that has never run."""
+        """Store a new schedule's serialized job in a tag, and return the schedule's state."""
         try:
             seen = await self._scheduler.watched.read(body.when)
         except Denied:
@@ -271,7 +274,10 @@ class SchedulesApi:
         return token.id if token else ""
 
     def _require_upgrade(self, subject: str) -> None:
-        """Raise Conflict if any node still runs 0.6.0, which would drop newer schedule fields."""
+        """Raise Conflict if any node still runs peerdisco 0.6.0.
+
+        That release would lose the newer fields of a schedule.
+        """
         if not supports(common_wire(self._ports.members.wires()), Feature.HOLDS):
             raise Conflict(f"{subject} need peerdisco 0.7.0 on all nodes. Finish the upgrade")
 
@@ -281,16 +287,16 @@ def _shorten_command(spec: JobSpec) -> str:
 
 
 def _restore_hold(view: HoldView) -> Hold:
-    """Rebuild from a backup the record of why a failed run has stopped a schedule.
+    """Convert a backup's note that a failed run has stopped a schedule into a `Hold`.
 
-    The record names no run, because backups do not contain the details of runs.
+    The result does not name the run, because backups do not contain the details of runs.
     """
     tables = (table[: core.TABLE_CHARACTERS_MAX] for table in view.tables[: core.HELD_TABLES_MAX])
     return Hold("", view.since, view.time, view.is_backfill, tuple(tables))
 
 
 def _complete_policy(body: NewSchedule, old: Schedule | None) -> Policy:
-    """Return the policy that a request sets for a schedule.
+    """Return the settings in a request that decide how a schedule treats its finished runs.
 
     If the request replaces the schedule `old`, omitted values are copied from `old`.
     """
@@ -336,7 +342,10 @@ def _complete_timing(body: NewSchedule, old: Schedule | None, now: Now) -> NewSc
 
 
 def _merge(name: str, body: NewSchedule, new: Schedule, old: Schedule | None) -> Schedule:
-    """Return the schedule to store when `new` is added or replaces `old`. Raises Conflict."""
+    """Return the schedule to store under `name`, combining `new` with any existing schedule.
+
+    `old` is the existing schedule, or None. Raises Conflict if `new` may not replace it.
+    """
     new = replace(new, policy=_complete_policy(body, old))
     if old is None:
         return new

@@ -34,7 +34,10 @@ class SettingsApi:
         return (Route("GET", "/api/v1/settings", self._handle_list, Access.READ),)
 
     def look_up(self, name: str, default: T) -> T:
-        """Look up a setting and record its default, which may differ for a node on loopback."""
+        """Return a setting's value on this node, and remember `default` for the settings list.
+
+        The default is remembered because it may be different for a node on the loopback interface.
+        """
         assert isinstance(default, int | float)
         self._defaults[name] = default
         return self._machine.setting(name, default)

@@ -46,7 +46,7 @@ logger = logging.getLogger(__name__)
 
 
 class Issuer(Protocol):
-    """Builds complete tokens, by combining a signed access grant with the cluster's addresses."""
+    """Builds join tokens and connection strings, from a signed permission and node addresses."""
 
     @property
     def web_address(self) -> str:
@@ -132,7 +132,10 @@ class TokensApi:
         return json_response(await self.revoke((await read_json(request, Revoke)).token))
 
     async def _handle_log_out(self, request: web.Request) -> web.Response:
-        """Delete the session cookie, and revoke the session. A pasted client token stays valid."""
+        """Log a browser out, by deleting its session cookie and revoking the session.
+
+        If the user logged in by pasting a client token, that token stays valid.
+        """
         cookie = session_cookie(request)
         token = self._access.identify(request.cookies.get(cookie, ""))
         if token:
@@ -175,7 +178,7 @@ class TokensApi:
     ) -> tuple[str, TokenEntry]:
         """Issue a token, and record it in the cluster's token list.
 
-        Returns the token's signed part (its grant) and its entry in the list.
+        Returns the signed part of the token, and the token's entry in that list.
         """
         grant, entry = self._access.issue(
             kind,
@@ -218,10 +221,10 @@ class TokensApi:
         return (valid or found)[-1]
 
     def _warn_of_older_nodes(self, new: TokenEntry | None = None) -> tuple[str, ...]:
-        """Return a warning about nodes whose release ignores revocations, or an empty tuple.
+        """Return a warning if some nodes are too old to reject revoked tokens, or else ().
 
-        If `new` is given, the warning applies only if that token is strict, meaning that it
-        requires a recent revocation check (see `token_list.py`).
+        If `new` is given, there is a warning only if that token requires a recent revocation check
+        (see `token_list.py`).
         """
         names = []
         for member in self._members():

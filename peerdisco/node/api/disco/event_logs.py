@@ -39,17 +39,17 @@ class _Log:
 
 
 class EventLogs:
-    """Caches the event text of each job that Disco's clients have recently requested."""
+    """Caches the event logs, as text, of the jobs that Disco's clients recently asked about."""
 
     def __init__(self) -> None:
         self._logs: BoundedDict[LogKey, _Log] = BoundedDict(JOBS_MAX)
 
     def find_last_number(self, key: LogKey) -> int:
-        """Return the number of the last event in a job's cached text, or 0 if there is none."""
+        """Return the number of the last event in a job's cached event log, or 0 if it is empty."""
         return self._logs.get(key, _Log()).last
 
     def extend(self, key: LogKey, events: Iterable[EventView]) -> bytearray:
-        """Append a line of JSON for each new event, and return the job's whole text."""
+        """Append events to a job's cached event log as JSON lines, and return the whole log."""
         log = self._logs[key] = self._logs.pop(key, _Log())
         for event in events:
             if event.number > log.last:

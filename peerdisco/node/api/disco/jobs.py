@@ -219,7 +219,7 @@ class DiscoJobs:
         )
 
     async def _handle_raw_events(self, request: web.Request) -> web.StreamResponse:
-        """Respond with all events as lines of JSON, or with a byte range of them."""
+        """Respond with a job's event log as JSON lines, or with a byte range of that log."""
         status = await self._find_requested_job(request)
         key = (status.name, status.submitted, may_write(request))
         mask = choose_mask(request)
@@ -369,27 +369,34 @@ class _Submission(NamedTuple):
 class _UnconfirmedJobs:
     """Remembers jobs that may have started although their clients never received the name.
 
-    Disco's clients learn a job's name only from the response. After status 503 or a lost
-    connection, they send the same serialized job again, which must not start a second job. Once the
-    client has received a name, however, the same data does start a new job.
+    Disco's clients learn a job's name only from the response to their submission. After status 503
+    or a lost connection, they submit the same job again, which must not start a second job. If the
+    client did receive the name, submitting the same job again starts a new job.
     """
 
     def __init__(self) -> None:
         self._submissions: BoundedDict[bytes, _Submission] = BoundedDict(UNCONFIRMED_MAX)
 
     def begin(self, digest: bytes, job: JobSpec, request: web.Request) -> None:
-        """Record that `job` is being submitted from the serialized job with this digest."""
+        """Record that a client is submitting `job`. `digest` is the hash of the submitted data."""
         self._submissions[digest] = _Submission(job=job, request=request, began=_now())
 
     def end(self, digest: bytes, request: web.Request, *, is_known: bool) -> None:
-        """Record the end of a request. `is_known` is False if the job's outcome is unknown."""
+        """Forget a job submission whose request has ended, unless the client may retry it.
+
+        The client may retry if it has disconnected, or if `is_known` is False, which means that it
+        is unknown whether the job has started.
+        """
         if is_known and not _is_disconnected(request):
             self._submissions.pop(digest, None)
         elif digest in self._submissions:
             self._submissions[digest] = self._submissions[digest]._replace(request=None)
 
     def take(self, digest: bytes) -> JobSpec | None:
-        """Remove and return the unconfirmed job with this submission digest, or return None."""
+        """Return and forget the job that a client is resubmitting, or return None for a new job.
+
+        `digest` is the hash of the submitted data.
+        """
         found = self._submissions.get(digest)
         if found is None or (found.request is not None and not _is_disconnected(found.request)):
             return None  # If the first request is still open, another client sent the same pack.
@@ -409,8 +416,8 @@ async def _mark_cleaned(storage: Storage, job: str) -> None:
     """Hide a job from Disco's clients, without deleting its results. Raises ApiError.
 
     The job is marked with an empty tag, so that all nodes agree. Purging the job deletes the tag.
-    While these tags cannot be read, hidden jobs are visible again. That is better than failing the
-    requests for all other jobs.
+    While such tags cannot be read, hidden jobs are visible again, so that requests for other jobs
+    still work.
     """
     with translate_storage_errors(f"the tag {CLEANED_TAG}{job}"):
         await storage.tags.replace(CLEANED_TAG + job, ())
@@ -435,7 +442,10 @@ async def _list_cleaned_jobs(storage: Storage) -> set[str]:
 
 
 def _parse_and_adapt(body: bytes) -> DiscoPack:
-    """Parse a serialized Disco job, and adapt what only Disco allows, like an empty pipeline."""
+    """Parse a serialized Disco job, and rewrite features that peerdisco's own jobs do not allow.
+
+    An empty pipeline is one such feature.
+    """
     pack = parse_disco(body)
     # This also checks the inputs that are dropped below.
     jobpack.check_no_tokens(job_input.urls for job_input in pack.inputs)

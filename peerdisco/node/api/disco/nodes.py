@@ -106,7 +106,10 @@ class DiscoNodes:
         return json_response(self._build_table())
 
     async def _handle_save_table(self, request: web.Request) -> web.StreamResponse:
-        """Set the slots of the nodes in a table, and take all other nodes out of service."""
+        """Apply Disco's node table, which lists nodes with their numbers of task slots.
+
+        Nodes that are not in the table stop receiving tasks and data.
+        """
         lines = _expand_ranges(await read_value(request, Table))
         table = dict(lines)
         members = {member.name: member for member in self._list_members()}
@@ -149,7 +152,7 @@ class DiscoNodes:
             await self._nodes.resume(member.id)
 
     async def _set_in_service(self, member: MemberView, action: LayoutAction) -> None:
-        """Put a node back into service for the action `ADD`, or else take it out of service."""
+        """Let a node receive tasks and data again if `action` is `ADD`, and otherwise stop both."""
         if self._storage.layout.node(member.id) is not None:
             await self._storage_api.change(LayoutRequest(action=action, node=member.id))
         if action is LayoutAction.ADD:

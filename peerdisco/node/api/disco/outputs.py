@@ -75,7 +75,7 @@ class StageOutput(NamedTuple):
 
     @property
     def version(self) -> int:
-        """The output's digest as a number, or 0 if the output has no digest."""
+        """The hash in this output's URL as an integer, or 0 if the URL contains no hash."""
         digest = output_address(self.url).digest if self.url.startswith(JOB) else ""
         return int(digest or "0", 16)
 
@@ -111,7 +111,7 @@ class DiscoOutputs:
         )
 
     async def _handle_index(self, request: web.Request) -> web.StreamResponse:
-        """Return the index that lists one task's outputs."""
+        """Respond with one task's outputs in Disco's format: a line of label, URL and size each."""
         job = request.match_info["job"]
         name = request.match_info["index"]
         outputs = await self._list_directory(job, name, without_port(request.host))
@@ -122,7 +122,7 @@ class DiscoOutputs:
         return web.Response(text=text, content_type="text/plain")
 
     async def _handle_download(self, request: web.Request) -> web.StreamResponse:
-        """Send the content of a result, or of an output that is kept on a node."""
+        """Respond with the content of a job's result, or of a task's intermediate output."""
         path_parts = request.match_info
         if path_parts["attempt"] == RESULT:
             blob = blob_id(await self._find_result_blob(path_parts["job"], path_parts["label"]))
@@ -202,7 +202,10 @@ class DiscoOutputs:
         return results[int(number)][0]
 
     async def _list_directory(self, job: str, index: str, host: str = "") -> list[StageOutput]:
-        """Return the outputs of the task that an index file name refers to. Raises Refused."""
+        """Return the outputs of one task of a job. Raises Refused.
+
+        `index` is the file name in a Disco `dir://` URL, which identifies the stage and the task.
+        """
         status = await self.find(job)
         name = _INDEX.fullmatch(index)
         if status is None or name is None:
@@ -237,10 +240,11 @@ class DiscoOutputs:
     async def _list_kept_outputs(
         self, status: JobStatus, stage: str, host: str, *, was_complete: bool = False
     ) -> list[StageOutput]:
-        """Return the outputs that a finished stage keeps on the nodes. Raises Refused.
+        """Return the intermediate outputs of a job's finished stage. Raises Refused.
 
-        With `was_complete`, an incomplete stage of a running job is reported with status 503
-        instead of 404, because its lost outputs are being recomputed.
+        Pass `was_complete` if the stage is known to have finished before. If it is now incomplete
+        in a running job, the error then has status 503 instead of 404, because lost outputs are
+        being recomputed.
         """
         job = status.name
         number = _find_stage_number(status, stage)
@@ -284,7 +288,11 @@ def list_result_urls(request: web.Request, status: JobStatus) -> list[str | list
 def _list_client_urls(
     request: web.Request, job: str, stage: str, outputs: Sequence[StageOutput]
 ) -> list[list[str]]:
-    """Return a directory URL for each task, and the URLs of outputs that are listed separately."""
+    """Return the URLs at which Disco's clients read a stage's outputs.
+
+    The outputs of one task share one `dir://` URL, except for those marked `by_url`, which have
+    their own URLs.
+    """
     host = without_port(request.host)
     folder = f"{DIR}{host}/disco/{host}/{_build_job_directory(job)}/.disco/{stage}"
     urls = (
@@ -297,7 +305,10 @@ def _list_client_urls(
 
 
 def _list_results(status: JobStatus, host: str) -> list[StageOutput]:
-    """Return a job's results. For a Python job, each stored result counts as one task's output."""
+    """Return a job's results as `StageOutput` objects, with the URLs that Disco's clients use.
+
+    For a Python job, each stored result counts as the output of one task.
+    """
     if status.results and status.results[0][0].startswith(JOB):
         return [
             StageOutput(ResultSource(output_address(url).task), url, "")

@@ -94,7 +94,7 @@ class DiscoTags:
         )
 
     def identify_caller(self, request: web.Request) -> Caller:
-        """Identify a request's caller, with the tag token from Disco's Basic credentials."""
+        """Return who sent a request, including any tag token in its HTTP Basic credentials."""
         token = _parse_basic_token(request)
         is_login = bool(token) and self._verify(token or "") > Access.PUBLIC
         return caller_of(request, None if is_login else token)
@@ -122,7 +122,10 @@ class DiscoTags:
         return _build_tag_response(request, await self._read_tag(request, _parse_tag_name(request)))
 
     async def _handle_get_version(self, request: web.Request) -> web.StreamResponse:
-        """Return a tag by the version URL from a write. The URL is valid until the next write."""
+        """Respond with the tag at a versioned URL, such as the response to a tag write contains.
+
+        The status is 404 if the tag has changed since then.
+        """
         requested_id = request.match_info["id"]
         tag = await self._read_tag(request, check_name(requested_id.partition("$")[0]))
         # A caller that may write but not read was not given the modification time.
@@ -131,7 +134,11 @@ class DiscoTags:
         return _build_tag_response(request, tag)
 
     async def _handle_append(self, request: web.Request) -> web.StreamResponse:
-        """Add entries to the front of a tag. `update` skips duplicates; `delayed` is ignored."""
+        """Add entries to the front of a tag.
+
+        With the query parameter `update`, duplicate entries are skipped. The parameter `delayed` is
+        ignored.
+        """
         name = _parse_tag_name(request)
         urls = await _read_entries(request)
         change = Append(urls=urls, unique=request.query.get("update", "") != "")
@@ -264,7 +271,7 @@ class DiscoTags:
 
 
 def _parse_basic_token(request: web.Request) -> str | None:
-    """Read a tag's token as Disco sends it: as the Basic password of the user `token`."""
+    """Return the tag token in a request, which Disco sends as the password of the user `token`."""
     scheme, _, value = request.headers.get(hdrs.AUTHORIZATION, "").partition(" ")
     if scheme.lower() != "basic":
         return None

@@ -43,7 +43,10 @@ class BadRecordsApi:
         )
 
     async def first(self, name: str, limit: int, mask: Mask = mask_credentials) -> BadRecordList:
-        """Return a job's first `limit` bad records, reading only the tasks that are needed."""
+        """Return the first `limit` input records that a job has skipped because of errors.
+
+        Only as many tasks' records are read as are needed.
+        """
         with translate_job_errors():
             job = await self._jobs.status(name)
         with_bad_records = (result for result in job.side_results if result.bad_records)

@@ -28,7 +28,7 @@ TASK_MAX = 10**9
 
 
 class CacheApi:
-    """Lists and drops the stored outputs that later jobs can reuse."""
+    """Lists and deletes the cached task outputs that later jobs can reuse."""
 
     def __init__(self, entries: EntryTags, details: DetailReader) -> None:
         self._entries = entries
@@ -41,7 +41,10 @@ class CacheApi:
         )
 
     async def _handle_list(self, request: web.Request) -> web.Response:
-        """List the cached stages, most recently used first. `SELECTORS` names the filters."""
+        """List the stages that have cached outputs, most recently used first.
+
+        The query parameters `job`, `owner` and `stage` filter the list.
+        """
         with translate_storage_errors():
             headings, is_complete = await self._select_stages(request.query)
         # The stages are read one at a time, because each may be large.
@@ -52,7 +55,11 @@ class CacheApi:
         return json_response(CacheList(stages=tuple(stages), incomplete=not is_complete))
 
     async def _handle_drop(self, request: web.Request) -> web.Response:
-        """Drop the selected stages, or only the entries of a `task` or an `input` of a job."""
+        """Delete the cached outputs of the stages that the query selects.
+
+        With the parameter `task` or `input`, only the outputs of the matching tasks of a job are
+        deleted.
+        """
         _check_drop_query(request)
         with translate_storage_errors():
             headings, is_complete = await self._select_stages(request.query)
@@ -77,7 +84,7 @@ class CacheApi:
         return json_response(Dropped(stages=len(dropped), entries=count, bytes=size))
 
     async def _select_stages(self, query: Mapping[str, str]) -> tuple[list[Heading], bool]:
-        """Return the cache tags that a query selects, and True if all tags could be read."""
+        """Return the tags of cached outputs that match a query, and whether all were readable."""
         names, is_complete = await self._entries.names()
         found: dict[str, Heading | None] = dict.fromkeys(names)
 
@@ -157,7 +164,10 @@ class CacheApi:
 
 
 def _check_drop_query(request: web.Request) -> None:
-    """Raise BadRequest if a mistyped or empty parameter might drop more than the user intends."""
+    """Raise BadRequest if a request to delete cached outputs has a mistyped or empty parameter.
+
+    Such a request might delete more than the user intends.
+    """
     query = request.query
     known = (*SELECTORS, "task", "input", "all")
     for name, value in query.items():

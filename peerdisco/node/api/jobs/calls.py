@@ -11,7 +11,7 @@ from peerdisco_common.rest.jobs import CallsView
 
 
 def describe_calls(job: JobStatus) -> Iterator[CallsView]:
-    """Yield the call counts and call limits of each function in a job that has such limits."""
+    """Yield the call counts and limits of a job's rate- or concurrency-limited functions."""
     for limits, counts in job.calls:
         tally = counts.tally
         live = counts if job.status is JobPhase.ACTIVE else CallCounts(counts.step)

@@ -22,7 +22,7 @@ NUMBER_MAX = 1 << 53
 
 
 class ItemsApi:
-    """Adds items (arguments of calls) to jobs that accept more, and lists finished batches."""
+    """Serves `map` and Executor jobs: adds function calls to them, and lists finished calls."""
 
     def __init__(self, jobs: ItemJobs) -> None:
         self._jobs = jobs

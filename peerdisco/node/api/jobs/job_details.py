@@ -59,7 +59,7 @@ class JobDetailsApi:
         return json_response(await self.description(job, first=first, limit=limit))
 
     async def errors(self, job: JobView) -> ErrorGroups:
-        """Return a job's failed attempts, lost attempts and failed items, grouped by error.
+        """Return a job's failed attempts, lost attempts and failed `map` calls, grouped by error.
 
         The most frequent errors come first, except that lost attempts come last.
         """

@@ -166,7 +166,10 @@ class JobsApi:
         return json_response(page)
 
     async def _handle_show(self, request: web.Request) -> web.Response:
-        """Return a job's status, waiting up to `wait_s` for a version newer than `since`."""
+        """Return a job's status.
+
+        The request waits up to `wait_s` seconds until the status's version number exceeds `since`.
+        """
         name = request.match_info["name"]
         wait_s = query_seconds(request, "wait_s", 0.0, most=WAIT_S_MAX)
         since = query_int(request, "since", 0, most=1 << 53)
@@ -216,7 +219,7 @@ class JobsApi:
         return web.Response(status=204)
 
     async def _handle_purge(self, request: web.Request) -> web.Response:
-        """Stop a job, and delete its record, its results and its temporary inputs."""
+        """Stop a job, and delete the job with its results and its temporary inputs."""
         with translate_job_errors():
             await self._directory.purge(request.match_info["name"], by=caller_of(request).user)
         return web.Response(status=204)
@@ -318,7 +321,11 @@ class JobsApi:
             return self._describe_job(await self._directory.status(name), mask)
 
     async def wait(self, name: str, since: int, timeout_s: float, mask: Mask) -> JobView:
-        """Return a job's status once its version exceeds `since`, it ends, or the time is up."""
+        """Wait for a job's status to change, and return the status.
+
+        The wait ends when the status's version number exceeds `since`, when the job ends, or after
+        `timeout_s`.
+        """
         with translate_job_errors():
             job = await self._directory.wait(name, since=since, timeout_s=timeout_s)
         return self._describe_job(job, mask)
@@ -329,7 +336,10 @@ class JobsApi:
             return await self._directory.resumable_stages(name)
 
     async def can_resume(self, job: JobView) -> bool:
-        """Return True if a new job of this release could reuse any of this job's finished tasks."""
+        """Return True if a new job could reuse any of this job's finished tasks with `resume`.
+
+        This assumes that the new job uses this node's version of peerdisco.
+        """
         if job.resume_obstacle or not await self.resumable_stages(job.name):
             return False
         # A pack may be large, so it is read only if the job may be a query of an earlier release.
@@ -446,7 +456,7 @@ class JobsApi:
 
 
 def _parse_state_filter(states: str) -> Sequence[Outcome]:
-    """Return the outcomes that a `state` filter selects. An empty filter selects all outcomes."""
+    """Return the job states that a comma-separated filter selects, or all states if it is empty."""
     if not states:
         return [*Outcome]
     try:
@@ -457,7 +467,7 @@ def _parse_state_filter(states: str) -> Sequence[Outcome]:
 
 
 def _list_warnings(job: JobStatus) -> tuple[str, ...]:
-    """Return the warnings that clients always show to the user."""
+    """Return the warnings about a job that clients always show to the user."""
     is_active = job.status is JobPhase.ACTIVE
     lacks = job.lacks if is_active else ()
     return (
@@ -467,15 +477,15 @@ def _list_warnings(job: JobStatus) -> tuple[str, ...]:
 
 
 def _describe_omitted_events(after: int, number: int, at: float) -> EventView:
-    """Return a placeholder for the dropped events numbered from `after` + 1 to `number`."""
+    """Return one event that stands for a job's discarded events `after` + 1 to `number`."""
     return EventView(number=number, at=at, node="", text=f"({number - after} omitted here)")
 
 
 def _list_contributions(job: JobStatus) -> tuple[tuple[int, str, int, str], ...]:
     """List the named values that a finished job's tasks have passed to later stages.
 
-    Each is described as (stage, name, size, URL). The list is empty for an active job. Only
-    `Job.debug` needs it, so it is not sent repeatedly to a waiting client.
+    Each is described as (stage, name, size, URL). The list is empty for an active job, so that it
+    is not sent repeatedly to a client that is waiting for the job. Only `Job.debug` needs it.
     """
     if job.status is JobPhase.ACTIVE:
         return ()

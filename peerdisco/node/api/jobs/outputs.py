@@ -82,9 +82,10 @@ class OutputsApi:
         return json_response(OutputList(outputs=urls))
 
     async def _handle_locate(self, request: web.Request) -> web.Response:
-        """Return the download path of the output `url`.
+        """Return the path from which to download the task output in the query parameter `url`.
 
-        While the output is lost, the status is 503, or the path is empty if `pending=1` is set.
+        While a lost output is being recomputed, the status is 503. With `pending=1`, the response
+        has an empty path instead.
         """
         segment = await self.locate(request.query.get("url", ""))
         if segment is None and request.query.get("pending") != "1":
@@ -93,7 +94,7 @@ class OutputsApi:
         return json_response(OutputView(path=path))
 
     async def locate(self, url: str, offset: int = 0, *, recomputes: bool = True) -> str | None:
-        """Return the URL of an output's verified copy on a node, or None while the output is lost.
+        """Find and verify a task's output, and return its URL on its node, or None if it is lost.
 
         Raises BadRequest for an invalid URL, and NotFound if the output no longer exists.
 
@@ -154,9 +155,9 @@ class OutputsApi:
     async def _send_by_mover(
         self, request: web.Request, response: web.StreamResponse, url: str, span: Span | None
     ) -> int:
-        """Let a data transfer process send as much of a large output as it can.
+        """Have a data transfer process send a large task output to the client.
 
-        Returns the number of bytes that were sent.
+        Returns the number of bytes that were sent, which may be only a part of the output.
         """
         client = request.transport
         movers = self._peers.movers
@@ -190,7 +191,10 @@ class OutputsApi:
 async def _send_headers(
     request: web.Request, response: web.StreamResponse, span: Span | None, size: int
 ) -> int:
-    """Send an output's response headers, unless already sent. Return the body's length."""
+    """Send the HTTP headers for a task output's download, and return the body's length.
+
+    The headers are not sent again if they were sent before.
+    """
     start, stop = span or (0, size)
     if not response.prepared:
         if span:

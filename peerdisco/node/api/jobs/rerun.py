@@ -102,7 +102,7 @@ class RerunApi:
         return Submitted(name=new_name)
 
     async def _find_author(self, name: str) -> str:
-        """Return who submitted a rerun, or "" if the serialized job is not stored yet."""
+        """Return the user who submitted the rerun job `name`, or "" if it is not stored yet."""
         with suppress(errors.NotFound), translate_job_errors():
             return jobpack.parse(await self._read_pack(name), python=None).spec.rerun_by
         return ""
@@ -118,7 +118,7 @@ class RerunApi:
     async def _tag_inputs(
         self, name: str, inputs: Sequence[Sequence[str]], tag: str, owner: str
     ) -> None:
-        """List the inputs in a tag of the new job, so that they outlive the original job."""
+        """Add a rerun job's input blobs to a tag of its own, so they outlive the original job."""
         try:
             with translate_storage_errors(f"the inputs of {name}"):
                 await self._storage.tags.replace(tag, inputs, owner=owner)
@@ -136,7 +136,10 @@ class RerunApi:
         return pack
 
     async def _check_name(self, new_name: str) -> None:
-        """Raise Conflict if the new job's archive would replace a tag that Disco has saved."""
+        """Raise Conflict if a job named `new_name` would overwrite an existing tag of Disco's.
+
+        The tag at risk is the one in which the finished job would be archived.
+        """
         tag = JOB_TAG + new_name
         with translate_storage_errors(f"the tag {tag}"):
             if new_name.startswith(AMBIGUOUS) and await self._storage.tags.exists(tag):
@@ -159,7 +162,10 @@ class RerunApi:
                 ) from error
 
     async def _check_inputs(self, name: str, spec: JobSpec) -> None:
-        """Raise NotFound if an input tag or job is gone. `_tag_inputs` checks the blobs."""
+        """Raise NotFound if a tag or another job that a job reads as input no longer exists.
+
+        Input blobs are checked separately, by `_tag_inputs`.
+        """
         tagged = [job_input for job_input in named_inputs(spec) if names_tag(job_input.urls)]
         try:
             await resolve(tagged, self._storage.tags.get)
@@ -194,7 +200,10 @@ def _list_blob_inputs(spec: JobSpec) -> list[Sequence[str]]:
 def _copy_spec(
     original: JobSpec, *, name: str, input_tag: str, rerun_of: str, rerun_by: str
 ) -> JobSpec:
-    """Return the specification of a rerun, without the parts that belong to the original run."""
+    """Return a copy of a job's specification for running it again under the new `name`.
+
+    Fields that apply only to the original job's execution are left out.
+    """
     # A retry must build the same pack, so the pack contains no submission time.
     spec = msgspec.structs.replace(
         original,

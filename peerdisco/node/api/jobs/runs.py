@@ -37,9 +37,9 @@ POLL_S = 0.2
 
 
 class RunsApi:
-    """Reports the jobs and the output of runs (whole programs that execute as jobs).
+    """Reports on whole programs that execute as jobs: their output and the jobs they started.
 
-    It also rejects requests from an attempt of a run that a newer attempt has replaced.
+    When such a program is restarted, this class also rejects requests from the old process.
     """
 
     def __init__(self, jobs: JobsApi, storage: Storage, cluster_id: str) -> None:
@@ -81,7 +81,7 @@ class RunsApi:
         return json_response(OutputPage(chunks=chunks, next=after + len(records), is_last=is_last))
 
     async def details(self, name: str) -> RunView:
-        """Return the jobs, attempt count and exit status of a program that executes as a job."""
+        """Describe a program that runs as a job: its child jobs, attempt count and exit status."""
         journal = await self._read_log(run_logs.journal_tag(name))
         output = await self._read_log(run_logs.output_tag(name))
         statuses = filter(str.isdecimal, run_logs.find_markers(output, run_logs.EXIT))
@@ -100,9 +100,9 @@ class RunsApi:
         return output[-size:].decode(errors="replace")
 
     def add_fence(self, route: Route) -> Route:
-        """Wrap a route so that it rejects changes from outdated attempts of a program.
+        """Wrap a route so that it rejects writes from a program that was restarted or killed.
 
-        The program runs as a job. An attempt is outdated once it has been replaced or killed.
+        This applies to programs that run as jobs, whose old process may still be sending requests.
         """
         if route.method == "GET" or route.access is Access.PUBLIC:
             return route
@@ -136,7 +136,10 @@ class RunsApi:
         return job
 
     async def _read_log(self, tag: str, after: int = 0) -> list[str]:
-        """Return the entries of a log tag, oldest first, skipping the first `after` entries."""
+        """Return the entries of the tag that logs a program's output, oldest first.
+
+        The first `after` entries are skipped.
+        """
         tags = self._storage.tags
         with suppress(errors.NotFound), translate_storage_errors(f"the tag {tag}"):
             if not after or (await tags.get(tag, brief=True)).entries > after:
@@ -144,7 +147,10 @@ class RunsApi:
         return []
 
     async def _read_records(self, entries: Iterable[str], size: int) -> list[list[OutputChunk]]:
-        """Return the output chunks in each log entry, stopping once they total `size` bytes."""
+        """Read a program's printed output from the entries of its log, up to about `size` bytes.
+
+        Returns one list of output chunks for each entry that was read.
+        """
         records: list[list[OutputChunk]] = []
         for entry in entries:
             chunks = await self._read_record(entry) if run_logs.is_record(entry) else []

@@ -57,7 +57,10 @@ class CommandJob(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_field
 
 
 class _Files(msgspec.Struct, frozen=True):
-    """The undecoded `files` field of a job. Decoding a million files would block the node."""
+    """The `files` field of a submitted job, still as raw JSON.
+
+    It is not decoded at once, because decoding a million files would block the node.
+    """
 
     files: msgspec.Raw = msgspec.Raw()
 
@@ -150,9 +153,9 @@ class Submissions:
     async def _resolve_inputs(
         self, url_lists: Iterable[tuple[str, ...]], default_token: str | None
     ) -> tuple[list[Input], list[str]]:
-        """Remove tag tokens from the inputs, and replace each protected tag with its entries.
+        """Replace each token-protected tag among a job's inputs with the entries of that tag.
 
-        Returns the resulting inputs, and the names of the protected tags.
+        Returns the resulting inputs, which contain no tokens, and the names of the protected tags.
         """
         inputs: list[Input] = []
         protected: dict[str, None] = {}
@@ -193,7 +196,10 @@ class Submissions:
 
 
 def _check_count(inputs: int, urls: int) -> None:
-    """Raise BadRequest for too many inputs, before processing them could block the node."""
+    """Raise BadRequest if a submitted job has too many inputs or input URLs.
+
+    Processing too many inputs would block the node.
+    """
     if inputs > INPUTS_MAX or urls > URLS_MAX:
         raise BadRequest(
             f"too many inputs: a job can have at most {INPUTS_MAX}, with {URLS_MAX} URLs in all; "
@@ -212,7 +218,10 @@ def _check_file_names(files: Iterable[str]) -> None:
 
 
 def _parse_input(entry: str | Sequence[str]) -> tuple[str, ...]:
-    """Return the replica URLs of an input, in which a bare name means a tag. Raises BadRequest."""
+    """Return the list of replica URLs for one input of a submitted job. Raises BadRequest.
+
+    A name without a URL scheme refers to a tag.
+    """
     if not isinstance(entry, str):
         if not entry:
             raise BadRequest("invalid job: a list in `input` must have the URLs of replicas")

@@ -125,7 +125,7 @@ class BlobsApi:
         return json_response(await self.uploads.begin(name, request, put), status=201)
 
     async def _handle_relay(self, request: web.Request) -> web.Response:
-        """Pass a client's TLS connection to a data transfer process, before a large upload."""
+        """Pass a client's TLS connection to a data transfer process, to prepare a large upload."""
         await relay_if_large(request, self._movers)
         return web.Response(status=204)
 
@@ -214,10 +214,10 @@ class BlobsApi:
     async def _send_range(
         self, request: web.Request, response: web.StreamResponse, blob: str, start: int, stop: int
     ) -> None:
-        """Send a byte range of a blob, using a mover (data transfer process) if it is large.
+        """Send bytes `start` to `stop` of a blob to the client.
 
-        The daemon always sends the first chunk itself, so that it can still respond with an error
-        status if the blob is unreadable. The mover then sends whole chunks.
+        A data transfer process sends most of a large range. The daemon always sends the first chunk
+        itself, so that it can still respond with an error status if the blob is unreadable.
         """
 
         async def stream(start: int, stop: int) -> None:
@@ -239,7 +239,7 @@ class BlobsApi:
             await stream(start, stop)
 
     def body(self, request: web.Request) -> aclosing[AsyncGenerator[Piece, None]]:
-        """Return a context manager that provides a request's body as a source for `put`."""
+        """Return a context manager that streams a request's body, for storing it as a blob."""
         return aclosing(read_blob_pieces(request, self._movers))
 
     async def put(
@@ -359,9 +359,10 @@ async def write_piece(response: web.StreamResponse, piece: bytes) -> None:
 
 
 async def flush(request: web.Request, client: asyncio.Transport) -> None:
-    """Wait until all buffered bytes are in the socket, so that another process can send the rest.
+    """Wait until a response's buffered bytes have been written to the client's socket.
 
-    Raises TimeoutError if the client stops reading, and ConnectionResetError if it disconnects.
+    Another process can then send the rest of the response. Raises TimeoutError if the client stops
+    reading, and ConnectionResetError if it disconnects.
     """
     low, high = client.get_write_buffer_limits()
     client.set_write_buffer_limits(0)

@@ -46,7 +46,7 @@ def stop_mover(request: web.Request) -> bool:
 
 
 def count_body_bytes(piece: Piece) -> int:
-    """Return how many bytes of the request body a piece represents."""
+    """Return how many uploaded bytes one item from `read_blob_pieces` accounts for."""
     if isinstance(piece, Moved):
         return piece.size
     return len(piece) if isinstance(piece, bytes) else 0
@@ -84,10 +84,10 @@ async def _read_with_mover(
 async def _receive_by_mover(
     request: web.Request, movers: Movers, head: bytes, size: int, file: FileWriter | None
 ) -> AsyncGenerator[Moved | bytes, None]:
-    """Receive `size` more bytes of a body into `file` with a mover (data transfer process).
+    """Have a data transfer process write the next `size` bytes of a request body to `file`.
 
-    Yields the progress. `head` contains the first of those bytes, which were already read. If no
-    mover can be used, this yields only the bytes that the HTTP parser has buffered.
+    This yields progress reports. `head` contains the first of those bytes, which were already read.
+    If no such process is available, this yields only the bytes that the HTTP parser has buffered.
     """
     content = request.content
     client = request.transport

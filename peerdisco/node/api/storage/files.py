@@ -196,7 +196,10 @@ class _TextChunker:
                 self._buffered_bytes += len(piece)
 
     def _write_frame(self, writer: LinesWriter) -> int:
-        """Write the next frame, and return its number of lines, which is 0 at the end."""
+        """Write the next block of lines to `writer`, and return the number of lines in it.
+
+        The number is 0 at the end of the text.
+        """
         try:
             block = next(self._blocks, b"")
         except streams.LongLine:

@@ -27,19 +27,22 @@ RELAYED_BYTES_MIN = 4 << 20
 
 
 class Relayed(ConnectionResetError):
-    """Ends a handler without a response, after a data transfer process took over its connection."""
+    """Raised to end a request handler whose connection a data transfer process has taken over."""
 
 
 def offers_relay(request: web.Request) -> bool:
-    """Return True if a request uses TLS and offers to reconnect to a data transfer process."""
+    """Return True if a request uses TLS, and its client agrees to reconnect for a large transfer.
+
+    A data transfer process can then take over the connection, and do the encryption.
+    """
     return RELAY_HEADER in request.headers and request.get_extra_info("ssl_object") is not None
 
 
 async def relay_if_large(request: web.Request, movers: Movers, size: float = math.inf) -> None:
-    """Pass the connection to a mover (data transfer process) if a body of `size` bytes is large.
+    """Hand a client's TLS connection to a data transfer process, if `size` bytes are worth it.
 
-    Raises Relayed once the mover has the connection. Returns normally if the body is small, the
-    client has not offered to reconnect, or no mover is available.
+    Raises Relayed once that process has the connection. Returns normally if the transfer is small,
+    the client has not agreed to reconnect, or no such process is available.
     """
     client = request.transport
     if client is None or not offers_relay(request):

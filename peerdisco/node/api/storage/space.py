@@ -129,7 +129,7 @@ class SpaceApi:
         )
 
     async def retention(self) -> RetentionView:
-        """Return the retention policy for finished jobs, and the result of its latest check."""
+        """Return the policy for purging old jobs, and the result of its latest application."""
         with translate_storage_errors("the retention of jobs"):
             return _describe_retention(await self._retention.state())
 

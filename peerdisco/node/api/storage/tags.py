@@ -138,7 +138,7 @@ class TagsApi:
         return json_response(page)
 
     async def _handle_show(self, request: web.Request) -> web.Response:
-        """Return a tag. With `stale_ok`, a read from a minority of its replicas is acceptable."""
+        """Return a tag. With `stale_ok`, it may be outdated if most of its replicas are down."""
         if "version" in request.query:
             raise BadRequest("to read a version, request /api/v1/tags/{name}/versions/{version}")
         stale_ok = query_flag(request, "stale_ok")
@@ -162,7 +162,10 @@ class TagsApi:
         return json_response(_describe_tag(tag))
 
     async def _handle_revert(self, request: web.Request) -> web.Response:
-        """Restore an earlier version as a new change, subject to `If-Match` or `if_version`."""
+        """Make an earlier version of a tag current again, as a new version.
+
+        With `If-Match` or `if_version`, the tag is changed only if it still has that version.
+        """
         name = tag_name(request)
         caller = caller_of(request)
         change = await read_json(request, Revert) if request.body_exists else Revert()
@@ -193,7 +196,11 @@ class TagsApi:
         return web.Response(status=204)
 
     async def _handle_append(self, request: web.Request) -> web.Response:
-        """Add entries to the front of a tag, subject to `If-Match` or the body's `if_version`."""
+        """Add entries to the front of a tag.
+
+        With `If-Match` or the body's `if_version`, the tag is changed only if it still has that
+        version.
+        """
         change = await read_json(request, Append)
         change = msgspec.structs.replace(change, urls=await prepare_entries(change.urls))
         if len(change.session) > SESSION_CHARACTERS_MAX or not 0 <= change.sequence < SEQUENCE_MAX:
@@ -209,7 +216,11 @@ class TagsApi:
         return _build_tag_response(tag)
 
     async def _handle_replace(self, request: web.Request) -> web.Response:
-        """Replace all entries of a tag, subject to `If-Match` or the body's `if_version`."""
+        """Replace all entries of a tag.
+
+        With `If-Match` or the body's `if_version`, the tag is changed only if it still has that
+        version.
+        """
         change = await read_json(request, Replace)
         change = msgspec.structs.replace(change, urls=await prepare_entries(change.urls))
         expected = expected_version(request.headers)
@@ -220,7 +231,10 @@ class TagsApi:
         return _build_tag_response(tag)
 
     async def _handle_delete(self, request: web.Request) -> web.Response:
-        """Delete a tag, subject to `If-Match`. With `now`, the tag cannot be restored."""
+        """Delete a tag. With the parameter `now`, the tag cannot be restored afterwards.
+
+        With `If-Match`, the tag is deleted only if it still has that version.
+        """
         expected = expected_version(request.headers)
         now = query_flag(request, "now")
         with _translate_failed_precondition(expected):
@@ -498,7 +512,7 @@ class TagsApi:
     async def _read_after_write(
         self, info: TagInfo, storage_caller: StorageCaller, *, brief: bool = False
     ) -> TagView:
-        """Record a successful write in `changes`, and return the tag for the response.
+        """Note that a tag was just written, and return the tag for the response to the client.
 
         With `brief`, or if the tag cannot be read, the result has only a name and a version. A
         failed read is not an error, because an error would make the client repeat the write.
@@ -579,7 +593,7 @@ def _refuse_conditions(request: web.Request) -> None:
 
 @contextmanager
 def _translate_failed_precondition(expected: int | None) -> Iterator[None]:
-    """Re-raise a Conflict as status 412 if a request header has specified the expected version."""
+    """Turn a Conflict from the `with` block into status 412, if the request had `If-Match`."""
     try:
         yield
     except Conflict as error:
@@ -612,7 +626,7 @@ def _describe_tag(tag: Tag, *, stale: bool = False) -> TagView:
 
 
 class LineTooLong(ValueError):
-    """A line is longer than the limit, so the stream is probably not text."""
+    """Raised when a line of an upload exceeds the length limit, so it is probably not text."""
 
 
 async def _read_head(pieces: AsyncIterator[bytes]) -> bytes:

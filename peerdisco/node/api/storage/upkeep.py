@@ -275,7 +275,7 @@ class StorageApi:
         return f"{self._name_of(node)} {reason}" if reason and not self._is_empty(node) else ""
 
     def _is_empty(self, node: str) -> bool:
-        """Return True if a node was stopped after it had been drained or removed."""
+        """Return True if a node is down and stores no needed data, as it was drained or removed."""
         entry = self._storage.layout.node(node)
         is_gone = entry is not None and entry.state is NodeState.GONE and node not in self._alive()
         return is_gone or self._layout_group.has_left(node)
@@ -478,7 +478,7 @@ class StorageApi:
     # -- lookups
 
     async def _handle_find_key(self, request: web.Request) -> web.Response:
-        """Look up which nodes hold the replicas of a key."""
+        """Look up which nodes are responsible for storing a blob, a tag or a raw DHT key."""
         digest = _parse_key(request.query.get("key", ""))
         storage = self._storage
         reporter = ""

@@ -47,7 +47,7 @@ Put = Callable[[AsyncIterator[Piece]], Awaitable[BlobView]]
 
 @dataclass(frozen=True, slots=True, eq=False)
 class _Delivery:
-    """One request that delivers bytes of an upload, and the future of its response."""
+    """One HTTP request that carries part of a resumable upload, with a future for its response."""
 
     request: web.Request
     response: asyncio.Future[BlobView]
@@ -144,7 +144,7 @@ class Uploads:
         return self._running[name]
 
     async def _attach_request(self, upload: _Upload, request: web.Request) -> BlobView:
-        """Read an upload's next bytes from a request, and wait until the upload or request ends."""
+        """Continue an upload with a request's body, until the upload or the request ends."""
         if upload.delivery is not None:
             upload.delivery.fail(_build_superseded_error())
         upload.delivery = _Delivery(request, asyncio.get_running_loop().create_future())
@@ -152,10 +152,10 @@ class Uploads:
         return await upload.delivery.response
 
     async def _run(self, name: str, upload: _Upload, put: Put) -> None:
-        """Store the blob, and pass the result to the request that is attached at that time.
+        """Store an upload as a blob, and send the result to the upload's most recent HTTP request.
 
-        No reference to an exception may be kept. Its traceback refers to the file that was being
-        written, and an open file occupies disk space even after it was deleted.
+        This must not keep a reference to an exception. The traceback would keep the partly written
+        file open, and an open file occupies disk space even after it was deleted.
         """
         try:
             async with aclosing(self._read_pieces(name, upload)) as pieces:
@@ -176,7 +176,7 @@ class Uploads:
             upload.delivery = upload.task = None
 
     async def _read_pieces(self, name: str, upload: _Upload) -> AsyncGenerator[Piece, None]:
-        """Yield an upload's bytes from its successive requests."""
+        """Yield a resumable upload's bytes, from its first request and each one that resumes it."""
         while upload.size < upload.total:
             try:
                 async with asyncio.timeout(SUSPENDED_TIMEOUT_S):
@@ -208,7 +208,10 @@ class Uploads:
                 )
 
     def _suspend(self, name: str, upload: _Upload, delivery: _Delivery, reason: Exception) -> None:
-        """Suspend an upload, and abandon the oldest suspended uploads if there are too many."""
+        """Mark an interrupted upload as waiting for its client to resume it.
+
+        If too many uploads are waiting, the oldest are abandoned.
+        """
         if upload.delivery is not delivery:
             return  # The upload was already suspended or resumed.
         delivery.fail(reason)

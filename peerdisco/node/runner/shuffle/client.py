@@ -43,7 +43,10 @@ UNKNOWN = "its node cannot learn from the job's coordinator which outputs these 
 
 
 class OutputsMissing(OSError):
-    """Some selected outputs are missing or damaged. `lost` lists their task or output numbers."""
+    """Raised when some of the requested shuffle outputs are missing or damaged.
+
+    `lost` lists their task numbers, or their positions in the request.
+    """
 
     def __init__(self, lost: Sequence[int]) -> None:
         super().__init__(f"{GONE}, or {DAMAGED}")
@@ -51,10 +54,9 @@ class OutputsMissing(OSError):
 
 
 class BundleUnknown(OSError):
-    """Raised when a node cannot find a bundle (that node's shuffle outputs for one stage).
+    """Raised when a node does not recognize the ID of a requested group of shuffle outputs.
 
-    This does not imply that outputs are lost, because the job may have regrouped them into new
-    bundles.
+    The outputs are not necessarily lost, because the job may have regrouped them under new IDs.
     """
 
 
@@ -71,9 +73,10 @@ class ShuffleClient:
     async def open(
         self, node: str, selection: OutputSelection, downloads: Downloads
     ) -> tuple[bytes, Stream]:
-        """Start reading a node's selected outputs; return their index table and their byte stream.
+        """Start downloading the shuffle outputs in `selection` from `node`.
 
-        Raises OSError. Pass the error to `diagnose` to find its cause.
+        Returns a table that lists the outputs, and a stream of their concatenated bytes. Raises
+        OSError. Pass that error to `diagnose` to find its cause.
         """
         if node == self._me:
             selected = await self._local_server.select(selection)
@@ -104,7 +107,10 @@ class ShuffleClient:
         size: int,
         turns: asyncio.Semaphore | None = None,
     ) -> AsyncGenerator[bytes, None]:
-        """Yield an unverified byte range of the selected outputs, concatenated. Raises OSError."""
+        """Yield a byte range of the concatenated shuffle outputs in `selection`, from `node`.
+
+        The bytes are not verified. Raises OSError.
+        """
         request = ReadRequest(selection, offset, size)
         async with aclosing(self._exchange(node, READ_METHOD, request, turns)) as pieces:
             await _read_head(pieces)
@@ -114,10 +120,11 @@ class ShuffleClient:
     async def diagnose(
         self, node: str, selection: OutputSelection, error: Exception | None
     ) -> Exception:
-        """Return the cause of a failed read. Pass None as `error` for a checksum mismatch.
+        """Find out why reading shuffle outputs from `node` failed, and return that as an exception.
 
-        OutputsMissing means that tasks must run again. LookupError means that the outputs are
-        intact, and only the copy that was read was damaged.
+        Pass None as `error` if the failure was a checksum mismatch. A result of OutputsMissing
+        means that the tasks that wrote the outputs must run again. LookupError means that the
+        outputs are intact on `node`, and only the downloaded copy was damaged.
         """
         # These errors name their cause already, or the node could not answer another request.
         if isinstance(
@@ -133,12 +140,15 @@ class ShuffleClient:
         return error or LookupError("a copy of intact outputs was damaged")
 
     async def sum(self, node: str, members: Sequence[Member]) -> bytes:
-        """Ask a node for its outputs' total sizes, as an encoded `Summed`. Raises OSError."""
+        """Ask a node how much data the tasks in `members` have written to each partition.
+
+        Returns an encoded `Summed` message. Raises OSError.
+        """
         async with aclosing(self._exchange(node, SUM_METHOD, SumRequest(tuple(members)))) as pieces:
             return await anext(pieces)
 
     async def index(self, node: str, member: Member) -> bytes:
-        """Fetch the index of a task's outputs.
+        """Fetch from `node` the index that lists the shuffle outputs of the task `member`.
 
         Raises OutputsMissing if the index is missing or damaged, and OSError for other failures.
         """
@@ -172,7 +182,7 @@ class ShuffleClient:
     async def _exchange(
         self, node: str, method: str, request: object, turns: asyncio.Semaphore | None = None
     ) -> AsyncGenerator[bytes, None]:
-        """Send a request, and yield the response's message followed by its remaining bytes.
+        """Send a request to `node`, and yield the response's header message and then its data.
 
         Raises OSError.
         """
@@ -189,7 +199,7 @@ class ShuffleClient:
 
 
 def decode_summed(data: bytes) -> Summed:
-    """Decode the result of `ShuffleClient.sum`. Raises ConnectionError."""
+    """Decode a node's report of its shuffle output sizes. Raises ConnectionError if invalid."""
     return _decode_response(data, Summed)
 
 

@@ -36,9 +36,10 @@ class MergedFile:
     places: bytes
 
     async def read(self, disk: Disk, reader: int) -> tuple[bytes, Extent] | None:
-        """Return the index table and the file range of the data for the reading task `reader`.
+        """Locate the input of the task numbered `reader` in this file of merged shuffle outputs.
 
-        Returns None if that task's data was not merged. Raises OSError.
+        Returns a table that lists the outputs, and their byte range in the file. Returns None if
+        that task's input was not merged. Raises OSError.
         """
         offset, size, data_size, checksum = PLACE.unpack_from(self.places, reader * PLACE.size)
         if offset < 0:
@@ -82,7 +83,7 @@ async def merge_outputs(
 
 
 async def _write(disk: Disk, merge: Merge, indexes: Sequence[bytes], file: FileWriter) -> bytes:
-    """Write a merged file on the event loop, as `Movers.merge` would in another process."""
+    """Combine small shuffle outputs into `file`, without using a data transfer process."""
     for index in indexes:
         merge.cut(index)
         await asyncio.sleep(0)

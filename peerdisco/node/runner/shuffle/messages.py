@@ -21,7 +21,7 @@ LENGTH_BYTES = 4
 
 
 class OutputSelection(Message, frozen=True, array_like=True):
-    """A list of outputs on one node. Concatenated, they always form the same stream of bytes.
+    """Identifies some shuffle outputs on one node, which a task reads as one byte stream.
 
     Attributes:
         outputs: The path and digest of each output. Responses refer to an output by its position in
@@ -39,11 +39,13 @@ class OutputSelection(Message, frozen=True, array_like=True):
 
 
 class ReadRequest(Message, frozen=True, array_like=True):
-    """A request for a byte range of concatenated shuffle outputs, which may end before `size`.
+    """A request for a byte range of a node's concatenated shuffle outputs.
+
+    The response has fewer than `size` bytes if the outputs end earlier.
 
     Attributes:
         is_first: Whether the reader still needs the table that lists the outputs.
-        verifies: Whether the node reads the outputs itself, to find the damaged ones.
+        verifies: Whether the serving node must verify the checksums, to find damaged outputs.
         was_damaged: Whether the reader has received bytes with a wrong checksum.
         bulk_bytes: The minimum stream size at which the reader uses a data transfer process, or 0
             if it never does.
@@ -69,8 +71,8 @@ class Head(Message, frozen=True, array_like=True):
         lost: The task numbers or list positions of the outputs that are missing or damaged.
         is_unknown: True if the job's coordinator no longer knows the requested group of outputs, or
             does not respond.
-        extents: The stream's file ranges, for the reader's data transfer process. If they are set,
-            no bytes follow.
+        extents: The byte ranges of the serving node's files that make up the stream. If they are
+            set, no data follows, and the reader fetches them with a data transfer process.
     """
 
     size: int = 0
@@ -87,7 +89,10 @@ class SumRequest(Message, frozen=True, array_like=True):
 
 
 class Summed(Message, frozen=True, array_like=True):
-    """The response to a `SumRequest`: the totals, or the tasks whose index is lost or damaged."""
+    """A node's report of the bytes and records that some tasks have written to each partition.
+
+    If the output index of any task is lost or damaged, the report lists those tasks instead.
+    """
 
     sums: Sums = Sums()
     lost: tuple[int, ...] = ()

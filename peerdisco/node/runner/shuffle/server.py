@@ -65,7 +65,7 @@ Returns None if the bundle is unknown."""
 
 @dataclass(slots=True)
 class Selected:
-    """The index table and the file ranges of the shuffle outputs that a reader has requested."""
+    """The list and the disk locations of the shuffle outputs that a task has requested."""
 
     sections: list[bytes] = field(default_factory=list)
     extents: list[Extent] = field(default_factory=list)
@@ -73,7 +73,10 @@ class Selected:
     is_unknown: bool = False
 
     def add(self, table: bytes, extent: Extent) -> None:
-        """Add outputs to the selection. Adjacent file ranges are joined into one read."""
+        """Append the shuffle outputs that `table` lists and the file range `extent` contains.
+
+        Adjacent file ranges are joined, so that they take only one read.
+        """
         self.sections.append(table)
         last = self.extents[-1] if self.extents else None
         if last and (last.path, last.offset + last.size) == (extent.path, extent.offset):
@@ -107,7 +110,7 @@ class _Bundle:
     groups: list[tuple[Sequence[Member], MergedFile | None]] | None = None
 
     def unmerge(self) -> None:
-        """Stop using the merged files, and serve the tasks' original output files instead."""
+        """Serve these shuffle outputs from each task's own file again, not from merged files."""
         if self.groups is not None:  # an empty list would mean a found but empty bundle
             self.groups = [(members, None) for members, _ in self.groups]
 
@@ -139,15 +142,16 @@ class ShuffleServer:
     async def run(self) -> None:
         """Run the background tasks that locate and merge shuffle outputs, until cancelled.
 
-        Many readers wait for one preparation, so it must survive the reader that requested it.
+        The work runs here rather than in a request's handler. Many readers wait for the same
+        result, so it must continue if the first reader disconnects.
         """
         async with background() as self._spawn:
             await asyncio.Event().wait()
 
     def forget(self, job: str, stage: int | None = None) -> bool:
-        """Forget the shuffle outputs that were prepared for a job or a stage.
+        """Drop the cached locations of the shuffle outputs of a job, or of one of its stages.
 
-        Returns True if there were any. Call this before removing their files.
+        Returns True if any were cached. Call this before deleting the outputs' files.
         """
         keys = [
             key
@@ -172,7 +176,7 @@ class ShuffleServer:
         ]
 
     async def select(self, selection: OutputSelection) -> Selected:
-        """Locate the selected outputs on this node's disk. Raises OSError."""
+        """Return the disk locations of the shuffle outputs in `selection`. Raises OSError."""
         selected = Selected()
         async for _ in self._select(ReadRequest(selection), selected):
             pass
@@ -235,7 +239,10 @@ class ShuffleServer:
     async def _send_keepalives(
         self, steps: AsyncGenerator[None, None]
     ) -> AsyncGenerator[bytes, None]:
-        """Run all steps, and yield `WORKING` at intervals so that the reader does not time out."""
+        """Consume the iterator `steps`, and yield a keepalive message at intervals meanwhile.
+
+        The messages keep the requesting node from timing out.
+        """
         loop = asyncio.get_running_loop()
         since = loop.time()
         async with aclosing(steps):
@@ -245,7 +252,7 @@ class ShuffleServer:
                     since = loop.time()
 
     async def _select(self, request: ReadRequest, selected: Selected) -> AsyncGenerator[None, None]:
-        """Locate the requested outputs and add them to `selected`.
+        """Find the requested shuffle outputs on disk, and add their locations to `selected`.
 
         This yields after each step, so that the caller can send keepalives.
         """
@@ -306,9 +313,9 @@ class ShuffleServer:
     async def _add_merged(
         self, bundle: _Bundle, merged: MergedFile, label: int, selected: Selected
     ) -> bool:
-        """Add one partition's outputs from a merged file to `selected`.
+        """Find the partition `label` in a file of merged shuffle outputs, and add it to `selected`.
 
-        Returns False if the merged file does not contain them.
+        Returns False if the file does not contain that partition.
         """
         reader = bisect_left(bundle.starts, label)
         if label not in bundle.starts[reader : reader + 1]:
@@ -325,9 +332,9 @@ class ShuffleServer:
     async def _read_index_part(
         self, member: Member, labels: tuple[int, int] | None, lost: list[int]
     ) -> IndexPart:
-        """Read a task's index entries for some partitions. Raises OSError.
+        """Read the part of a task's output index that covers the partitions in `labels`.
 
-        If the index is missing or damaged, the task is added to `lost`.
+        If the index is missing or damaged, the task is added to `lost`. Raises OSError.
         """
         if labels is None:
             return IndexPart(0, await self._read_index(member, lost))
@@ -338,7 +345,10 @@ class ShuffleServer:
             return IndexPart(0, b"")
 
     async def _read_index(self, member: Member, lost: list[int]) -> bytes:
-        """Read a task's index, or add the task to `lost` and return b"". Raises OSError."""
+        """Read the index that lists the shuffle outputs of the task `member`. Raises OSError.
+
+        If the index is missing or damaged, this adds the task to `lost` and returns b"".
+        """
         with suppress(SegmentMissing):
             if is_segment_path(f"{member.directory}/0"):
                 return await self._segments.index(member.directory, member.digest)
@@ -363,9 +373,10 @@ class ShuffleServer:
         return bundle
 
     async def _prepare(self, selection: OutputSelection, bundle: _Bundle) -> None:
-        """Ask the coordinator which of this node's shuffle outputs belong to `bundle`.
+        """Ask the job's coordinator which of this node's shuffle outputs a stage must read.
 
-        If there are many outputs, merge them.
+        The answer is stored in `bundle`. If there are many outputs, they are merged into fewer
+        files.
         """
         contents = await self._find_bundle(selection.job, selection.stage, selection.bundle)
         if contents is None:
@@ -415,7 +426,10 @@ def _frame(message: Head | Summed) -> bytes:
 
 
 def ranges_in(extents: Sequence[Extent], start: int, stop: int) -> list[FileRange]:
-    """Return the file ranges that hold bytes `start` to `stop` of the concatenated extents."""
+    """Return the file ranges for bytes `start` to `stop` of a stream that is spread over files.
+
+    `extents` lists the file ranges that make up the whole stream, in order.
+    """
     ranges = []
     position = 0
     for extent in extents:
