@@ -273,8 +273,8 @@ class ClaimMerger:
     def announce_self(self) -> None:
         """Replace all queued gossip with this node's own state and metadata.
 
-        A node calls this after joining, because the members that it has just learned about are not
-        news to anyone else.
+        Call this after joining. Joining queues a message about every existing member, but the rest
+        of the cluster knows those members already.
         """
         self._queue.clear()
         for update in (self.me.claim(), *self.own_metadata()):

@@ -131,7 +131,7 @@ class ScheduledRunView(msgspec.Struct, frozen=True, kw_only=True):
         is_backfill: Whether the run covers a past interval. Such a run does not affect where the
             next regular interval starts.
         is_accepted: Whether a person has accepted the failed run's interval as done.
-        version: The version of the program, or 0 for a run that 0.6.0 has started.
+        version: The version of the scheduled program. Nodes of peerdisco 0.6.0 record 0.
         duration: The seconds from the run's submission to its end, or 0 if they are unknown.
     """
 

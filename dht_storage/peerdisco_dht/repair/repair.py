@@ -597,7 +597,7 @@ class Repair:
                     self.check_soon(transfer.blob)
 
     def _redirect_transfer(self, transfer: Transfer) -> None:
-        """Redirect a transfer that a full node has refused to the next substitute, if any."""
+        """Queue a blob for another node, because the intended receiver has no space for it."""
         row = self._blob_store.row(transfer.blob)
         if row is None:
             return

@@ -97,7 +97,7 @@ class Fetch(Message, frozen=True, array_like=True, tag=2):
 
 
 class MergeOutputs(Message, frozen=True, array_like=True, tag=3):
-    """A request that a data transfer process merge small task outputs; see `spec/merges.py`."""
+    """Asks a data transfer process to merge small task outputs. See `spec/merges.py`."""
 
     members: tuple[Member, ...]
     starts: tuple[int, ...]

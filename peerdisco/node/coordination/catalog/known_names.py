@@ -24,7 +24,10 @@ FOLLOWED_S = 120.0
 
 
 class RecentChanges:
-    """The jobs that this node has recently archived or purged. Times are monotonic."""
+    """The jobs that this node has recently archived or purged.
+
+    The `now` argument of each method is a time on the monotonic clock.
+    """
 
     def __init__(self) -> None:
         self._changes: deque[tuple[float, JobChange]] = deque(maxlen=RECENT_MAX)

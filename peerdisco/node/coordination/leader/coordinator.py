@@ -718,7 +718,7 @@ class Coordinator:
     async def _start_services(
         self, core: CoordinatorCore, stored_outputs: StoredOutputs, spawn: Spawn
     ) -> None:
-        """Wait for the job's submission, then enforce its call limits and load cached outputs."""
+        """Once the job is submitted, start its rate limiter and load the outputs it can reuse."""
         while core.spec is None:
             await self._changed.wait(self._config.upkeep_interval_s)
         if core.spec.calls and not core.has_ended:

@@ -42,7 +42,7 @@ def check_readiness(
 
 
 def check_node_faults(context: Context, now: float) -> None:
-    """Fail the job if its attempts keep failing on every node and nothing else may succeed."""
+    """Fail the job if all nodes that could run it are broken, so that its attempts keep failing."""
     faults = context.trackers.node_faults
     eligibility = context.eligibility
     nodes = context.placement.get_nodes(faults.stage, context.eligible_nodes)

@@ -92,9 +92,9 @@ class Offers:
     def claim_slot(self, node: str, stage: int, alive: Collection[str], now: float) -> bool:
         """Return True if an attempt that waits for inputs must give up its slot to other work.
 
-        Waiting attempts could otherwise fill the slots that are needed to produce their inputs. To
-        avoid stopping too many, only one attempt is stopped per interval for each task that could
-        run.
+        Waiting attempts could otherwise fill the slots that are needed to produce their inputs.
+        They are stopped gradually, so that no more slots are freed than there are tasks to fill
+        them.
         """
         if now >= self._interval_ends_at:
             self._slots_claimed = 0
