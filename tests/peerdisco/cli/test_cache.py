@@ -102,7 +102,7 @@ def test_entries_outlive_the_purge_of_their_jobs_and_a_drop_frees_their_space(
     run_there, whole_node, name
 ):
     def blobs():
-        return {blob for blob, _ in whole_node.do(whole_node.node.storage.blobs.local)}
+        return {blob for blob, _ in whole_node.do(whole_node.node.storage.blobs.list_local)}
 
     others = blobs()
     results = []
