@@ -162,7 +162,7 @@ async def test_a_tag_shows_the_copies_that_exist(nodes):
         assert "too few nodes" in await page(web, "/data/copied", ">2 of 3<")
 
         store = nodes[1].node.storage._blob_store
-        with patch.object(store, "counts", lambda blob: blob not in urls[1]):
+        with patch.object(store, "has_healthy_replica", lambda blob: blob not in urls[1]):
             assert "see repair" in await page(web, "/data/copied", 'class="bad">1 of 3<')
             async with web.put(
                 "/api/v1/tags/copied/attributes/ddfs:replicas", json={"value": "2"}
