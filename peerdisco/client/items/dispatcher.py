@@ -250,10 +250,14 @@ class Dispatcher:
                 if not job.adding and self._has_waiting() and age_s < SLOTS_AGE_MAX_S:
                     self._changed.wait(SLOTS_AGE_MAX_S - age_s)
                     continue
+                # Decide this before releasing the lock, because a result may then reset the window.
+                kinds = (kind for _, kind, _ in job.adding)
+                is_short = self._window.is_short
+                alone = {position for position, kind in enumerate(kinds) if not is_short(kind)}
                 self._changed.notify_all()  # if all were cancelled, a shutdown may be complete
             if job.adding:
                 due = time.monotonic() + GATHER_S
-                self._send(job)
+                self._send(job, alone)
                 time.sleep(max(0.0, due - time.monotonic()))  # noqa: TID251 - a client, not a node
             elif self._has_waiting():
                 with suppress(PeerdiscoError):  # the next send reports the error
@@ -284,12 +288,10 @@ class Dispatcher:
         self._due.extendleft(reversed(taken[len(first) :]))
         return first
 
-    def _send(self, job: _Job) -> None:
+    def _send(self, job: _Job, alone: set[int]) -> None:
+        """Send `job.adding`. Each call at a position in `alone` gets its own batch."""
         calls = job.adding
         numbers = range(0)
-        with self._changed:
-            is_short = self._window.is_short
-            alone = {position for position, (_, kind, _) in enumerate(calls) if not is_short(kind)}
         try:
             job.items = job.items or self._new_job()
             job.items.outages.is_known |= self._has_had_job

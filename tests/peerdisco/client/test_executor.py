@@ -119,6 +119,21 @@ def test_map_gives_many_results_in_order_from_few_tasks(executor, cluster, packs
     assert len(cluster.done_batches(*packs).batches) < 200
 
 
+def test_a_reset_of_the_window_does_not_split_calls_that_are_being_sent(
+    executor, cluster, packs, monkeypatch
+):
+    send = dispatcher.Dispatcher._send
+
+    def send_after_a_late_result(self, *arguments):
+        if not self._has_waiting():
+            self._window.reset()
+        send(self, *arguments)
+
+    monkeypatch.setattr(dispatcher.Dispatcher, "_send", send_after_a_late_result)
+    assert sum(executor.map(abs, range(1000))) == sum(range(1000))
+    assert len(cluster.done_batches(*packs).batches) < 200
+
+
 def test_each_fault_belongs_to_its_call(cluster):
     class Unloadable:
         def __reduce__(self):
