@@ -112,4 +112,4 @@ async def _find_partition_count(entries: Iterable[StoredTask]) -> int:
             counts.add(Stamp.decode(entry.outcome.stamp).partitioned_into)
     counts.discard(0)
     # A task that has passed several different counts reports -1.
-    return max(0, counts.pop()) if len(counts) == 1 else 0
+    return max(counts) if len(counts) == 1 and -1 not in counts else 0
