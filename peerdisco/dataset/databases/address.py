@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-import inspect
 import os
 import re
 from dataclasses import dataclass
-from functools import partial
 from urllib.parse import unquote
 
 from peerdisco.client.errors import BadInput
@@ -15,10 +13,6 @@ from peerdisco.spec.variables import SECRET_NAME, SECRET_NAME_RULE
 
 _SCHEME = re.compile(r"^postgres(ql)?(\+\w+)?://")
 _PASSWORD = re.compile(r"://[^/?]*:.*@|(password|secret)\s*=", re.IGNORECASE | re.DOTALL)
-_LITERAL_PASSWORD = re.compile(
-    r"://[^\s/:]*:(?![{%$])[^\s/]+@|\b(password|pwd)='?\w", re.IGNORECASE
-)
-"""Matches a connection string with a password, but not a template that a task fills in."""
 
 
 class DatabaseUnavailable(PeerdiscoError):
@@ -75,24 +69,6 @@ def check_address(connection: object) -> Address:
             "Store the whole URL with `peerdisco secret set SHOP`, and pass secret('SHOP') instead"
         )
     return connection
-
-
-def contains_password(function: object) -> bool:
-    """Return True if a connection function evidently carries a password into the job."""
-    values: list[object] = []
-    if isinstance(function, partial):
-        if {"password", "passwd"} & function.keywords.keys() or contains_password(function.func):
-            return True
-        values = [*function.args, *function.keywords.values()]
-    elif inspect.isfunction(function):
-        variables = inspect.getclosurevars(function)
-        values = [
-            *(value for value in function.__code__.co_consts if value is not function.__doc__),
-            *(function.__defaults__ or ()),
-            *variables.nonlocals.values(),
-            *variables.globals.values(),
-        ]
-    return any(isinstance(value, str) and _LITERAL_PASSWORD.search(value) for value in values)
 
 
 def resolve_url(address: Address) -> str:

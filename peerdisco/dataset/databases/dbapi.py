@@ -59,8 +59,19 @@ def _build_table(
     columns = {}
     for name, values in zip(names, zip(*rows, strict=True), strict=True):
         if name in declared:
+            _refuse_bytes_as_numbers(name, values, declared[name])
             with report_invalid_values(pa.field(name, declared[name])):
                 columns[name] = array_as(list(values), declared[name])
         else:
             columns[name] = chunk_to_table(rows_to_chunk([{name: value} for value in values]))[name]
     return pa.table(columns)
+
+
+def _refuse_bytes_as_numbers(name: str, values: Sequence[Any], declared: pa.DataType) -> None:
+    """Refuse ambiguous bytes: MySQL's drivers return the `BIT` value 49 as the bytes of "1"."""
+    is_number = pa.types.is_integer(declared) or pa.types.is_boolean(declared)
+    if is_number and any(isinstance(value, bytes | bytearray) for value in values):
+        raise BadQuery(
+            f"the driver returns bytes for the column {name!r}, which could be digits or bits. "
+            f"Convert the column to a number in the statement, as in `{name} + 0`"
+        )

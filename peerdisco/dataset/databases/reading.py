@@ -6,6 +6,7 @@ neither a retry nor a second use of the dataset reaches the database.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
@@ -18,9 +19,10 @@ from peerdisco.client.jobs.side_results import values_of_job
 from peerdisco.client.warnings import did_you_mean
 from peerdisco.dataflow.columns.columns import uncopied
 from peerdisco.dataset.databases import dbapi
-from peerdisco.dataset.databases.address import Address, check_address, contains_password
-from peerdisco.dataset.databases.jobs import OPTIONS, run_database_job
+from peerdisco.dataset.databases.address import Address, check_address
+from peerdisco.dataset.databases.jobs import OPTIONS, run_database_job, warn_of_passwords
 from peerdisco.dataset.databases.lineage import list_read_tables
+from peerdisco.dataset.databases.passwords import contains_password
 from peerdisco.dataset.databases.statement import Parameters, Statement
 from peerdisco.dataset.execution.running import Result
 from peerdisco.dataset.sources import decoding
@@ -48,7 +50,7 @@ def database_source(
     """Run a statement in a job, and return a source that reads its stored rows."""
     for name in options.keys() - set(OPTIONS):
         raise TypeError(f"read_sql has no option {name!r}{did_you_mean(name, OPTIONS)}")
-    if not isinstance(query, str) or "://" in query.strip().partition(" ")[0]:
+    if not isinstance(query, str) or re.match(r"\s*[\w+]+://", query):
         raise TypeError("read_sql takes a SQL string first, and then the connection")
     if isinstance(parameters, str | bytes) or not isinstance(parameters, Sequence | Mapping | None):
         raise TypeError("params is a list or a dictionary of values, as in params=[5]")
@@ -57,6 +59,7 @@ def database_source(
         for name, given in types_of(columns or {}).items()
     }
     database = _check_connection(connection)
+    warn_of_passwords(options)
     job = run_database_job(
         "read",
         query.strip(),

@@ -45,6 +45,19 @@ class Target:
                 )
 
 
+@dataclass(frozen=True)
+class TableReport:
+    """What the check before a write has found out about the target table.
+
+    Attributes:
+        text_columns: The names of the table's columns that hold text.
+        similar_tables: If the table does not exist, the tables whose names differ only in case.
+    """
+
+    text_columns: tuple[str, ...] = ()
+    similar_tables: tuple[str, ...] = ()
+
+
 def build_target(
     table: object, connection: object, mode: str, key: str | Sequence[str] | None
 ) -> Target:

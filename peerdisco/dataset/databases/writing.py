@@ -1,6 +1,6 @@
 """The jobs behind `Dataset.write_sql`, of which only the last changes the database.
 
-1. `NAME-check` logs in and inspects the table, so that mistakes are reported before any work.
+1. `NAME-check` logs in, and checks the table and the privileges before any work is done.
 2. `NAME-rows` computes the rows and stores them in the cluster.
 3. `NAME` loads them in one transaction; see `postgres/loading.py`.
 
@@ -14,6 +14,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any
 
+import msgspec
 import pyarrow as pa
 from msgspec.structs import replace
 
@@ -23,16 +24,18 @@ from peerdisco.client.jobs.side_results import values_of_job
 from peerdisco.client.resolve import Peer
 from peerdisco.client.runs.current import current_run
 from peerdisco.client.warnings import warn
-from peerdisco.dataset.databases.jobs import run_database_job
+from peerdisco.dataset.databases.jobs import run_database_job, warn_of_passwords
 from peerdisco.dataset.databases.lineage import is_repeatable
-from peerdisco.dataset.databases.target import Target
-from peerdisco.dataset.plan.nodes import Node, has_unsampled_column
+from peerdisco.dataset.databases.target import TableReport, Target
+from peerdisco.dataset.plan.nodes import Node, has_unsampled_column, is_from_csv
 from peerdisco.dataset.sources import decoding
 from peerdisco.dataset.tables.schemas import conformed, visible_names
+from peerdisco.dataset.writes.csv_strings import read_as_strings
 from peerdisco.dataset.writes.jobs import WriteJobs
 from peerdisco.functions.task import put
 
 REPEATED_KEY = "repeated"
+REPORT_KEY = "report"
 
 
 def write_to_database(rows: Node, peer: Peer, target: Target, options: Mapping[str, Any]) -> Job:
@@ -46,6 +49,7 @@ def write_to_database(rows: Node, peer: Peer, target: Target, options: Mapping[s
         "name": options.get("name") or "write_sql",
         "peer": options.get("peer") or peer,
     }
+    warn_of_passwords(options)
     jobs = WriteJobs(peer, target.mode, options)
     description = f"{target.mode} in the PostgreSQL table {target}"
     expected = _check_columns(target, None if has_unsampled_column(rows) else rows.schema)
@@ -57,13 +61,20 @@ def write_to_database(rows: Node, peer: Peer, target: Target, options: Mapping[s
         {**options, "name": jobs.name("-check")},
         change=jobs.label,
     )
+    # Nodes before 0.7.0 send no report.
+    encoded, *_ = *values_of_job(check, REPORT_KEY), b"{}"
+    report = msgspec.json.decode(encoded, type=TableReport)
     jobs.discard(check.name)
+    _warn_of_similar_tables(target, report)
+    rows = read_as_strings(
+        rows, lambda inferred: [name for name in report.text_columns if name.lower() in inferred]
+    )
     staged = jobs.stage(rows)
     earlier = (*jobs.earlier, staged.job.name)
     job = run_database_job(
         "write",
         description,
-        WriteTask(target, _check_columns(target, staged.schema), earlier[0]),
+        WriteTask(target, _check_columns(target, staged.schema), earlier[0], is_from_csv(rows)),
         target.address,
         options,
         staged.urls,
@@ -80,6 +91,14 @@ def write_to_database(rows: Node, peer: Peer, target: Target, options: Mapping[s
     return job
 
 
+def _warn_of_similar_tables(target: Target, report: TableReport) -> None:
+    for other in report.similar_tables:
+        warn(
+            f"write_sql will create the table {target.path[-1]!r}, although the table {other!r} "
+            f"exists. Names are case-sensitive, so pass {other!r} to write to that table"
+        )
+
+
 def _check_columns(target: Target, schema: pa.Schema | None) -> pa.Schema:
     """Validate and return the columns to write. There are none if the schema is unknown."""
     columns = pa.schema([] if schema is None else map(schema.field, visible_names(schema)))
@@ -94,13 +113,17 @@ class WriteTask:
     target: Target
     schema: pa.Schema
     write_id: str | None
+    is_from_csv: bool = False
 
     def __call__(self, _interface: Any, _state: None, _label: int, records: Any) -> None:
         from peerdisco.dataset.databases.postgres import loading
 
         if self.write_id is None:
-            loading.check_write(self.target, self.schema)
+            put(REPORT_KEY, msgspec.json.encode(loading.check_write(self.target, self.schema)))
             return
         tables = (conformed(table, self.schema) for table in decoding.tables(iter(records)))
-        if not loading.write_once(self.target, self.schema, tables, self.write_id):
+        is_new = loading.write_once(
+            self.target, self.schema, tables, self.write_id, is_from_csv=self.is_from_csv
+        )
+        if not is_new:
             put(REPEATED_KEY, b"yes")

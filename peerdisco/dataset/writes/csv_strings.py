@@ -7,7 +7,7 @@ Where that might change the meaning of the query, `Evolution.string_columns` ref
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Collection, Iterable, Sequence
 from dataclasses import replace
 
 import pyarrow as pa
@@ -21,7 +21,23 @@ from peerdisco.dataset.writes.table import Table
 
 
 def keep_csv_strings(rows: Node, table: Table) -> Node:
-    """Disable type inference for CSV columns that are written unchanged to string columns."""
+    """Disable type inference for CSV columns that are written unchanged to a table's strings."""
+
+    def select_strings(inferred: Collection[str]) -> list[str]:
+        strings = (field.name for field in table.schema if field.type == pa.string())
+        names = [name for name in strings if name.lower() in inferred]
+        still_untyped = table.find_empty_columns(names)
+        return [name for name in names if name not in still_untyped]
+
+    return read_as_strings(rows, select_strings)
+
+
+def read_as_strings(rows: Node, select: Callable[[Collection[str]], Sequence[str]]) -> Node:
+    """Read some CSV columns of a query as strings, if the query only passes them on.
+
+    `select` receives the lowercase names of such columns whose types were inferred, and returns the
+    names of the columns to read as strings.
+    """
     first, *later = walk(rows)
     source = first.source
     read = first.step
@@ -34,10 +50,7 @@ def keep_csv_strings(rows: Node, table: Table) -> Node:
         for field in source.schema or ()
         if field.type not in (pa.string(), pa.null()) or field.name in read.unseen
     )
-    strings = [field.name for field in table.schema if field.type == pa.string()]
-    names = [name for name in strings if name.lower() in guessed - used]
-    still_untyped = table.find_empty_columns(names)
-    names = [name for name in names if name not in still_untyped]
+    names = select(guessed - used)
     if not names or used.issuperset(EVERY):
         return rows
     source = source.with_strings(names)

@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from peerdisco.messages import JobSpec
 from peerdisco.spec.masking import Mask
 from peerdisco.spec.resources import Variables
-from peerdisco.spec.variables import MASK_ONLY, MissingSecret, secrets_from
+from peerdisco.spec.variables import MASK_ONLY, MissingSecret, find_passwords, secrets_from
 from peerdisco_common.bounded import BoundedDict
 
 PROGRAM_ENVIRONMENTS_MAX = 100_000
@@ -93,7 +93,7 @@ class JobVariables:
         """
         given = tuple(secret for secret in secrets if not secret[0].startswith(MASK_ONLY))
         inherited, values = await self._find_values(job, given)
-        masked = [value for _, value in values]
+        masked = [value for _, value in (*values, *find_passwords(env))]
         for secret in secrets:
             if secret not in given:
                 with suppress(MissingSecret):  # A secret may be removed while its run is active.

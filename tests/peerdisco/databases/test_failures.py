@@ -1,5 +1,6 @@
 """Reads and writes on three real daemons, while nodes and the database fail."""
 
+import os
 import subprocess
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager
@@ -137,6 +138,8 @@ def test_a_crash_of_the_server_is_retried(cluster, database):
 
 def test_resuming_a_killed_write_that_has_committed_adds_nothing(cluster, database):
     create_gated_table(database, "initially deferred")
+    # The commit finishes only if the server does not notice first that its client is gone.
+    cluster.secrets.set("SHOP", f"{database.url}?options=-cclient_connection_check_interval%3D1h")
     with held_at_gate(database, lambda: append(cluster, name="killed")) as writing:
         (job,) = cluster.jobs(prefix="killed@").jobs
         cluster.kill(job.name)
@@ -145,6 +148,57 @@ def test_resuming_a_killed_write_that_has_committed_adds_nothing(cluster, databa
     with pytest.warns(UserWarning, match="had already been committed"):
         append(cluster, resume=job.name)
     assert_written_once(database)
+
+
+@pytest.mark.parametrize("is_read", [True, False])
+def test_a_killed_job_stops_its_statement_and_releases_its_locks(cluster, database, is_read):
+    create_gated_table(database, "")
+    name = f"stopped-{is_read}"
+
+    def act():
+        if is_read:
+            peerdisco.read_sql(f"select {GATE}", peerdisco.secret("SHOP"), peer=cluster, name=name)
+        else:
+            append(cluster, name=name)
+
+    with held_at_gate(database, act) as future:
+        (job,) = cluster.jobs(prefix=f"{name}@").jobs
+        cluster.kill(job.name)
+        assert isinstance(future.exception(), JobError)
+        sessions = "select 1 from pg_stat_activity where application_name like 'peerdisco%'"
+        wait_until(lambda: not database.run(sessions), "the server has ended the session")
+
+
+def test_a_read_sees_a_reload_although_its_node_is_killed(daemons, cluster, database):
+    database.run("create table t as select generate_series(1, 100) as value")
+
+    def read():
+        return peerdisco.read_sql("table t", peerdisco.secret("SHOP"), peer=cluster).take(200)
+
+    with ThreadPoolExecutor(1) as pool, closing(database.connect()) as loader:
+        loader.execute("truncate t; insert into t select generate_series(101, 200)")
+        reading = pool.submit(read)
+        waiting = "select pid from pg_locks where not granted"
+        wait_until(lambda: database.run(waiting), "the read waits")
+        first = database.run(waiting)
+        restart_connected_node(daemons, database)
+        wait_until(lambda: set(database.run(waiting)) - set(first), "the retry waits")
+        loader.commit()
+        assert reading.result() == list(range(101, 201))
+
+
+def test_a_password_in_env_gives_a_warning_and_is_masked(cluster):
+    def connect():
+        raise RuntimeError(f"cannot log in with {os.environ['PGPASSWORD']}")
+
+    options = {"peer": cluster, "env": {"PGPASSWORD": PASSWORD}, "name": "with-env"}
+    with pytest.warns(UserWarning, match="password in PGPASSWORD"), pytest.raises(RuntimeError):
+        peerdisco.read_sql("select 1", connect, **options)
+    (job,) = cluster.jobs(prefix="with-env@").jobs
+    shown = repr((cluster.job(job.name), list(cluster.events(job.name))))
+    assert "cannot log in with ***" in shown
+    assert PASSWORD not in shown
+    cluster.purge(job.name)
 
 
 def test_a_failed_write_can_be_resumed_and_nothing_shows_the_password(daemons, cluster, database):

@@ -76,14 +76,6 @@ def test_a_failed_login_does_not_show_the_password(database, monkeypatch, passwo
     assert "mistaken" not in "".join(traceback.format_exception(refusal.value))
 
 
-@pytest.mark.parametrize("password", ["one@two", "one/two"])
-def test_a_password_that_would_be_taken_for_a_host_or_a_port_is_refused(database, password):
-    from peerdisco.dataset.databases.postgres.session import _connection_string
-
-    with pytest.raises(BadQuery, match="percent-encode"):
-        _connection_string(database.url.replace(PASSWORD, password))
-
-
 def test_the_advice_for_an_invalid_url_is_not_masked(database, nodes):
     cluster = connect(nodes[0].address)
     cluster.secrets.set("INVALID", database.url.replace(PASSWORD, "50%mistaken"))

@@ -8,6 +8,7 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
+import peerdisco
 from peerdisco import BadQuery
 from tests.peerdisco.databases.inline import read, rows_of, write
 
@@ -80,6 +81,9 @@ def test_every_type_crosses_in_both_directions(database):
             )
             assert [(0,)] == database.run(f"select count(*) from ({missing}) missing")
             assert [(len(rows),)] == database.run(f"select count(*) from {table}")
+        write(read("table original", schema=dict.fromkeys(COLUMNS, str)), "copied", mode="replace")
+        printed = "select t::text from {} t order by 1"
+        assert database.run(printed.format("copied")) == database.run(printed.format("original"))
 
     check()
 
@@ -123,6 +127,11 @@ def test_the_last_instant_of_the_year_9999_is_read_in_any_time_zone(database):
         ("0044-03-15 12:00:00 BC", "timestamp"),
         ("24:00:00", "time"),
         ("0-1", "interval"),
+        ("1-0", "interval year"),
+        ("+1-1 +2 +3:00:00.5", "interval(1)"),
+        ("12000-01-01", "date"),
+        ("{infinity,NULL,2026-01-02}", "date[]"),
+        ('{{"a b",NULL},{"NULL","\\""}}', "text[]"),
         ("NaN", "numeric"),
         ("NaN", "numeric(5,2)"),
         ("1" * 39, "numeric"),
@@ -134,8 +143,12 @@ def test_a_value_that_a_dataset_cannot_hold_is_refused_or_read_as_text(database,
     statement = f"select '{text}'::{sql_type} as odd"
     with pytest.raises(BadQuery, match="the column 'odd'") as refusal:
         read(statement)
-    assert text in str(refusal.value)
-    assert [{"odd": text}] == rows_of(read(statement, schema={"odd": str}))
+    assert text in str(refusal.value) or sql_type.endswith(("date[]", "text[]"))
+    as_text = read(statement, schema={"odd": str})
+    assert [{"odd": text}] == rows_of(as_text)
+    database.run(f"create table t (odd {sql_type})")
+    write(as_text)
+    assert [(True,)] == database.run(f"select odd = '{text}' from t")
 
 
 @pytest.mark.parametrize(
@@ -145,6 +158,11 @@ def test_a_value_that_a_dataset_cannot_hold_is_refused_or_read_as_text(database,
         ([1.005], "numeric(9,2)[]", "1.005"),
         (1.005, "numeric(60,2)", "1.005"),
         (1.005, "money", "1.005"),
+        ("1.005", "money", "1.005"),
+        ("01:02:03.7+00", "timetz(0)", "03.7"),
+        ("{{1.005}}", "numeric(9,2)[]", "1.005"),
+        ("2026-01-02 03:04:05.6", "timestamp(0)", "05.6"),
+        ("1 year 2 mons", "interval year", "2 mons"),
         (150, "numeric(5,-2)", "150"),
         (5.5, "bigint", "5.5"),
         (40_000, "smallint", "40000"),
@@ -187,3 +205,33 @@ def test_values_of_other_types_are_converted_if_nothing_is_lost(database):
     write([{name: value for name, (value, _) in cases.items()}])
     for name, (_, text) in cases.items():
         assert [(True,)] == database.run(f'select "{name}" = %s from t', [text]), name
+
+
+@pytest.mark.parametrize(
+    ("value", "text"),
+    [
+        (1e15, "1000000000000000"),
+        (-2.5e21, "-2500000000000000000000"),
+        (Decimal("0.00000010"), "0.00000010"),
+        (Decimal("0E-10"), "0.0000000000"),
+        (2**63 - 1, "9223372036854775807"),
+    ],
+)
+def test_whole_numbers_and_decimals_are_written_without_an_exponent(database, value, text):
+    database.run("create table t (plain text, listed text[], document json)")
+    write([{"plain": value, "listed": [value], "document": {"n": value}}])
+    ((plain, listed, number),) = database.run("select plain, listed, document ->> 'n' from t")
+    assert (plain, listed, number.removesuffix(".0")) == (text, [text], text)
+
+
+@pytest.mark.filterwarnings("ignore:the column .Version. is read as double")
+def test_a_text_column_receives_the_text_of_a_csv_file_or_nothing(database, tmp_path):
+    rows = [("1.10", "2026-01-02T03:04:05+02:00", 1), ("1.1", "2026-01-03T03:04:05+01:00", 2)]
+    lines = ["Version,announced,n", *(",".join(map(str, row)) for row in rows)]
+    (tmp_path / "releases.csv").write_text("\n".join(lines))
+    database.run("create table t (version varchar(9), announced text, n int)")
+    releases = peerdisco.read((tmp_path / "releases.csv").as_uri())
+    with pytest.raises(BadQuery, match=r"'version'.*may have lost its text"):
+        write(releases.filter("version > 1"))
+    write(releases.filter("n > 0"))
+    assert database.run("table t order by n") == rows

@@ -39,6 +39,11 @@ def test_declared_types_apply_even_without_rows(shop):
         shop("select price from t", schema={"price": int})
 
 
+def test_bytes_are_not_taken_for_digits(shop):
+    with pytest.raises(BadQuery, match="digits or bits"):
+        shop("select x'31' as flags", schema={"flags": int})
+
+
 def test_sqlite_is_only_read(shop):
     with pytest.raises(sqlite3.OperationalError, match="readonly"):
         shop("drop table t")

@@ -7,7 +7,7 @@ from functools import cache, partial
 from hashlib import blake2b
 
 from peerdisco.dataset.databases.postgres.column_types import ColumnType, look_up_type
-from peerdisco.dataset.databases.postgres.session import Connection
+from peerdisco.dataset.databases.postgres.connecting import Connection
 from peerdisco.dataset.sql.engine import quoted
 from peerdisco.errors import BadQuery
 
@@ -25,10 +25,26 @@ _LIST_COLUMNS = """
     SELECT attname, atttypid, atttypmod FROM pg_attribute
     WHERE attrelid = %s::regclass AND attnum > 0 AND NOT attisdropped ORDER BY attnum
 """
-_LIST_REQUIRED_COLUMNS = """
-    SELECT attname FROM pg_attribute JOIN pg_type t ON t.oid = atttypid
-    WHERE attrelid = %s::regclass AND attnum > 0 AND (attnotnull OR typnotnull)
-        AND NOT atthasdef AND attidentity = ''
+_LIST_COLLATIONS = """
+    SELECT attname, format('COLLATE %%s.%%I', collnamespace::regnamespace, collname)
+    FROM pg_attribute JOIN pg_collation c ON c.oid = attcollation WHERE attrelid = %s::regclass
+"""
+_LIST_SIMILAR_NAMES = """
+    SELECT relname FROM pg_class JOIN pg_namespace n ON n.oid = relnamespace
+    WHERE (nspname = %s OR pg_table_is_visible(pg_class.oid)) AND relkind IN ('r', 'p', 'v', 'f')
+        AND lower(relname::text COLLATE "default") = lower(%s) AND relname <> %s
+"""
+_LIST_UNIQUE_KEYS = """
+    SELECT array(
+        SELECT attname::text FROM pg_attribute
+        WHERE attrelid = indrelid AND attnum = ANY ((indkey::int2[])[:indnkeyatts - 1]))
+    FROM pg_index
+    WHERE indrelid = %s::regclass AND indisunique AND indisvalid
+        AND indpred IS NULL AND indexprs IS NULL
+"""
+_LIST_RULES = """
+    SELECT rulename, CASE ev_type WHEN '2' THEN 'UPDATE' WHEN '3' THEN 'INSERT' ELSE 'DELETE' END
+    FROM pg_rewrite WHERE ev_class = %s::regclass AND ev_type <> '1' AND ev_enabled <> 'D'
 """
 _FIND_CASCADES = """
     WITH RECURSIVE family(member) AS (
@@ -73,11 +89,39 @@ class DatabaseTable:
 
         `IF NOT EXISTS` would fail if the other write has not committed yet.
         """
+        self.wait_for_turn()
+        if not self.exists():
+            self._connection.execute(f"CREATE TABLE {self} ({definition})")
+
+    def wait_for_turn(self) -> None:
+        """Take a lock for this table that only other writes of peerdisco wait for."""
         digest = blake2b(f"peerdisco {self}".encode(), digest_size=8).digest()
         lock = int.from_bytes(digest, signed=True)
         self._connection.execute("SELECT pg_advisory_xact_lock(%s::bigint)", [lock])
-        if not self.exists():
-            self._connection.execute(f"CREATE TABLE {self} ({definition})")
+
+    def find_similar_names(self) -> tuple[str, ...]:
+        """Return the names of the tables that differ from this table's only in letter case."""
+        found = self._connection.execute(_LIST_SIMILAR_NAMES, [self.schema, self.name, self.name])
+        return tuple(name for (name,) in found)
+
+    def list_text_columns(self) -> tuple[str, ...]:
+        listed = self._connection.execute(_LIST_COLUMNS, [str(self)]).fetchall()
+        look_up = cache(partial(look_up_type, self._connection))
+        return tuple(name for name, oid, modifier in listed if look_up(oid, modifier).is_text)
+
+    def find_collations(self) -> dict[str, str]:
+        """Return the `COLLATE` clause of each column that has a collation."""
+        return dict(self._connection.execute(_LIST_COLLATIONS, [str(self)]).fetchall())
+
+    def has_unique_index(self, key: Sequence[str]) -> bool:
+        """Return True if an index makes exactly these columns unique among all rows."""
+        indexes = self._connection.execute(_LIST_UNIQUE_KEYS, [str(self)])
+        return any(set(columns) == set(key) for (columns,) in indexes)
+
+    def has_row_security(self) -> bool:
+        """Return True if the table's row-level security policies apply to the user."""
+        ((is_active,),) = self._connection.execute("SELECT row_security_active(%s)", [str(self)])
+        return bool(is_active)
 
     def match_columns(self, names: Sequence[str]) -> dict[str, ColumnType]:
         """Return the table's column for each name, ignoring letter case if that is unambiguous."""
@@ -96,10 +140,15 @@ class DatabaseTable:
             columns[match] = look_up(*existing[match])
         return columns
 
-    def requires_other_columns(self, names: Sequence[str]) -> bool:
-        """Return True if a column besides these is `NOT NULL` and has no default."""
-        required = self._connection.execute(_LIST_REQUIRED_COLUMNS, [str(self)])
-        return any(name not in names for (name,) in required)
+    def refuse_rules(self, commands: Sequence[str]) -> None:
+        """Raise BadQuery if a rule rewrites one of these commands, because `COPY` ignores rules."""
+        for rule, command in self._connection.execute(_LIST_RULES, [str(self)]):
+            if command in commands:
+                raise BadQuery(
+                    f"cannot write {self}, because its rule {rule} rewrites {command} statements, "
+                    "and write_sql cannot apply rules. Nothing was written. Write to another table "
+                    "and copy the rows with SQL, or replace the rule with a trigger"
+                )
 
     def refuse_cascades(self) -> None:
         """Raise BadQuery if deleting the table's rows would change another table."""

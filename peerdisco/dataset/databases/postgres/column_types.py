@@ -10,7 +10,7 @@ from pyarrow import types
 from peerdisco.dataflow.columns.json_types import JSON, ObjectType
 from peerdisco.dataflow.columns.nesting import is_extension, is_list
 from peerdisco.dataflow.columns.widening import SQL_DIGITS_MAX
-from peerdisco.dataset.databases.postgres.session import Connection
+from peerdisco.dataset.databases.postgres.connecting import Connection
 from peerdisco.errors import BadQuery
 
 ARROW_TYPES = {
@@ -43,7 +43,7 @@ _CREATED_TYPES = {arrow_type: name for name, arrow_type in ARROW_TYPES.items()} 
 }
 _LOOKUP = """
     SELECT CASE WHEN typnamespace = 'pg_catalog'::regnamespace THEN typname ELSE '' END,
-        format_type(oid, %s), typbasetype, typtypmod,
+        format_type(oid, %s), format_type(oid, -1), typbasetype, typtypmod,
         CASE WHEN typinput = 'array_in'::regproc AND typdelim = ',' THEN typelem END
     FROM pg_type WHERE oid = %s
 """
@@ -56,14 +56,25 @@ class ColumnType:
     Attributes:
         name: The internal name of a built-in type, or "" for any other type.
         shown: The type as it is written in SQL.
+        unrestricted: The same, without any length or precision.
         modifier: The encoded length or precision, or -1 if there is none.
         element: The element type of an array.
     """
 
     name: str
     shown: str
+    unrestricted: str
     modifier: int
     element: ColumnType | None = None
+
+    @property
+    def is_text(self) -> bool:
+        return self.name in ("text", "varchar", "bpchar") or self.shown == "citext"
+
+    @property
+    def precision(self) -> int:
+        """For a time, a timestamp or an interval, the number of digits after the seconds."""
+        return 6 if self.modifier < 0 else min(6, self.modifier & 0xFFFF)
 
     @property
     def digits(self) -> tuple[int, int] | None:
@@ -85,11 +96,12 @@ class ColumnType:
 
 def look_up_type(connection: Connection, oid: int, modifier: int) -> ColumnType:
     """Describe a type from the server's catalog."""
-    ((name, shown, base, base_modifier, element),) = connection.execute(_LOOKUP, [modifier, oid])
+    (row,) = connection.execute(_LOOKUP, [modifier, oid])
+    name, shown, unrestricted, base, base_modifier, element = row
     if base:
         return look_up_type(connection, base, base_modifier)
     element_type = look_up_type(connection, element, modifier) if element else None
-    return ColumnType(name, shown, modifier, element_type)
+    return ColumnType(name, shown, unrestricted, modifier, element_type)
 
 
 def choose_sql_type(name: str, data_type: pa.DataType) -> str:

@@ -12,10 +12,10 @@ from pyarrow import csv
 
 from peerdisco.dataset.databases.address import Address
 from peerdisco.dataset.databases.postgres.column_types import look_up_type
+from peerdisco.dataset.databases.postgres.connecting import Connection
 from peerdisco.dataset.databases.postgres.parameters import bind_parameters
 from peerdisco.dataset.databases.postgres.parsing import ColumnParser
 from peerdisco.dataset.databases.postgres.session import (
-    Connection,
     check_result,
     describe_statement,
     transaction,
@@ -33,6 +33,7 @@ def read_rows(
     with transaction(address, "run the statement", is_read_only=True) as connection:
         query = bind_parameters(connection, statement).encode()
         parsers = _describe(connection, query, statement)
+        _lock_partitions(connection.pgconn, query)
         for data in _copy_out(connection.pgconn, query):
             store(_parse_batch(data, parsers))
     return pa.schema({parser.name: parser.final_type for parser in parsers})
@@ -54,6 +55,15 @@ def _describe(connection: Connection, query: bytes, statement: Statement) -> lis
         )
         for index, name in enumerate(names)
     ]
+
+
+def _lock_partitions(connection: PGconn, query: bytes) -> None:
+    """Plan the query, which locks the partitions and the inherited tables that it reads.
+
+    A `SELECT` takes its snapshot after planning, but `COPY` takes it before. If `COPY` had to wait
+    for a partition that is being reloaded, it would find that partition empty.
+    """
+    check_result(connection.exec_(b"EXPLAIN (COSTS OFF) " + query))
 
 
 def _copy_out(connection: PGconn, query: bytes) -> Iterator[bytearray]:

@@ -18,11 +18,11 @@ from peerdisco.dataflow.columns.conversion import Misfit, converted
 from peerdisco.dataflow.columns.json_types import JSON
 from peerdisco.dataflow.columns.nesting import is_extension, is_list, with_inner_arrays
 from peerdisco.dataflow.errors import shown
+from peerdisco.dataset.databases.postgres import literals
 from peerdisco.dataset.databases.postgres.column_types import MODIFIER_OFFSET, ColumnType
 from peerdisco.dataset.databases.target import IDENTIFIER_BYTES_MAX
 from peerdisco.errors import BadQuery
 
-_TEXT_TYPES = ("text", "varchar", "bpchar")
 _BYTES_MAX = {"name": IDENTIFIER_BYTES_MAX, "char": 1}
 _MICROSECONDS = {
     "minute": 60 * 10**6,
@@ -36,6 +36,17 @@ _MICROSECONDS = {
 
 def format_rows(table: pa.Table, columns: Mapping[str, ColumnType]) -> memoryview:
     """Return a table as CSV for the given columns, or raise BadQuery if a value would change."""
+    arrays = format_columns(table, columns)
+    output = pa.BufferOutputStream()
+    # Arrow quotes every string, which distinguishes an empty string from null.
+    csv.write_csv(
+        pa.table(arrays, names=list(columns)), output, csv.WriteOptions(include_header=False)
+    )
+    return memoryview(output.getvalue())
+
+
+def format_columns(table: pa.Table, columns: Mapping[str, ColumnType]) -> list[pa.Array]:
+    """Return arrays that Arrow prints as the given columns need it. Raises BadQuery."""
     arrays = []
     for values, (name, column_type) in zip(table.columns, columns.items(), strict=True):
         try:
@@ -45,22 +56,33 @@ def format_rows(table: pa.Table, columns: Mapping[str, ColumnType]) -> memoryvie
                 f"{misfit.within(name, column_type.shown)}. Nothing was written. Round or cast the "
                 "value with with_columns, or change the column's type in the database"
             ) from None
-    output = pa.BufferOutputStream()
-    # Arrow quotes every string, which distinguishes an empty string from null.
-    csv.write_csv(
-        pa.table(arrays, names=list(columns)), output, csv.WriteOptions(include_header=False)
-    )
-    return memoryview(output.getvalue())
+    return arrays
 
 
 def _format(values: pa.Array, column_type: ColumnType) -> pa.Array:
     """Return an array whose values Arrow prints in a form that PostgreSQL reads exactly."""
     if values.null_count == len(values):
         return pa.nulls(len(values), pa.string())
+    if values.type != pa.string():
+        return _convert(values, column_type)
+    if column_type.element and all(map(literals.is_array, values.drop_null().to_pylist())):
+        return _format_array_strings(values, column_type.element)
+    pattern = literals.find_pattern(column_type)
+    if pattern is None:
+        return _convert(values, column_type)
+    is_literal = compute.match_substring_regex(values, pattern)
+    others = compute.if_else(is_literal, None, values)
+    if others.null_count == len(others):
+        return values
+    return compute.if_else(is_literal, values, _convert(others, column_type).cast(pa.string()))
+
+
+def _convert(values: pa.Array, column_type: ColumnType) -> pa.Array:
+    """Convert values to a column's type without loss, and prepare them for printing."""
     if column_type.element:
         return _format_arrays(values, column_type.element)
     name = column_type.name
-    if values.type == JSON and (column_type.arrow_type == JSON or name in _TEXT_TYPES):
+    if values.type == JSON and (column_type.arrow_type == JSON or column_type.is_text):
         values = values.storage
     elif column_type.arrow_type == JSON and values.type != pa.string():
         values = pa.array([_format_json(value) if value.is_valid else None for value in values])
@@ -69,7 +91,10 @@ def _format(values: pa.Array, column_type: ColumnType) -> pa.Array:
         return _check_text(values, column_type)
     if name in ("money", "timetz") and values.type != pa.string():
         _refuse(values, values.is_valid(), "the server's settings would affect it; pass a string")
+    is_number = types.is_floating(values.type) or types.is_decimal(values.type)
     fitted = converted(values, column_type.arrow_type)
+    if is_number and fitted.type == pa.string():
+        fitted = _remove_exponents(fitted, keeps_fractions=types.is_floating(values.type))
     match name:
         case "bytea":
             return pa.array(
@@ -112,10 +137,17 @@ def _check_text(texts: pa.Array, column_type: ColumnType) -> pa.Array:
     elif column_type.name in _BYTES_MAX:
         limit = _BYTES_MAX[column_type.name]
         _refuse(texts, compute.greater(compute.binary_length(texts), limit), "it is too long")
+    elif column_type.name == "money":
+        # The server would round these to cents. Currencies with other symbols may have more digits.
+        is_rounded = compute.match_substring_regex(texts, r"^[-+($\s\d,]*\.\d\d+[1-9]\d*\)?\s*$")
+        _refuse(texts, is_rounded, "it would be rounded")
+    elif column_type.name in ("timetz", "interval"):
+        too_fine = rf":\d+\.\d{{{column_type.precision},}}[1-9]"
+        _refuse(texts, compute.match_substring_regex(texts, too_fine), "it would be rounded")
     elif column_type.digits:
         scale = column_type.digits[1]
-        is_rounded = [_exceeds_scale(text or "0", scale) for text in texts.to_pylist()]
-        _refuse(texts, pa.array(is_rounded), "it would be rounded")
+        exceeds = [_exceeds_scale(text or "0", scale) for text in texts.to_pylist()]
+        _refuse(texts, pa.array(exceeds), "it would be rounded")
     return texts
 
 
@@ -130,8 +162,7 @@ def _exceeds_scale(text: str, scale: int) -> bool:
 def _format_times(values: pa.Array, column_type: ColumnType) -> pa.Array:
     counts = values.view(pa.int64())
     if column_type.modifier >= 0:
-        digits = min(6, column_type.modifier & 0xFFFF)
-        step = _MICROSECONDS.get(column_type.shown.split()[-1], 10 ** (6 - digits))
+        step = _MICROSECONDS.get(column_type.shown.split()[-1], 10 ** (6 - column_type.precision))
         truncated = compute.multiply(compute.divide(counts, step), step)
         _refuse(values, compute.not_equal(counts, truncated), "it would be rounded")
     if column_type.name == "timestamptz":
@@ -160,6 +191,37 @@ def _format_arrays(values: pa.Array, element: ColumnType) -> pa.Array:
     return _concatenate("{", compute.binary_join(lists, ","), "}")
 
 
+def _format_array_strings(texts: pa.Array, element: ColumnType) -> pa.Array:
+    """Convert each element in the strings of arrays, and keep their dimensions and bounds."""
+    elements: list[str] = []
+
+    def collect(text: str) -> str:
+        elements.append(text)
+        return text
+
+    arrays = texts.to_pylist()
+    for array in filter(None, arrays):
+        literals.replace_elements(array, collect)
+    formatted = iter(
+        _format(pa.array(elements, pa.string()), element).cast(pa.string()).to_pylist()
+    )
+    return pa.array(
+        [array and literals.replace_elements(array, lambda _: next(formatted)) for array in arrays],
+        pa.string(),
+    )
+
+
+def _remove_exponents(texts: pa.Array, *, keeps_fractions: bool) -> pa.Array:
+    """Write numbers out in full. With `keeps_fractions`, a number such as 1e-9 stays as it is."""
+    has_exponent = compute.match_substring_regex(texts, r"[eE]\+?\d" if keeps_fractions else "[eE]")
+    if not has_exponent.true_count:
+        return texts
+    expanded = [format(Decimal(text), "f") for text in texts.filter(has_exponent).to_pylist()]
+    return compute.replace_with_mask(
+        texts, has_exponent.fill_null(fill_value=False), pa.array(expanded)
+    )
+
+
 def _format_json(scalar: pa.Scalar) -> str:
     """Return a value as JSON, keeping every digit of its decimals and of any JSON within it."""
     data_type = scalar.type
@@ -179,7 +241,9 @@ def _format_json(scalar: pa.Scalar) -> str:
         return "[" + ",".join(map(_format_json, scalar.values)) + "]"
     value = scalar.as_py()
     if isinstance(value, Decimal):
-        return str(value)
+        return format(value, "f")
+    if isinstance(value, float) and value.is_integer() and "e" in repr(value):
+        return format(Decimal(repr(value)), "f")
     try:
         plain = value.isoformat() if isinstance(value, date | time) else value
         return json.dumps(plain, allow_nan=False, ensure_ascii=False)

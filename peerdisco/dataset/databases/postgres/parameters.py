@@ -14,7 +14,8 @@ import psycopg
 from psycopg import sql
 from psycopg.adapt import Dumper, PyFormat, Transformer
 
-from peerdisco.dataset.databases.postgres.session import Connection, describe_statement
+from peerdisco.dataset.databases.postgres.connecting import Connection
+from peerdisco.dataset.databases.postgres.session import describe_statement
 from peerdisco.dataset.databases.statement import Statement
 from peerdisco.errors import BadQuery
 

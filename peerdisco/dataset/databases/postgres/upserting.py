@@ -1,0 +1,99 @@
+"""Applies an upsert as an `UPDATE` of the existing rows and an `INSERT` of the other rows.
+
+`INSERT ... ON CONFLICT` would treat every row as an insert first. It would fire insert triggers for
+existing rows, check constraints against default values, and use up the values of sequences.
+
+One statement finds and locks the existing rows, updates them, and inserts the rest. If another
+session inserts one of the new keys meanwhile, the unique index rejects the statement. The statement
+is then repeated, and finds that row.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Sequence
+
+import psycopg
+
+from peerdisco.dataset.databases.address import DatabaseUnavailable
+from peerdisco.dataset.databases.postgres.catalog import DatabaseTable
+from peerdisco.dataset.databases.postgres.connecting import Connection
+from peerdisco.dataset.databases.postgres.new_rows import NewRows, join_names
+from peerdisco.dataset.sql.engine import quoted
+from peerdisco.errors import BadQuery
+
+TRIES_MAX = 10
+"""How often the statement is tried while other sessions keep inserting its keys."""
+
+
+def upsert(
+    connection: Connection,
+    table: DatabaseTable,
+    columns: Collection[str],
+    key: Sequence[str],
+    rows: NewRows,
+) -> None:
+    """Update the rows of `table` whose key is among `rows`, and insert the other `rows`."""
+    _check_keys(connection, join_names(key), rows)
+    # Two upserts would otherwise lock their rows in different orders, and could deadlock.
+    table.wait_for_turn()
+    statement = _build_statement(table, columns, key, rows)
+    earlier_conflict = None
+    for _ in range(TRIES_MAX):
+        try:
+            with connection.transaction():
+                rows.execute(connection, statement)
+            return
+        except psycopg.errors.UniqueViolation as error:
+            # A conflict that repeats was not caused by a concurrent insert of a key.
+            if str(error) == earlier_conflict:
+                raise
+            earlier_conflict = str(error)
+    raise DatabaseUnavailable(f"the upsert into {table} keeps conflicting: {earlier_conflict}")
+
+
+def _build_statement(
+    table: DatabaseTable, columns: Collection[str], key: Sequence[str], rows: NewRows
+) -> str:
+    # The new rows' columns get numbered names, which cannot clash with the name `is_known`.
+    aliases = {name: f"c{number}" for number, name in enumerate(columns)}
+    values = ", ".join(aliases.values())
+    matches = " AND ".join(f"target.{quoted(name)} = fresh.{aliases[name]}" for name in key)
+    changes = [f"{quoted(name)} = fresh.{aliases[name]}" for name in columns if name not in key]
+    # The lock keeps a row from being deleted between finding it and updating it. A row also counts
+    # as known if a trigger skips its update.
+    lock = "FOR NO KEY UPDATE" if changes else ""
+    update = "SELECT"
+    if changes:
+        update = f"""
+            UPDATE {table} AS target SET {", ".join(changes)} FROM marked AS fresh
+            WHERE fresh.is_known AND {matches} RETURNING 1
+        """
+    # Counting the updated rows makes the update finish first, so that it can free unique values.
+    return f"""
+        WITH marked AS MATERIALIZED (
+            SELECT *, EXISTS (SELECT FROM {table} AS target WHERE {matches} {lock}) AS is_known
+            FROM {rows.relation} AS fresh ({values})
+        ), updated AS ({update})
+        INSERT INTO {table} ({join_names(columns)}) OVERRIDING SYSTEM VALUE
+        SELECT {values} FROM marked WHERE NOT is_known AND (SELECT count(*) FROM updated) >= 0
+        ORDER BY {", ".join(aliases[name] for name in key)}
+    """
+
+
+def _check_keys(connection: Connection, key: str, rows: NewRows) -> None:
+    """Refuse duplicate keys, and null keys, which each upsert would insert once more."""
+    invalid = rows.execute(
+        connection,
+        f"SELECT ROW({key})::text, count(*), num_nulls({key}) FROM {rows.relation} AS fresh "
+        f"GROUP BY {key} HAVING count(*) > 1 OR num_nulls({key}) > 0 LIMIT 1",
+    )
+    for value, count, nulls in invalid:
+        if nulls:
+            raise BadQuery(
+                f"a new row has a null in its key ({key}). Nothing was written. Filter out such "
+                "rows, or replace the null with coalesce"
+            )
+        raise BadQuery(
+            f"{count} new rows have the key ({key}) = {value}. Nothing was written. Choose one "
+            'row for each key, as in distinct("id", keep="updated desc")'
+        )
