@@ -139,6 +139,9 @@ with w as (select id, a from t order by b, id desc) select distinct on (a) a, id
 with w as (select a from t order by id desc) select list(a), (select first(a) from w) from w
 select distinct on (a) a, id from t order by a, id desc -- ordered
 select distinct a + 1 from t order by a + 1 desc nulls first -- ordered
+select 5 as k, 5 + count(*), sum(5), [5], 2.5::decimal(5, 2) from t group by rollup (k)
+select 'x' as k, 'x' || count(*) from t group by a, cube (k)
+select 2 as k, a, sum(2) over () from t group by rollup (a, k) having count(*) > 2
 
 -- topic: set operations
 select a, s from t intersect select a, s from u

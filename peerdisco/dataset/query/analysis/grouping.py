@@ -55,10 +55,13 @@ class Aggregation:
         """Rewrite an expression so that it reads the keys and aggregates of the groups."""
 
         def extract_node(node: Tree) -> Tree | None:
-            # A literal within an expression must remain a literal, even if it equals a key.
-            if node["class"] == "CONSTANT" and node is not tree:
+            if node["class"] == "TYPE":
                 return node
-            if key := find_same(node, self._computed_keys.definitions):
+            key = find_same(node, self._computed_keys.definitions)
+            # A literal within an expression remains a literal, unless it equals a key that some
+            # grouping set omits. DuckDB then reads the key, which is null in that set's rows.
+            is_literal = node["class"] == "CONSTANT" and node is not tree
+            if key and not (is_literal and all(key in included for included in self._sets)):
                 return reference(key)
             if node["type"] == "GROUPING_FUNCTION":
                 return self._grouping_bits(node)
