@@ -180,3 +180,5 @@ select k from (select random() < 0.5 as k, count(*) from range(200) group by ran
 select count(*) between 1600 and 2400 from range(10000) where random() between 0.4 and 0.6
 select count(*) between 4000 and 6000 from (select 1), range(10000) where random() < 0.5
 select count(distinct (select random())), bool_or(x <> y) from (select random() x, random() y from t)
+select first(uuid()) over () = first(uuid()) over () from range(2)
+select list(r) = list_sort(list(r)) from (select max(random()) over (partition by id) r from t order by max(random()) over (partition by id))

@@ -14,8 +14,8 @@ from peerdisco.dataset.query.analysis.select_list import SelectList
 from peerdisco.dataset.query.analysis.windows import WindowCalls
 from peerdisco.dataset.query.conditions import split_condition
 from peerdisco.dataset.query.relations import Columns, extend, restrict
-from peerdisco.dataset.query.trees import reference
-from peerdisco.dataset.sql.expressions import Tree
+from peerdisco.dataset.query.trees import is_same, reference
+from peerdisco.dataset.sql.expressions import Tree, is_random_tree
 
 
 def analyze_select(select: Tree, context: Context) -> Result:
@@ -37,7 +37,13 @@ def analyze_select(select: Tree, context: Context) -> Result:
 
     def extract_term(term: Tree) -> int | Tree:
         index = outputs.index_of(term)
-        return extract(resolver.resolve(term)) if index is None else index
+        if index is not None:
+            return index
+        tree = resolver.resolve(term)
+        # A term that repeats a random output column must not draw again.
+        repeated = (number for number, value in enumerate(outputs.values) if is_same(tree, value))
+        index = next(repeated, None) if is_random_tree(tree) else None
+        return extract(tree) if index is None else index
 
     # Any of these clauses can add aggregates, so all are read before the groups are built.
     aliases = [item.name if item.has_alias else "" for item in outputs.items]

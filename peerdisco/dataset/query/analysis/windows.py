@@ -17,12 +17,16 @@ class WindowCalls:
         self._calls = ComputedColumns(names)
 
     def extract(self, tree: Tree, alias: str = "") -> Tree:
-        """Replace each window function in an expression with a column."""
+        """Replace each window function in an expression with a column.
+
+        Equal calls share a column, unless each draws its own random values.
+        """
 
         def extract_node(node: Tree) -> Tree | None:
             if node["class"] != "WINDOW":
                 return None
-            return reference(self._calls.find_or_add(node, alias if node is tree else ""))
+            add = self._calls.add if is_random_tree(node) else self._calls.find_or_add
+            return reference(add(node, alias if node is tree else ""))
 
         extracted: Tree = replace_nodes(tree, extract_node)
         return extracted
