@@ -193,6 +193,14 @@ def test_a_variant_column_is_refused():
         query("select variant_typeof(x) from (select 1::variant x)")
 
 
+def test_a_geometry_column_is_refused(database):
+    point = "'POINT(1 2)'::geometry"
+    for value in (point, f"[{point}]"):
+        with pytest.raises(BadQuery, match="the GEOMETRY column 'x'"):
+            query(f"select x::varchar from (select distinct {value} x)")
+    check_query(database, {}, f"select st_astext({point}), st_aswkb({point})", ["single task"])
+
+
 @differential(20, seed=st.integers(0, 1 << 32))
 def test_a_generated_query_equals_duckdb(database, tmp_path_factory, seed):
     datasets = load_tables(database, tmp_path_factory.mktemp("sql"), seed)

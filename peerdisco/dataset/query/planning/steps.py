@@ -57,6 +57,7 @@ from peerdisco.dataset.tables.schemas import lowercase_names, narrow_schema, vis
 _CONVERTED_MEMBERS = re.compile(r"\b(U?HUGEINT|UUID|JSON|ENUM|TUPLE)[(\[,)]")
 """Finds the types within a list, a struct or a map that are stored as other types."""
 _VARIANT = re.compile(r"\bVARIANT([\[,)]|$)")
+_GEOMETRY = re.compile(r"\bGEOMETRY([(\[,)]|$)")
 
 
 def convert(tree: Tree, sql_type: str, node: Node) -> Tree:
@@ -233,6 +234,8 @@ class StepBuilder:
         for name, sql_type in zip(names, sql_types, strict=True):
             if _VARIANT.search(sql_type):  # As strings, 1 and '1' would be the same value.
                 refuse(f"the VARIANT column {name!r}", "cast it to JSON or to a specific type")
+            if _GEOMETRY.search(sql_type):  # Later steps would see only its bytes.
+                refuse(f"the GEOMETRY column {name!r}", "convert it with st_astext or st_aswkb")
             if any(map(pa.types.is_union, types_within(arrow_type(result, name)))):
                 # Arrow drops the tag of a null member.
                 refuse(f"the UNION column {name!r}", "use a struct, or extract its members")
@@ -261,7 +264,7 @@ def _rebuild_tuple(node: Node, name: str) -> Tree:
 
 def _may_be_converted(stored: pa.DataType) -> bool:
     is_plain_container = pa.types.is_nested(stored) and not has_json(stored)
-    return is_plain_container or stored in (pa.int64(), pa.string())
+    return is_plain_container or stored in (pa.int64(), pa.string(), pa.binary())
 
 
 def _bind_types(schema: pa.Schema, expressions: Sequence[Expression]) -> list[str]:
