@@ -25,6 +25,7 @@ from peerdisco.dataset.tables.schemas import (
     find_field,
     lowercase_names,
 )
+from peerdisco.errors import BadQuery
 
 FIRST, SECOND = INPUTS = "\0first", "\0second"
 """Placeholders for a statement's inputs. They cannot occur in user SQL or column names."""
@@ -33,6 +34,8 @@ KEY = "peerdisco: key"
 """The name of an internal binary column that sorts and compares like the row's keys."""
 DRAWN = "peerdisco: drawn"
 """The name of an internal column that holds the value of a random sort term."""
+PLACE = "peerdisco: place"
+"""The name of an internal column that numbers the rows of a task."""
 EVERY = ("peerdisco: every column",)
 """A special key list that stands for all columns."""
 BY_VALUES = Expression("row(*COLUMNS(*))", "all values", EVERY, order="ASC NULLS LAST")
@@ -132,6 +135,14 @@ def _column_list(names: Iterable[str]) -> str:
     return ", ".join(map(quoted, names))
 
 
+def _check_names_are_free(schema: pa.Schema, added: Iterable[str]) -> None:
+    """Raise BadQuery if an internal column that a step adds would replace a user's column."""
+    internal = lowercase_names(name for name in added if name.startswith(HIDDEN))
+    for name in schema.names if internal else ():
+        if name.lower() in internal:
+            raise BadQuery(f"this step needs the name {name!r} for itself: rename that column")
+
+
 def describe_keys(keys: Keys) -> str:
     """Format shuffle keys for display to the user."""
     return "all columns" if keys == EVERY else ", ".join(key.removeprefix(HIDDEN) for key in keys)
@@ -214,6 +225,8 @@ class Project(SqlStep):
         return result.text.lower() == quoted(name)
 
     def statement(self, _engine: Engine, *schemas: pa.Schema) -> str:
+        if self.keeps_others:
+            _check_names_are_free(schemas[0], self.results)
         passed = [name for name in schemas[0].names if self.keeps_others and name not in self.drops]
         replaced = lowercase_names(self.results)
         others = [quoted(name) for name in passed if name.lower() not in replaced]
@@ -398,7 +411,8 @@ class Distinct(SqlStep):
         rows = FIRST
         terms = [_order(self.order)] if self.order else []
         if self.ties is Ties.BY_PLACE:
-            terms.append(quoted(f"{HIDDEN}place"))
+            _check_names_are_free(schemas[0], [PLACE])
+            terms.append(quoted(PLACE))
             rows = f"(SELECT *, row_number() OVER () AS {terms[-1]} FROM {FIRST})"
         elif self.ties is Ties.BY_VALUES:
             terms += (quoted(name) for name in sorted(names) if name not in self.keys)
@@ -427,7 +441,9 @@ class Sort(SqlStep):
     def shuffle_keys(self, _side: int) -> Keys | None:
         return () if self.is_final else None
 
-    def statement(self, _engine: Engine, *_: pa.Schema) -> str:
+    def statement(self, _engine: Engine, *schemas: pa.Schema) -> str:
+        # Only a distributed sort adds the key, but the outcome must not depend on the input's size.
+        _check_names_are_free(schemas[0], [KEY])
         limit = "" if self.count is None else f"LIMIT {self.count}"
         return f"SELECT * FROM {FIRST} ORDER BY {_order(self.order)} {limit}"
 
@@ -500,7 +516,8 @@ class Group(SqlStep):
     def shuffle_keys(self, _side: int) -> Keys:
         return self.keys
 
-    def statement(self, _engine: Engine, *_: pa.Schema) -> str:
+    def statement(self, _engine: Engine, *schemas: pa.Schema) -> str:
+        _check_names_are_free(schemas[0], [KEY])
         terms = ", ".join(
             f"{term}, 'ASC NULLS LAST'" for term in [*map(quoted, self.keys)] or ["0"]
         )
@@ -557,6 +574,7 @@ class Window(SqlStep):
         return replace(call, columns=tuple(arguments))
 
     def statement(self, _engine: Engine, *schemas: pa.Schema) -> str:
+        _check_names_are_free(schemas[0], [PLACE, *self.results])
         names = schemas[0].names
         rows = FIRST
         results = [f"{value.text} AS {quoted(name)}" for name, value in self.results.items()]
@@ -566,7 +584,7 @@ class Window(SqlStep):
             conditions = [f"{expression.text} <= {self.best}" for expression in self.expressions]
         ties = [name for name in names if name.lower() not in lowercase_names(self.keys)]
         if self.ties is Ties.BY_PLACE:
-            ties = [f"{HIDDEN}place"]
+            ties = [PLACE]
             rows = f"(SELECT *, row_number() OVER () AS {_column_list(ties)} FROM {FIRST})"
         if self.ties and ties and (self.keys or self.order):
             # Add a window whose order also breaks ties. DuckDB reuses that sort for the other

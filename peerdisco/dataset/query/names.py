@@ -9,6 +9,7 @@ from peerdisco.dataset.query.grammar import refuse
 from peerdisco.dataset.query.trees import column_name, reference
 from peerdisco.dataset.sql.expressions import Tree, reads_clock, walk_tree
 from peerdisco.dataset.sql.types import to_duckdb_name
+from peerdisco.dataset.tables.schemas import HIDDEN
 
 
 class Names:
@@ -36,7 +37,9 @@ class Names:
 
 
 def is_usable_name(name: str) -> bool:
-    """Return False for a column name that is invalid in SQL, or is a word like `current_date`."""
+    """Return False for a column name that is invalid in SQL, internal, or like `current_date`."""
+    if name.lower().startswith(HIDDEN):
+        return False
     return to_duckdb_name(name) == name and not reads_clock(reference(name))
 
 

@@ -182,6 +182,21 @@ def test_the_order_of_a_sorted_table_is_not_lost_silently(tables):
         query("select list(id) from t group by a", t=tables["t"].sort("id"))
 
 
+@pytest.mark.parametrize("name", ["peerdisco: key", "Peerdisco: Key"])
+def test_a_column_with_an_internal_name_is_kept_or_refused(name):
+    rows = [{"n": 2, name: "a"}, {"n": 1, name: "b"}]
+    table = from_items(rows, tasks=2)
+    assert [(1, "b"), (2, "a")] == run(query("from t order by n", t=table))
+    for build in (
+        lambda: table.sort("n"),
+        lambda: table.map(dict).sort("n"),
+        lambda: table.map(dict).sort("n").select(name),
+        lambda: table.group_by("n").map_groups(lambda group: group),
+    ):
+        with pytest.raises(BadQuery, match=f"(needs the name|no column) '{name}'"):
+            run(build())
+
+
 def test_a_query_with_too_many_steps_is_refused(tables):
     with pytest.raises(BadQuery, match="split the query"):
         query("from " + "(select a + 1 as a from " * 101 + "t" + ")" * 101, **tables)
