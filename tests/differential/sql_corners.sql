@@ -171,6 +171,9 @@ select s from (from t order by id desc) where a > 0 limit 3 -- ordered
 select count(*) from (select 1 from t, u limit 5)
 select id from t limit 0
 select id from t limit null
+select row_number() over (order by (select null)) from t
+select id, rank() over (order by (select b from u where u.id = t.id) desc, a) from t
+select id, first(id order by (select -u.id from u where u.id = t.id), id) over (partition by a) from t
 
 -- topic: random values
 select bool_and(x = y and h.r = x) from (select r as x, r as y, h from (select h, h.r from (select {r: random()} h from t)))
