@@ -201,7 +201,7 @@ def read(
 
     def resolve(columns: Columns | None) -> Source:
         files = build_source(
-            LazyCluster(peer), source, format, columns, encoding, csv_options, version
+            LazyCluster(peer), source, format, columns, encoding, csv_options, version, peer=peer
         )
         return with_filename(files, filename) if filename else files
 

@@ -6,12 +6,16 @@ The items of a document go to the readers in `json_lines.py` as if each were a l
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from functools import partial
+from itertools import islice
 from pathlib import Path
-from typing import Any, BinaryIO
+from typing import Any, BinaryIO, cast
 
 from peerdisco.client.cluster import Cluster
+from peerdisco.client.jobs.inline import LazyCluster
+from peerdisco.client.resolve import Peer
 from peerdisco.dataflow.errors import BadRow
 from peerdisco.dataflow.formats import text_of
 from peerdisco.dataflow.reader_kinds import ReaderKind, reads
@@ -20,6 +24,10 @@ from peerdisco.dataflow.texts.json_documents import START_BYTES, DocumentItems, 
 from peerdisco.dataflow.texts.streams import peek
 from peerdisco.dataset.sources.files import File, inspect_files
 from peerdisco.dataset.sources.source import Source
+from peerdisco.functions.readers import json_reader
+
+SAMPLE_ROWS = 200
+"""The number of rows that `sample_rows` reads."""
 
 
 def with_documents(cluster: Cluster, source: Source, files: Sequence[File]) -> Source:
@@ -36,6 +44,17 @@ def with_documents(cluster: Cluster, source: Source, files: Sequence[File]) -> S
     documents = inspect_files(cluster, list(filter(_may_be_cut, files)), has_document)
     reader = whole_json if isinstance(documents, Exception) or any(documents) else splittable_json
     return replace(source, reader=partial(reader, line_reader=source.reader))
+
+
+def sample_rows(peer: Peer, file: File, encoding: str | None) -> list[Any]:
+    """Return the first rows of a JSON file, or as many of them as this machine can read."""
+    rows: list[Any] = []
+    # The job reports a damaged or missing file, and fsspec's exceptions have no common base class.
+    with suppress(Exception), file.open(LazyCluster(peer)) as content:
+        encoding = encoding if isinstance(file.place, Path) else None  # chunks are UTF-8
+        values = _values(cast("BinaryIO", content), file.name, encoding)
+        rows.extend(islice(json_reader(cast("BinaryIO", values)), SAMPLE_ROWS))
+    return rows
 
 
 def _may_be_cut(file: File) -> bool:

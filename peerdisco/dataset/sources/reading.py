@@ -26,7 +26,7 @@ from peerdisco.dataset.sources.declared import Columns, declared_schema, types_o
 from peerdisco.dataset.sources.delta.direct_reads import check_direct_read
 from peerdisco.dataset.sources.delta.source import delta_source, is_delta_table
 from peerdisco.dataset.sources.files import File, list_files, warn_of_folders
-from peerdisco.dataset.sources.json_files import with_documents
+from peerdisco.dataset.sources.json_files import sample_rows, with_documents
 from peerdisco.dataset.sources.json_lines import json_tables
 from peerdisco.dataset.sources.listing import list_version
 from peerdisco.dataset.sources.parquet import parquet_source
@@ -81,8 +81,12 @@ def build_source(
     encoding: str | None,
     dialect: Mapping[str, Any],
     version: int | None = None,
+    *,
+    peer: Peer = None,
 ) -> Source:
     """Inspect the files passed to `read`, and return a source with their reader and schema.
+
+    For later reads, the source keeps `peer`, since a cluster cannot be pickled.
 
     Raises BadInput, BadQuery or NotFound, as described in `read`.
     """
@@ -128,6 +132,8 @@ def build_source(
     if file_format in ("json", "jsonl"):
         warn_of_folders(source.name, files, declared)
         source = _json_lines_source(source, columns)
+        if files and columns is None:
+            source = replace(source, sample_rows=partial(sample_rows, peer, files[0], encoding))
         return with_documents(cluster, source, files) if file_format == "json" else source
     if declared:
         raise BadInput(f"the format {file_format} has fixed columns, so it takes no schema=")

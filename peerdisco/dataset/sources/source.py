@@ -55,6 +55,7 @@ class Source:
         is_from_csv: Whether some types were inferred from CSV.
         with_strings: For CSV, a function that rebuilds the source with the named columns as
             strings.
+        sample_rows: For JSON without a schema, a function that returns the first few rows.
     """
 
     name: str
@@ -77,6 +78,7 @@ class Source:
     listings: Sequence[Listing] = ()
     is_from_csv: bool = False
     with_strings: Callable[[Sequence[str]], Source] | None = None
+    sample_rows: Callable[[], Sequence[Any]] | None = None
 
     def reader_for(self, wanted: RequiredColumns) -> Callable[..., Any] | None:
         if not self.selects or self.reader is None:
