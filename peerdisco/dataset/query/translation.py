@@ -6,7 +6,8 @@ from collections.abc import Sequence
 
 from pyarrow import types
 
-from peerdisco.dataset.plan.nodes import Node
+from peerdisco.dataset.plan.nodes import Node, walk
+from peerdisco.dataset.plan.text_dates import warn_of_text_dates
 from peerdisco.dataset.query.analysis.queries import analyze_query
 from peerdisco.dataset.query.analysis.scopes import Context
 from peerdisco.dataset.query.grammar import refuse
@@ -56,6 +57,7 @@ def translate(statement: Tree, source: Sql, tables: Tables) -> Node:
     else:
         node = planner.plan(relation, Columns(columns))
     _check_types(steps, node, columns, expected)
+    warn_of_text_dates(walk(node))
     return steps.select(node, dict(zip(titles, map(reference, columns), strict=True)))
 
 
