@@ -11,7 +11,7 @@ import click
 
 from peerdisco.cli.job import given_options, job_flags
 from peerdisco.cli.output import Printer, peer_command, warnings_printed
-from peerdisco.client.errors import BadInput, PeerdiscoError
+from peerdisco.client.errors import BadInput, PeerdiscoError, as_bad_input
 from peerdisco.dataflow.writing.cells import as_text
 from peerdisco.dataflow.writing.formulas import Formulas
 from peerdisco.dataflow.writing.texts import TextWriter
@@ -183,8 +183,9 @@ def _print_text(rows: Rows, file_format: str) -> None:
     stream = sys.stdout.buffer
     writer = TextWriter(file_format, lambda: stream, Formulas(as_text=False))
     writer.add_records([], rows.schema.names)  # CSV has a header even without rows.
-    for batch in rows.batches():
-        writer.add_table(batch)
+    with as_bad_input():
+        for batch in rows.batches():
+            writer.add_table(batch)
     stream.flush()
 
 

@@ -14,12 +14,11 @@ from peerdisco.client.job import Job
 from peerdisco.client.jobs.first_rows import FirstRows
 from peerdisco.client.jobs.records import COLUMNS, Records
 from peerdisco.client.results import ResultUrls, result_iterator
-from peerdisco.dataflow.columns.arrays import values_of
 from peerdisco.dataflow.records import result_tables
 from peerdisco.dataflow.writing.cells import with_columns
 from peerdisco.dataset.arguments import Format, check_format, check_integer
 from peerdisco.dataset.tables.batches import FORMATS
-from peerdisco.dataset.tables.rows import iter_rows, rebatch
+from peerdisco.dataset.tables.rows import column_values, iter_rows, rebatch
 from peerdisco.dataset.tables.schemas import VALUE, conformed, empty_table, visible_schema
 
 EXIT_WAIT_S = 0.05
@@ -63,7 +62,11 @@ class Rows(Records):
             An iterator with one tuple per row.
         """
         for table in self._tables():
-            yield from zip(*map(values_of, with_columns(table, columns).columns), strict=True)
+            selected = with_columns(table, columns)
+            # A selection may repeat a name, so each column becomes a table of its own.
+            parts = enumerate(selected.column_names)
+            values = [column_values(selected.select([index]), name) for index, name in parts]
+            yield from zip(*values, strict=True)
 
     def batches(self, rows: int = 8192, format: Format = "arrow") -> Iterator[Any]:
         """Iterate over the rows in batches, preserving their order.

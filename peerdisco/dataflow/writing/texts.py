@@ -75,7 +75,8 @@ class TextWriter:
         values = values_in if self.exact else values_of
         step = max(1, min(ROWS_MAX, table.num_rows * ROWS_BYTES // max(1, table.nbytes)))
         for start in range(0, max(1, table.num_rows), step):
-            self._add(list(map(values, table.slice(start, step).columns)), table.column_names)
+            columns = zip(table.column_names, table.slice(start, step).columns, strict=True)
+            self._add([_convert(values, *column) for column in columns], table.column_names)
 
     def finish(self) -> None:
         """End the current file."""
@@ -110,6 +111,16 @@ class TextWriter:
         self._file.write(data)
         self._size += len(data)
         self.counts[-1] += count
+
+
+def _convert(values: Callable[[Any], list[Any]], name: str, column: Any) -> list[Any]:
+    try:
+        return values(column)
+    except OverflowError:
+        raise BadRecord(
+            f"the column {name!r} has a time that Python cannot represent, such as 'infinity' or "
+            "a year after 9999: cast the column to varchar in SQL, or write Parquet"
+        ) from None
 
 
 def _lines(given: Iterable[str], records: Iterable[Any]) -> str:

@@ -40,6 +40,13 @@ def test_rows_are_printed_in_each_format(printed):
     assert rows == list(map(json.loads, printed(text, "--json").splitlines()))
 
 
+@pytest.mark.parametrize("options", [(), ("--json",), ("--output", "prices.csv")])
+def test_an_infinite_date_is_reported_with_its_column(run, options):
+    result = run("sql", "select date 'infinity' as valid_to", *options)
+    assert 0 != result.exit_code
+    assert "the column 'valid_to' has a" in result.stderr
+
+
 def test_csv_without_rows_has_a_header(printed):
     assert "amount\n" == printed("select amount from 'orders.csv' where false", "--format", "csv")
 
