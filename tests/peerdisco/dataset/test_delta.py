@@ -45,14 +45,14 @@ def field(name, data_type="long", number=None):
     }
 
 
-def create(folder, fields, feature, partitions=(), mapping="none"):
+def create(folder, fields, feature, partitions=(), mapping="none", **settings):
     versions = {"minReaderVersion": 3, "minWriterVersion": 7}
     metadata = {
         "id": "table",
         "format": {"provider": "parquet", "options": {}},
         "schemaString": json.dumps({"type": "struct", "fields": fields}),
         "partitionColumns": partitions,
-        "configuration": {"delta.columnMapping.mode": mapping},
+        "configuration": {"delta.columnMapping.mode": mapping, **settings},
     }
     protocol = versions | {"readerFeatures": [feature], "writerFeatures": [feature]}
     commit(folder, {"protocol": protocol}, {"metaData": metadata})
@@ -263,6 +263,46 @@ def test_deletion_vectors_and_renamed_columns_need_the_log(tmp_path, number, del
     add(tmp_path, "Xy/data.parquet", deleted)
     with pytest.raises(BadInput, match=reason):
         read(f"{tmp_path}/*/*.parquet")
+
+
+@pytest.mark.parametrize(
+    ("feature", "last_id", "reason"),
+    [("teleportation", "1", "uses teleportation"), ("columnMapping", "2", "were dropped")],
+)
+def test_unknown_features_and_dropped_columns_need_the_log(tmp_path, feature, last_id, reason):
+    column = field("c1", "long", 1)
+    create(tmp_path, [column], feature, (), "name", **{"delta.columnMapping.maxColumnId": last_id})
+    parquet.write_table(pa.table({"c1": [1], "c2": [2]}), tmp_path / "data.parquet")
+    add(tmp_path, "data.parquet")
+    with pytest.raises(BadInput, match=reason):
+        read(f"{tmp_path}/*.parquet")
+
+
+def test_a_pattern_warns_of_partition_columns_that_only_the_log_has(tmp_path):
+    create(tmp_path, [field("id"), field("shop", "string")], "timestampNtz", ["shop"])
+    parquet.write_table(pa.table({"id": [1]}), tmp_path / "data.parquet")
+    add(tmp_path, "data.parquet", shop="north")
+    with pytest.warns(UserWarning, match="partition columns shop"):
+        read(f"{tmp_path}/*.parquet")
+
+
+def test_a_pattern_warns_if_the_log_cannot_be_listed(tmp_path, monkeypatch):
+    from fsspec.implementations.memory import MemoryFileSystem
+
+    monkeypatch.setattr(MemoryFileSystem, "store", {})
+    monkeypatch.setattr(MemoryFileSystem, "pseudo_dirs", [""])
+    parquet.write_table(pa.table({"id": [1]}), tmp_path / "data.parquet")
+    MemoryFileSystem().pipe("/lake/t/data.parquet", (tmp_path / "data.parquet").read_bytes())
+    isdir = MemoryFileSystem.isdir
+
+    def refuse_logs(self, path):
+        if path.endswith("_delta_log"):
+            raise PermissionError(path)
+        return isdir(self, path)
+
+    monkeypatch.setattr(MemoryFileSystem, "isdir", refuse_logs)
+    with pytest.warns(UserWarning, match="cannot list memory://lake/t/_delta_log"):
+        read("memory://lake/t/*.parquet")
 
 
 def test_sidecars_count_and_incomplete_checkpoints_do_not(tmp_path):

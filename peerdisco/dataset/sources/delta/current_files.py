@@ -18,7 +18,7 @@ from urllib.parse import unquote
 
 import pyarrow as pa
 
-from peerdisco.dataset.sources.delta.log import LOG_FOLDER
+from peerdisco.dataset.sources.delta.log import LOG_FOLDER, list_unknown_features
 from peerdisco.stores.urls import locate
 from peerdisco_common.urls import is_foreign
 
@@ -26,7 +26,9 @@ Action = dict[str, Any]
 
 _COMMIT = re.compile(r"(\d{20})\.json")
 _CHECKPOINT = re.compile(r"(\d{20})\.checkpoint(?:\.\d{10}\.(\d{10})|\.[\w-]+)?\.(?:parquet|json)")
-_COLUMNS = ["add.path", "add.deletionVector", "metaData.schemaString", "sidecar.path"]
+_COLUMNS = ["add.path", "add.deletionVector", "metaData", "protocol", "sidecar.path"]
+_COLUMN_ID = "delta.columnMapping.id"
+_LAST_COLUMN_ID = "delta.columnMapping.maxColumnId"
 _PHYSICAL_NAME = "delta.columnMapping.physicalName"
 
 
@@ -37,10 +39,16 @@ class CurrentFiles:
     Attributes:
         deletions: Whether each file has a deletion vector, by its path within the table.
         renames_columns: Whether a column has another name in the files than in the table.
+        has_dropped_columns: Whether the files may contain columns that the table no longer has.
+        partition_columns: The columns whose values are in the log instead of the files.
+        unknown_features: The features that a reader must support, but peerdisco does not.
     """
 
     deletions: dict[str, bool] = field(default_factory=dict)
     renames_columns: bool = False
+    has_dropped_columns: bool = False
+    partition_columns: tuple[str, ...] = ()
+    unknown_features: tuple[str, ...] = ()
 
     def apply(self, actions: list[Action]) -> None:
         """Apply one commit, which may both remove and add a path, in either order."""
@@ -51,7 +59,21 @@ class CurrentFiles:
             if added := action.get("add"):
                 self.deletions[unquote(added["path"])] = bool(added.get("deletionVector"))
             if metadata := action.get("metaData"):
-                self.renames_columns = _has_renamed_field(json.loads(metadata["schemaString"]))
+                self._set_metadata(metadata)
+            if protocol := action.get("protocol"):
+                version, features = protocol["minReaderVersion"], protocol.get("readerFeatures")
+                self.unknown_features = tuple(list_unknown_features(version, features))
+
+    def _set_metadata(self, metadata: Action) -> None:
+        columns = list(_walk_fields(json.loads(metadata["schemaString"])))
+        self.renames_columns = any(
+            notes.get(_PHYSICAL_NAME, name) != name for name, notes in columns
+        )
+        # Column mapping numbers all fields from 1 and never reuses a number.
+        last_id = int(dict(metadata.get("configuration") or ()).get(_LAST_COLUMN_ID, 0))
+        numbered = sum(_COLUMN_ID in notes for _, notes in columns)
+        self.has_dropped_columns = 0 < numbered < last_id
+        self.partition_columns = tuple(metadata.get("partitionColumns") or ())
 
 
 def read_current_files(root: str) -> CurrentFiles:
@@ -99,16 +121,15 @@ def _read_actions(log: str, name: str) -> Iterator[Action]:
             yield action
 
 
-def _has_renamed_field(schema: Any) -> bool:
+def _walk_fields(schema: Any) -> Iterator[tuple[str, dict[str, Any]]]:
+    """Yield the name and the metadata of every field in a Delta schema, at any depth."""
     if not isinstance(schema, dict):
-        return False
+        return
     for column in schema.get("fields", ()):
-        stored = (column.get("metadata") or {}).get(_PHYSICAL_NAME, column["name"])
-        if stored != column["name"] or _has_renamed_field(column["type"]):
-            return True
-    return any(
-        _has_renamed_field(schema.get(key)) for key in ("elementType", "keyType", "valueType")
-    )
+        yield column["name"], column.get("metadata") or {}
+        yield from _walk_fields(column["type"])
+    for key in ("elementType", "keyType", "valueType"):
+        yield from _walk_fields(schema.get(key))
 
 
 def _list_names(folder: str) -> list[str]:

@@ -148,8 +148,14 @@ def _find_tables(given: Sequence[Input], candidates: Collection[str]) -> set[str
                 remote -= below
     if remote:
         with ThreadPoolExecutor(FILES_AT_ONCE) as pool:
-            answers = zip(remote, pool.map(_has_remote_log, remote), strict=True)
-            tables.update(folder for folder, is_table in answers if is_table)
+            answers = dict(zip(remote, pool.map(_has_remote_log, remote), strict=True))
+        tables.update(folder for folder, is_table in answers.items() if is_table)
+        if unknown := sorted(folder for folder, is_table in answers.items() if is_table is None):
+            # This is no error, because a user may have access to only a part of the bucket.
+            warn(
+                f"cannot list {shown(unknown[0])}/{LOG_FOLDER}. If that folder exists, these "
+                "files belong to a Delta table, and may contain deleted or outdated rows"
+            )
     return tables
 
 
@@ -163,12 +169,15 @@ def _list_tables(top: str) -> Iterator[str]:
             yield top + table
 
 
-def _has_remote_log(folder: str) -> bool:
-    """Look for a log, using any listings that fsspec has kept from expanding the inputs."""
-    with suppress(Exception):  # A user may have access to only a part of the bucket.
+def _has_remote_log(folder: str) -> bool | None:
+    """Return whether a folder has a log, or None if the object store fails or refuses to say.
+
+    This uses any listings that fsspec has kept from expanding the inputs.
+    """
+    with suppress(Exception):  # fsspec's exceptions have no common base class.
         system, path = locate(folder)
         return bool(system.isdir(f"{path.rstrip('/')}/{LOG_FOLDER}"))
-    return False
+    return None
 
 
 def _compare_with_log(root: str, paths: Sequence[str]) -> str:
@@ -177,9 +186,20 @@ def _compare_with_log(root: str, paths: Sequence[str]) -> str:
         current = read_current_files(root)
     except Exception as error:  # This includes the errors of fsspec and of a damaged log.
         return f"the log cannot be read ({type(error).__name__}: {error})"
+    if current.unknown_features:
+        return f"it uses {' and '.join(current.unknown_features)}"
     for path in paths:
         if path not in current.deletions:
             return f"{path} is not in its current version, so its rows may be deleted or outdated"
         if current.deletions[path]:
             return f"some rows of {path} are deleted"
-    return "its columns have other names in the files" if current.renames_columns else ""
+    if current.renames_columns:
+        return "its columns have other names in the files"
+    if current.has_dropped_columns:
+        return "the files may still contain columns that were dropped"
+    if current.partition_columns and any("=" not in path for path in paths):
+        warn(
+            f"only the log of the Delta table {shown(root)} has the values of its partition "
+            f"columns {', '.join(current.partition_columns)}. Call read({shown(root)!r}) instead"
+        )
+    return ""
