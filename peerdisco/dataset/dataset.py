@@ -275,7 +275,8 @@ def from_items(
         A lazy dataset with one row per item.
 
     Raises:
-        TypeError: If `items` is a string, a bytes object or a single dictionary.
+        TypeError: If `items` is a string, a bytes object, a single dictionary, or a lazy data
+            frame such as Dask's.
 
     Example:
         >>> import peerdisco
@@ -284,6 +285,12 @@ def from_items(
     """
     if isinstance(items, str | bytes | Mapping):
         raise TypeError(f"from_items takes a list of rows, or a table; got {items!r:.100}")
+    # Iterating over a data frame yields its column names. `dir` does not make a lazy frame compute.
+    if not is_table(items) and {"columns", "dtypes"}.issubset(dir(items)):
+        raise TypeError(
+            f"from_items cannot take the rows of a {type(items).__qualname__}. Call its method "
+            "compute() or collect() first, or convert it to a PyArrow table"
+        )
     data: Any = copied(as_table(items)) if is_table(items) else list(map(snapshot, items))
     has_rows = isinstance(data, list)
     inferred = None
@@ -1268,9 +1275,9 @@ def _queries_on_first_files(root: Node, cluster: LazyCluster) -> Iterable[Node]:
             inputs = [file.job_input for file in list_files(cluster, source.inputs, count + 1)]
         if len(inputs) <= count:
             return
-        yield _with_inputs(root, inputs[:count])
+        yield _with_source(root, replace(source, inputs=inputs[:count]))
         count *= TAKE_GROWTH
 
 
-def _with_inputs(root: Node, inputs: Sequence[Input]) -> Node:
-    return map_sources(root, lambda source: replace(source, inputs=inputs))
+def _with_source(root: Node, source: Source) -> Node:
+    return map_sources(root, lambda _: source)

@@ -2,6 +2,7 @@
 
 import datetime as dt
 import math
+import warnings
 from decimal import Decimal
 
 import pytest
@@ -174,3 +175,13 @@ def test_a_type_is_not_widened_if_stored_values_would_change(tmp_path, first, se
     with pytest.raises(BadQuery, match="rewrite the table with another type"):
         append_values(tmp_path, second, evolve_schema=True)
     assert pa.array(first).to_pylist() == stored(tmp_path)["x"].to_pylist()
+
+
+@pytest.mark.filterwarnings("ignore:the rows lack")
+def test_take_does_not_mistake_its_first_files_for_a_change_of_columns(tmp_path):
+    append(tmp_path, [{"id": 1}])
+    append(tmp_path, [{"id": 2, "coupon": "SPRING"}], evolve_schema=True)
+    append(tmp_path, [{"id": 3, "shop": "north"}], evolve_schema=True)
+    with warnings.catch_warnings(action="error"):
+        rows = read(tmp_path).take(5, runner="inline")
+    assert [["id", "coupon", "shop"]] * 3 == [list(row) for row in rows]

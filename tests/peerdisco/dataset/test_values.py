@@ -261,3 +261,18 @@ def test_short_decimals_keep_their_type_if_only_the_nodes_can_open_their_file(
     given = pa.table({"price": pa.array([Decimal("1.25")], pa.decimal128(9, 2))})
     parquet.write_table(given, path := tmp_path / "t.parquet", store_decimal_as_integer=True)
     assert given == read(path).collect(runner="inline").to_arrow()
+
+
+class FrameLikeDasks:
+    columns = ("city", "amount")
+    dtypes = (str, int)
+
+    def __iter__(self):
+        return iter(self.columns)
+
+
+def test_a_lazy_frame_is_not_mistaken_for_its_column_names():
+    polars = pytest.importorskip("polars")
+    for frame in (FrameLikeDasks(), polars.LazyFrame({"city": ["Oslo"]})):
+        with pytest.raises(TypeError, match=r"cannot take the rows .* compute\(\) or collect"):
+            from_items(frame)
