@@ -1,6 +1,7 @@
 """Finds a password in a connection function, before the function is sent to the cluster.
 
 A function travels with its constants, its defaults and the values of the variables that it uses.
+So do the modules of the user's program that it refers to, with all their variables.
 The function cannot be called on the client, so its source and those values are searched instead.
 A password that the function fetches while it runs, as from `os.environ`, is not part of the job.
 """
@@ -8,16 +9,20 @@ A password that the function fetches while it runs, as from `os.environ`, is not
 from __future__ import annotations
 
 import ast
+import dis
 import inspect
 import re
-from collections.abc import Iterator
+from collections import deque
+from collections.abc import Collection, Iterator
 from contextlib import suppress
 from functools import partial
 from types import CodeType, FunctionType, ModuleType
+from typing import Any
 
+from peerdisco.program.modules import find_own_modules
 from peerdisco.spec.variables import is_password_name
 
-DEPTH_MAX = 6
+DEPTH_MAX = 8
 """How far containers, objects and helper functions are followed."""
 ITEMS_MAX = 200
 """A larger container is taken to be data, and is not searched."""
@@ -26,25 +31,45 @@ _IN_CONNECTION_STRING = re.compile(
     r"://[^\s/:]*:(?![{%$])[^\s/]+@|\b(password|pwd)='?\w", re.IGNORECASE
 )
 """Matches a connection string with a password, but not a template that a task fills in."""
-_PLACEHOLDER = re.compile(r"\{\w*\}|%(\(\w+\))?s")
+_REFERENCE = re.compile(r".*\{\w*\}.*|%(\(\w+\))?s|\$[A-Z_]+|[A-Z]*PASS[A-Z]*|[A-Z]+(_[A-Z\d]+)+")
+"""Matches a template, or the name of an environment variable, which only refers to a password."""
+_NOT_DATA = ("__doc__", "__builtins__", "__spec__", "__loader__")
+_PUSHING_ONE_VALUE = ("LOAD_CONST", "LOAD_SMALL_INT", "LOAD_GLOBAL", "LOAD_DEREF")
 
 
 def contains_password(function: object) -> bool:
     """Return True if a connection function evidently carries a password into the job."""
-    return any(_find_passwords("", function, DEPTH_MAX))
+    sent_modules = {"__main__", *(module.__name__ for module in find_own_modules())}
+    pending = deque[tuple[object, object, int]]([("", function, 0)])
+    searched: dict[int, object] = {}  # Keeping the objects prevents their IDs from being reused.
+    while pending:
+        name, value, depth = pending.popleft()
+        if isinstance(value, str | bytes):
+            if _is_password(str(name), value):
+                return True
+        elif depth < DEPTH_MAX and id(value) not in searched and _is_sent(value, sent_modules):
+            searched[id(value)] = value
+            is_function = isinstance(value, FunctionType)
+            parts = _list_function_parts(value) if is_function else _list_contents(value)
+            pending.extend((name, part, depth + 1) for name, part in parts)
+    return False
 
 
-def _find_passwords(name: str, value: object, depth: int) -> Iterator[str]:
-    """Yield the passwords in a value, which is stored under the variable, key or keyword `name`."""
-    if isinstance(value, str):
-        is_named = is_password_name(name) and not _PLACEHOLDER.fullmatch(value)
-        if value and (is_named or _IN_CONNECTION_STRING.search(value)):
-            yield value
-    elif depth and isinstance(value, FunctionType):
-        yield from _search_function(value, depth - 1)
-    elif depth:
-        for inner_name, inner in _list_contents(value):
-            yield from _find_passwords(str(inner_name), inner, depth - 1)
+def _is_password(name: str, value: str | bytes) -> bool:
+    """Return True if the value of the variable, key or keyword `name` contains a password."""
+    if isinstance(value, bytes):
+        return bool(value) and is_password_name(name)
+    is_named = bool(value) and is_password_name(name) and not _REFERENCE.fullmatch(value)
+    return is_named or _IN_CONNECTION_STRING.search(value) is not None
+
+
+def _is_sent(value: object, sent_modules: Collection[str]) -> bool:
+    """Return False for the code of installed libraries, of which a job contains only the name."""
+    if isinstance(value, ModuleType):
+        return value.__name__ in sent_modules
+    if isinstance(value, FunctionType | type):
+        return value.__module__ in sent_modules or "<" in value.__qualname__
+    return type(value).__module__ != "os"  # A job does not contain `os.environ`.
 
 
 def _list_contents(value: object) -> list[tuple[object, object]]:
@@ -59,32 +84,22 @@ def _list_contents(value: object) -> list[tuple[object, object]]:
         if len(value) > ITEMS_MAX:
             return []
         return list(value.items()) if isinstance(value, dict) else [("", item) for item in value]
-    if isinstance(value, type):  # Other classes are pickled by their names.
-        is_own = value.__module__ == "__main__" or "<locals>" in value.__qualname__
-        return [item for item in vars(value).items() if is_own and item[0] != "__doc__"]
-    if isinstance(value, ModuleType) or type(value).__module__ == "os":
-        return []
-    return [("", type(value)), *getattr(value, "__dict__", {}).items()]
+    if isinstance(value, type | ModuleType):
+        return [item for item in vars(value).items() if item[0] not in _NOT_DATA]
+    slots = [(name, getattr(value, name, None)) for name in getattr(value, "__slots__", ())]
+    return [("", type(value)), *slots, *getattr(value, "__dict__", {}).items()]
 
 
-def _search_function(function: FunctionType, depth: int) -> Iterator[str]:
+def _list_function_parts(function: Any) -> list[tuple[object, object]]:
+    """Return the variables, arguments and strings of a function, each with its name or ""."""
     variables = _collect_variables(function)
     constants = [text for text in _list_constants(function.__code__) if text != function.__doc__]
     try:
-        source = "".join(inspect.findsource(function)[0])
-        named = [*variables.items(), *_find_named_values(function, ast.parse(source), variables)]
+        module = ast.parse("".join(inspect.findsource(function)[0]))
+        arguments = list(_find_named_values(function, module, variables))
     except (OSError, SyntaxError):  # The function was typed at a prompt, or read from a pipe.
-        source = ""
-        named = [*variables.items(), *_guess_named_values(function, constants)]
-    # A function of an importable module is sent by its name. Each node then computes the module's
-    # globals itself, so only the text of the module can give a password away.
-    is_imported = function.__module__ != "__main__" and "<" not in function.__qualname__
-    for name, value in [*named, *(("", text) for text in constants)]:
-        if isinstance(value, FunctionType) and value.__module__ != function.__module__:
-            continue
-        for password in _find_passwords(name, value, depth):
-            if not is_imported or password in source:
-                yield password
+        arguments = list(_find_keyword_constants(function, variables))
+    return [*variables.items(), *arguments, *(("", text) for text in constants)]
 
 
 def _collect_variables(function: FunctionType) -> dict[str, object]:
@@ -123,7 +138,10 @@ def _find_named_values(
     for definition in _find_definitions(function, module):
         for node in ast.walk(definition):
             match node:
-                case ast.Assign(targets=[ast.Name(id=name)], value=value):
+                case (
+                    ast.Assign(targets=[ast.Name(id=name)], value=value)
+                    | ast.AnnAssign(target=ast.Name(id=name), value=value)
+                ):
                     known[name] = _evaluate(value, known)
                     yield name, known[name]
                 case ast.Assign(targets=[ast.Subscript(slice=ast.Constant(value=key))]):
@@ -153,8 +171,12 @@ def _evaluate(node: ast.expr | None, known: dict[str, object]) -> object:
         case ast.Name(id=name):
             return known.get(name)
         case ast.Attribute(value=owner, attr=key) | ast.Subscript(owner, ast.Constant(value=key)):
-            contents = _list_contents(_evaluate(owner, known))
-            return next((value for name, value in contents if name == key), None)
+            container = _evaluate(owner, known)
+            if type(container).__module__ == "os":
+                return None
+            return next((value for name, value in _list_contents(container) if name == key), None)
+        case ast.Call(func=ast.Attribute(attr="get" | "getenv"), args=[_, default]):
+            return _evaluate(default, known)
         case ast.FormattedValue(value=inner):
             return _evaluate(inner, known)
         case ast.JoinedStr(values=parts):
@@ -170,9 +192,19 @@ def _join_parts(parts: list[ast.expr], known: dict[str, object]) -> str:
     return "".join(value if isinstance(value, str) else "{}" for value in values)
 
 
-def _guess_named_values(function: FunctionType, constants: list[str]) -> list[tuple[str, object]]:
-    """Without source, suspect a function that names a password but never fetches a value."""
-    names = {name for code in _list_code(function.__code__) for name in code.co_names}
-    if names & {"environ", "getenv", "open", "read_text", "get_password"}:
-        return []
-    return [(text, text) for text in constants if is_password_name(text)]
+def _find_keyword_constants(
+    function: FunctionType, variables: dict[str, object]
+) -> Iterator[tuple[str, object]]:
+    """Yield the simple keyword arguments of a function's calls, without needing its source.
+
+    The byte code of a call pushes the arguments, and then a tuple with their keywords.
+    """
+    for code in _list_code(function.__code__):
+        pushed: list[object] = []
+        for instruction in dis.get_instructions(code):
+            value = variables.get(str(instruction.argval))
+            if instruction.opcode in dis.hasconst:
+                value = code.co_consts[instruction.arg or 0]
+            if isinstance(value, tuple):
+                yield from zip(map(str, reversed(value)), reversed(pushed), strict=False)
+            pushed = [*pushed, value] if instruction.opname in _PUSHING_ONE_VALUE else []

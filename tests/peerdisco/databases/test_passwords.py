@@ -1,14 +1,17 @@
 """A connection function that would carry a password into its job is recognized."""
 
 import os
+import sys
 import textwrap
 from functools import partial
 
+import cloudpickle
 import pytest
 
 pytest.importorskip("duckdb", reason="needs duckdb")
 
 from peerdisco.dataset.databases.passwords import contains_password
+from peerdisco.program.modules import own_modules_by_value
 
 WITH_PASSWORD = [
     "connect = lambda: open_it(host=os.environ['HOST'], password='hunter2')",
@@ -26,6 +29,9 @@ WITH_PASSWORD = [
     "class Login: password = 'hunter2'\ndef connect(): return open_it('ada', Login.password)",
     "connect = (lambda word: lambda: open_it(password=word))('hunter2')",
     "connect = partial(open_it, {'password': 'hunter2'})",
+    "connect = lambda: open_it(password=b'hunter2')",
+    "connect = lambda: open_it(password=os.environ.get('SHOP', 'hunter2'))",
+    "def connect():\n    word: str = 'hunter2'\n    return open_it(password=word)",
     """
     class Database:
         def __init__(self): self.password = 'hunter2'
@@ -37,6 +43,11 @@ WITHOUT_PASSWORD = [
     "connect = lambda: open_it(user='ada', password=os.environ['SHOP_PASSWORD'])",
     "connect = lambda: open_it(user='ada', password='')",
     "connect = partial(open_it, password=None)",
+    "ENV = {'password': 'DB_PW'}\nconnect = lambda: open_it(os.environ[ENV['password']])",
+    "DB_PASSWORD = 'PGPASSWORD'\nconnect = lambda: open_it(password=os.environ[DB_PASSWORD])",
+    "connect = lambda: open_it(password=os.environ['PIN'] + os.environ['OTP'])",
+    "connect = lambda: open_it(password=f'token:{os.getenv(\"T\")}')",
+    "LOGIN = {'password': '${DB_PW}'}\nconnect = lambda: open_it(**expand(LOGIN))",
     "NAME = 'SHOP'\ndef connect(): return open_it(password=os.environ[NAME])",
     "def connect(): return open_it(f'mysql://ada:{os.environ[\"SHOP\"]}@db/shop')",
     "def connect(): return open_it('host=db password=' + os.environ['SHOP'])",
@@ -45,11 +56,11 @@ WITHOUT_PASSWORD = [
 ]
 
 
-def define(program, path, module="__main__"):
+def define(program, path):
     program = textwrap.dedent(program)
     if path.parent.exists():
         path.write_text(program)
-    variables = {"__name__": module, "os": os, "partial": partial, "open_it": dict}
+    variables = {"__name__": "__main__", "os": os, "partial": partial, "open_it": dict}
     exec(compile(program, str(path), "exec"), variables)
     return variables["connect"]
 
@@ -61,14 +72,30 @@ def test_only_a_password_that_would_be_sent_is_found(program, tmp_path):
     assert contains_password(connect) == (program in WITH_PASSWORD)
 
 
-@pytest.mark.parametrize(("value", "is_found"), [("'hunter2'", True), ("os.getenv('A')", False)])
-def test_a_function_without_source_is_judged_by_its_names(value, is_found, tmp_path):
-    connect = define(f"connect = lambda: open_it(password={value})", tmp_path / "no" / "file")
-    assert contains_password(connect) == is_found
+@pytest.mark.parametrize("value", ["'hunter2'", "os.getenv('A')", "''", "None", "fetch('token')"])
+def test_a_function_without_source_is_judged_by_its_byte_code(value, tmp_path):
+    program = f"connect = lambda: open_it(host='db', password={value}, port=1)"
+    assert contains_password(define(program, tmp_path / "no" / "file")) == ("hunter2" in value)
 
 
-@pytest.mark.parametrize(("module", "is_found"), [("__main__", True), ("settings", False)])
-def test_a_global_of_an_imported_module_is_not_sent(module, is_found, tmp_path, monkeypatch):
+@pytest.mark.parametrize(
+    "program",
+    [
+        "import shop_login\nconnect = lambda: open_it(password=shop_login.PASSWORD)",
+        "from shop_login import open_shop\nconnect = lambda: open_shop()",
+        "from shop_login import open_shop as connect",
+    ],
+)
+def test_a_password_in_another_module_of_the_program_is_found(program, tmp_path, monkeypatch):
+    (tmp_path / "shop_login.py").write_text(
+        "import os\nPASSWORD = os.environ['SHOP']\ndef open_shop(): return dict(password=PASSWORD)"
+    )
     monkeypatch.setenv("SHOP", "hunter2")
-    program = "PASSWORD = os.environ['SHOP']\ndef connect(): return open_it(password=PASSWORD)"
-    assert contains_password(define(program, tmp_path / "settings.py", module)) == is_found
+    monkeypatch.syspath_prepend(tmp_path)
+    try:
+        connect = define(program, tmp_path / "program.py")
+        with own_modules_by_value():
+            assert b"hunter2" in cloudpickle.dumps(connect)
+        assert contains_password(connect)
+    finally:
+        del sys.modules["shop_login"]
