@@ -27,10 +27,10 @@ from peerdisco.client.warnings import warn
 from peerdisco.dataset.databases.jobs import run_database_job, warn_of_passwords
 from peerdisco.dataset.databases.lineage import is_repeatable
 from peerdisco.dataset.databases.target import TableReport, Target
-from peerdisco.dataset.plan.nodes import Node, has_unsampled_column, is_from_csv
+from peerdisco.dataset.plan.nodes import Node, has_unsampled_column
 from peerdisco.dataset.sources import decoding
 from peerdisco.dataset.tables.schemas import conformed, visible_names
-from peerdisco.dataset.writes.csv_strings import read_as_strings
+from peerdisco.dataset.writes.csv_strings import read_as_strings, select_inferred_columns
 from peerdisco.dataset.writes.jobs import WriteJobs
 from peerdisco.functions.task import put
 
@@ -71,10 +71,11 @@ def write_to_database(rows: Node, peer: Peer, target: Target, options: Mapping[s
     )
     staged = jobs.stage(rows)
     earlier = (*jobs.earlier, staged.job.name)
+    schema = _check_columns(target, staged.schema)
     job = run_database_job(
         "write",
         description,
-        WriteTask(target, _check_columns(target, staged.schema), earlier[0], is_from_csv(rows)),
+        WriteTask(target, schema, earlier[0], select_inferred_columns(rows, schema.names)),
         target.address,
         options,
         staged.urls,
@@ -113,7 +114,7 @@ class WriteTask:
     target: Target
     schema: pa.Schema
     write_id: str | None
-    is_from_csv: bool = False
+    inferred_columns: tuple[str, ...] = ()
 
     def __call__(self, _interface: Any, _state: None, _label: int, records: Any) -> None:
         from peerdisco.dataset.databases.postgres import loading
@@ -123,7 +124,7 @@ class WriteTask:
             return
         tables = (conformed(table, self.schema) for table in decoding.tables(iter(records)))
         is_new = loading.write_once(
-            self.target, self.schema, tables, self.write_id, is_from_csv=self.is_from_csv
+            self.target, self.schema, tables, self.write_id, inferred_columns=self.inferred_columns
         )
         if not is_new:
             put(REPEATED_KEY, b"yes")

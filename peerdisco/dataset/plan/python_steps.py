@@ -81,6 +81,10 @@ class Guess(Protocol):
     def unseen(self) -> Collection[str]:
         """The names of the columns that had no values in the sample."""
 
+    @property
+    def declared(self) -> Collection[str]:
+        """The names of the columns whose types the user gave in `schema=`."""
+
     def revised(self, updates: Sequence[bytes], /) -> pa.Schema:
         """Return the schema after applying the updates that tasks have reported."""
 

@@ -25,6 +25,7 @@ class Nanoseconds:
     schema: pa.Schema
     columns: tuple[str, ...]
     unseen: tuple[str, ...] = ()
+    declared: tuple[str, ...] = ()
 
     def revised(self, updates: Sequence[bytes]) -> pa.Schema:
         return pa.schema(

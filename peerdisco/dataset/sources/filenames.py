@@ -50,6 +50,10 @@ class _GuessWithFilename:
     def unseen(self) -> Collection[str]:
         return self.guess.unseen
 
+    @property
+    def declared(self) -> Collection[str]:
+        return self.guess.declared
+
     def revised(self, updates: Sequence[bytes]) -> pa.Schema:
         return self.guess.revised(updates).append(self.field)
 

@@ -7,15 +7,17 @@ Where that might change the meaning of the query, `Evolution.string_columns` ref
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import replace
 
 import pyarrow as pa
 
 from peerdisco.dataset.plan.binding import build_node
-from peerdisco.dataset.plan.nodes import Node, walk
-from peerdisco.dataset.plan.python_steps import Read
-from peerdisco.dataset.plan.sql_steps import EVERY, Distinct, Project, SqlStep, Step
+from peerdisco.dataset.plan.join_step import Join
+from peerdisco.dataset.plan.nodes import Node, is_from_csv, walk
+from peerdisco.dataset.plan.python_steps import Limit, Read, Union
+from peerdisco.dataset.plan.reshaping import Drop
+from peerdisco.dataset.plan.sql_steps import EVERY, Distinct, Filter, Project, Sort, SqlStep, Step
 from peerdisco.dataset.tables.schemas import lowercase_names
 from peerdisco.dataset.writes.table import Table
 
@@ -58,6 +60,39 @@ def read_as_strings(rows: Node, select: Callable[[Collection[str]], Sequence[str
     for node in later:
         rows = build_node(node.step, rows)
     return rows
+
+
+def select_inferred_columns(rows: Node, names: Iterable[str]) -> tuple[str, ...]:
+    """Return those of a query's columns that may contain values which were inferred from CSV."""
+    if not is_from_csv(rows):
+        return ()
+    independent: dict[Node, frozenset[str]] = {}
+    for node in walk(rows):
+        independent[node] = _find_independent_columns(node, independent)
+    return tuple(name for name in names if name.lower() not in independent[rows])
+
+
+def _find_independent_columns(node: Node, known: Mapping[Node, frozenset[str]]) -> frozenset[str]:
+    """Return the lowercase names of a node's columns that owe nothing to CSV type inference.
+
+    `known` has this result for the node's inputs.
+    """
+    step = node.step
+    if not is_from_csv(node):
+        return node.names
+    if isinstance(step, Read):
+        return lowercase_names(step.guess.declared if step.guess else ())
+    keeps_values = isinstance(step, Filter | Sort | Distinct | Drop | Limit | Join | Union)
+    if not (keeps_values or isinstance(step, Project)) or node.schema is None:
+        return frozenset()
+    inferred = {name for source in node.inputs for name in source.names - known[source]}
+    names = {name for source in node.inputs for name in known[source]} - inferred
+    for name, value in step.results.items() if isinstance(step, Project) else ():
+        if lowercase_names(value.columns) <= names:
+            names.add(name.lower())
+        else:
+            names.discard(name.lower())
+    return frozenset(names)
 
 
 def _computes_with(step: Step) -> Iterable[str]:

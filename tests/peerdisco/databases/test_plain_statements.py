@@ -177,6 +177,38 @@ def test_an_upsert_survives_a_concurrent_change_of_its_keys(database, change):
     assert database.run("table t order by id") == [(1, 7), (2, 8)]
 
 
+def test_an_upsert_does_not_wait_for_an_upsert_of_other_keys(database):
+    database.run("""
+        create table t (id int primary key, discount int);
+        create function pause() returns trigger language plpgsql
+            as 'begin perform pg_advisory_xact_lock(new.id); return new; end';
+        create trigger pause before insert on t for each row execute function pause()
+    """)
+    load(database.url, "upsert", {0: 0}, "creates the ledger")
+    with ThreadPoolExecutor(1) as pool, closing(database.connect()) as other:
+        other.execute("select pg_advisory_xact_lock(1)")
+        first = pool.submit(load, database.url, "upsert", {1: 7}, "first")
+        wait_until(lambda: database.run("select 1 from pg_locks where not granted"), "it waits")
+        load(database.url, "upsert", {2: 8}, "second")
+        other.commit()
+        first.result()
+    assert database.run("table t order by id") == [(0, 0), (1, 7), (2, 8)]
+
+
+def test_keys_are_compared_by_the_operator_of_their_index(database, temporary_tables):
+    database.psql(
+        "create schema extras; grant usage on schema extras to team;"
+        "create extension citext schema extras"
+    )
+    try:
+        database.run("create table t (id extras.citext primary key, n int)")
+        write([{"id": "Ann", "n": 1}])
+        write([{"id": "ann", "n": 2}], mode="upsert", key="id")
+        assert database.run("select id::text, n from t") == [("Ann", 2)]
+    finally:
+        database.psql("drop schema extras cascade")
+
+
 def test_an_update_can_free_a_unique_value_for_a_new_row(database):
     database.run(
         "create table t (id int primary key, discount int unique); insert into t values (2, 5)"
@@ -265,6 +297,12 @@ def test_missing_privileges_are_named_early_and_suffice(
     ]
     write([{"id": 2, "score": 7}], **options)
     assert database.run("select id, score, salary from t order by id") == expected
+
+
+def test_a_write_of_unknown_columns_needs_some_privilege_early(database, restricted_user):
+    database.run("create table t (id int); grant create on schema public to scorer")
+    with pytest.raises(BadQuery, match="GRANT INSERT ON"):
+        write(peerdisco.from_items([0]).map(lambda zero: {"id": 1 // zero}))
 
 
 def test_many_rows_without_temporary_tables_are_refused(database, monkeypatch, temporary_tables):

@@ -231,7 +231,25 @@ def test_a_text_column_receives_the_text_of_a_csv_file_or_nothing(database, tmp_
     (tmp_path / "releases.csv").write_text("\n".join(lines))
     database.run("create table t (version varchar(9), announced text, n int)")
     releases = peerdisco.read((tmp_path / "releases.csv").as_uri())
-    with pytest.raises(BadQuery, match=r"'version'.*may have lost its text"):
+    with pytest.raises(BadQuery, match=r"'Version'.*may have lost its text"):
         write(releases.filter("version > 1"))
     write(releases.filter("n > 0"))
     assert database.run("table t order by n") == rows
+
+
+def test_a_text_column_accepts_numbers_that_are_not_from_the_csv_file(database, tmp_path):
+    (tmp_path / "orders.csv").write_text("id,price\n1,1.10\n")
+    database.run("create table t (id text, batch text, shop text)")
+    orders = peerdisco.read((tmp_path / "orders.csv").as_uri(), schema={"id": int})
+    joined = orders.join(peerdisco.from_items([{"id": 1, "shop": 3}]), on="id")
+    with pytest.raises(BadQuery, match=r"'batch'.*may have lost its text"):
+        write(joined.select("id", batch="price"))
+    write(joined.select("id", "shop", batch="7"))
+    assert database.run("table t") == [("1", "7", "3")]
+
+
+@pytest.mark.parametrize(("kind", "zone"), [("timestamp", ""), ("timestamptz", "+00")])
+def test_a_leap_second_is_refused(database, kind, zone):
+    database.run(f"create table t (value {kind})")
+    with pytest.raises(BadQuery):
+        write([f"2026-01-01 23:59:60{zone}"])

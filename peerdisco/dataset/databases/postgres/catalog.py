@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from functools import cache, partial
 from hashlib import blake2b
+from typing import NamedTuple
 
 from peerdisco.dataset.databases.postgres.column_types import ColumnType, look_up_type
 from peerdisco.dataset.databases.postgres.connecting import Connection
@@ -35,12 +36,19 @@ _LIST_SIMILAR_NAMES = """
         AND lower(relname::text COLLATE "default") = lower(%s) AND relname <> %s
 """
 _LIST_UNIQUE_KEYS = """
-    SELECT array(
-        SELECT attname::text FROM pg_attribute
-        WHERE attrelid = indrelid AND attnum = ANY ((indkey::int2[])[:indnkeyatts - 1]))
-    FROM pg_index
+    SELECT indexrelid, attname, format('OPERATOR(%%s.%%s)', oprnamespace::regnamespace, oprname),
+        coalesce((SELECT format('COLLATE %%s.%%I', collnamespace::regnamespace, collname)
+            FROM pg_collation WHERE oid = collation_id), '')
+    FROM pg_index CROSS JOIN unnest(indkey::int2[], indclass::oid[], indcollation::oid[])
+        AS part (column_number, class_id, collation_id)
+    JOIN pg_attribute ON attrelid = indrelid AND attnum = column_number
+    JOIN pg_opclass ON pg_opclass.oid = class_id
+    JOIN pg_amop ON amopfamily = opcfamily AND amopstrategy = 3  -- This is a B-tree's equality.
+        AND amoplefttype = opcintype AND amoprighttype = opcintype
+    JOIN pg_operator ON pg_operator.oid = amopopr
     WHERE indrelid = %s::regclass AND indisunique AND indisvalid
         AND indpred IS NULL AND indexprs IS NULL
+    ORDER BY indexrelid
 """
 _LIST_RULES = """
     SELECT rulename, CASE ev_type WHEN '2' THEN 'UPDATE' WHEN '3' THEN 'INSERT' ELSE 'DELETE' END
@@ -54,6 +62,13 @@ _FIND_CASCADES = """
     WHERE contype = 'f' AND confdeltype IN ('c', 'n', 'd')
         AND confrelid IN (TABLE family) AND conrelid NOT IN (TABLE family)
 """
+
+
+class Equality(NamedTuple):
+    """The SQL with which a unique index compares the values of one column."""
+
+    operator: str
+    collation: str
 
 
 class DatabaseTable:
@@ -89,15 +104,11 @@ class DatabaseTable:
 
         `IF NOT EXISTS` would fail if the other write has not committed yet.
         """
-        self.wait_for_turn()
-        if not self.exists():
-            self._connection.execute(f"CREATE TABLE {self} ({definition})")
-
-    def wait_for_turn(self) -> None:
-        """Take a lock for this table that only other writes of peerdisco wait for."""
         digest = blake2b(f"peerdisco {self}".encode(), digest_size=8).digest()
         lock = int.from_bytes(digest, signed=True)
         self._connection.execute("SELECT pg_advisory_xact_lock(%s::bigint)", [lock])
+        if not self.exists():
+            self._connection.execute(f"CREATE TABLE {self} ({definition})")
 
     def find_similar_names(self) -> tuple[str, ...]:
         """Return the names of the tables that differ from this table's only in letter case."""
@@ -113,10 +124,16 @@ class DatabaseTable:
         """Return the `COLLATE` clause of each column that has a collation."""
         return dict(self._connection.execute(_LIST_COLLATIONS, [str(self)]).fetchall())
 
-    def has_unique_index(self, key: Sequence[str]) -> bool:
-        """Return True if an index makes exactly these columns unique among all rows."""
-        indexes = self._connection.execute(_LIST_UNIQUE_KEYS, [str(self)])
-        return any(set(columns) == set(key) for (columns,) in indexes)
+    def find_unique_index(self, key: Sequence[str]) -> dict[str, Equality]:
+        """Return how an index that makes exactly these columns unique compares each of them.
+
+        The result is empty if no such index covers all rows.
+        """
+        indexes: dict[int, dict[str, Equality]] = {}
+        listed = self._connection.execute(_LIST_UNIQUE_KEYS, [str(self)])
+        for index, name, operator, collation in listed:
+            indexes.setdefault(index, {})[name] = Equality(operator, collation)
+        return next((columns for columns in indexes.values() if columns.keys() == set(key)), {})
 
     def has_row_security(self) -> bool:
         """Return True if the table's row-level security policies apply to the user."""

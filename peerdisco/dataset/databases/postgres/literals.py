@@ -13,6 +13,7 @@ from collections.abc import Callable
 from peerdisco.dataset.databases.postgres.column_types import ColumnType
 
 _DATE = r"\d{4,7}-\d\d-\d\d"
+_TIME = r"([01]\d|2[0-3]):[0-5]\d:[0-5]\d"  # The server would turn second 60 into the next minute.
 _OFFSET = r"[-+]\d\d(:\d\d){0,2}"
 _INFINITY = "-?infinity"
 _NOT_FINITE = "NaN|-?Infinity"
@@ -36,7 +37,7 @@ _ESCAPE = re.compile(r"\\(.)", re.DOTALL)
 def find_pattern(column_type: ColumnType) -> str | None:
     """Return a regular expression for the strings that go to the server unchanged, if any."""
     fraction = rf"(\.\d{{1,{column_type.precision}}})?" if column_type.precision else ""
-    timestamp = rf"{_DATE} \d\d:\d\d:\d\d{fraction}"
+    timestamp = f"{_DATE} {_TIME}{fraction}"
     match column_type.name:
         case "timestamp":
             pattern = rf"{_INFINITY}|{timestamp}( BC)?"

@@ -54,11 +54,11 @@ def write_once(
     tables: Iterable[pa.Table],
     write_id: str,
     *,
-    is_from_csv: bool = False,
+    inferred_columns: Collection[str] = (),
 ) -> bool:
     """Apply a write and return True, or return False if it was committed earlier.
 
-    With `is_from_csv`, the types of the rows may have been inferred from CSV files.
+    `inferred_columns` may contain values that were inferred from the text of CSV files.
     """
     action = f"write {target}"
     with transaction(target.address, action, is_read_only=False, needs_primary=True) as connection:
@@ -71,8 +71,8 @@ def write_once(
             table.create(_define_columns(target, schema))
         _lock(connection, table, target.mode)
         columns = _check_table(table, target, schema)
-        if is_from_csv:
-            tables = (_require_original_text(rows, columns) for rows in tables)
+        if inferred_columns:
+            tables = (_require_original_text(rows, columns, inferred_columns) for rows in tables)
         if target.mode == REPLACE:
             connection.execute("SET CONSTRAINTS ALL DEFERRED")
             # After TRUNCATE, a reader with an earlier snapshot would see an empty table.
@@ -102,7 +102,7 @@ def _check_table(table: DatabaseTable, target: Target, schema: pa.Schema) -> dic
         table.refuse_cascades()
     columns = table.match_columns(schema.names)
     key = _match_key(target, columns)
-    if key and not table.has_unique_index(key):
+    if key and not table.find_unique_index(key):
         raise BadQuery(
             f"cannot upsert into {table}, because no unique index covers exactly its key, for all "
             "rows. Nothing was written. Choose another key, or run: "
@@ -135,14 +135,19 @@ def _insert(
     )
 
 
-def _require_original_text(rows: pa.Table, columns: Mapping[str, ColumnType]) -> pa.Table:
+def _require_original_text(
+    rows: pa.Table, columns: Mapping[str, ColumnType], inferred_columns: Collection[str]
+) -> pa.Table:
     """Return the rows, unless a text column would receive a value that was inferred from CSV."""
-    for values, (name, column_type) in zip(rows.columns, columns.items(), strict=True):
-        if column_type.is_text and values.type != pa.string() and values.null_count < len(values):
+    for name, column_type in zip(rows.column_names, columns.values(), strict=True):
+        values = rows[name]
+        is_converted = values.type != pa.string() and values.null_count < len(values)
+        if column_type.is_text and is_converted and name in inferred_columns:
             raise BadQuery(
                 f"the column {name!r} is {values.type}, and {column_type.shown} in the table. A "
                 "value inferred from CSV may have lost its text, as 1.10 does. Nothing was "
-                f"written. Read it with schema={{{name!r}: str}}, or cast it with with_columns"
+                "written. Read the file's column as a string with schema=, or cast the column "
+                "with with_columns"
             )
     return rows
 

@@ -76,6 +76,8 @@ def _find_missing_grants(
     for privilege, names in needed.items():
         if forbidden := _find_forbidden_columns(connection, table, privilege, names):
             yield f"{privilege} ({', '.join(map(quoted, forbidden))}) ON {table}"
+    if not columns and not _holds(connection, "has_any_column_privilege(%s, 'INSERT')", str(table)):
+        yield f"INSERT ON {table}"
     if mode == REPLACE and not _holds(connection, "has_table_privilege(%s, 'DELETE')", str(table)):
         yield f"DELETE ON {table}"
     # An upsert needs no sequence if all of its rows exist, which is not known yet.

@@ -5,12 +5,13 @@ existing rows, check constraints against default values, and use up the values o
 
 One statement finds and locks the existing rows, updates them, and inserts the rest. If another
 session inserts one of the new keys meanwhile, the unique index rejects the statement. The statement
-is then repeated, and finds that row.
+is then repeated, and finds that row. Rows are locked and inserted in the order of their keys, so
+that two upserts cannot deadlock.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Mapping, Sequence
 
 import psycopg
 
@@ -34,8 +35,6 @@ def upsert(
 ) -> None:
     """Update the rows of `table` whose key is among `rows`, and insert the other `rows`."""
     _check_keys(connection, join_names(key), rows)
-    # Two upserts would otherwise lock their rows in different orders, and could deadlock.
-    table.wait_for_turn()
     statement = _build_statement(table, columns, key, rows)
     earlier_conflict = None
     for _ in range(TRIES_MAX):
@@ -54,29 +53,42 @@ def upsert(
 def _build_statement(
     table: DatabaseTable, columns: Collection[str], key: Sequence[str], rows: NewRows
 ) -> str:
-    # The new rows' columns get numbered names, which cannot clash with the name `is_known`.
+    # The new rows' columns get numbered names, which are never ambiguous.
     aliases = {name: f"c{number}" for number, name in enumerate(columns)}
     values = ", ".join(aliases.values())
-    matches = " AND ".join(f"target.{quoted(name)} = fresh.{aliases[name]}" for name in key)
+    fresh = f"{rows.relation} AS fresh ({values})"
+    order = ", ".join(f"fresh.{aliases[name]}" for name in key)
+    index = table.find_unique_index(key)
+
+    def match_keys(names: Mapping[str, str]) -> str:
+        return " AND ".join(
+            f"{names[name]} {equality.operator} fresh.{aliases[name]} {equality.collation}"
+            for name, equality in index.items()
+        )
+
+    in_target = match_keys({name: f"target.{quoted(name)}" for name in key})
+    in_known = match_keys({name: f"known.{aliases[name]}" for name in key})
     changes = [f"{quoted(name)} = fresh.{aliases[name]}" for name in columns if name not in key]
     # The lock keeps a row from being deleted between finding it and updating it. A row also counts
     # as known if a trigger skips its update.
-    lock = "FOR NO KEY UPDATE" if changes else ""
+    lock = ""
     update = "SELECT"
     if changes:
+        lock = f"ORDER BY {order} FOR NO KEY UPDATE OF target"
         update = f"""
-            UPDATE {table} AS target SET {", ".join(changes)} FROM marked AS fresh
-            WHERE fresh.is_known AND {matches} RETURNING 1
+            UPDATE {table} AS target SET {", ".join(changes)} FROM known AS fresh
+            WHERE {in_target} RETURNING 1
         """
     # Counting the updated rows makes the update finish first, so that it can free unique values.
     return f"""
-        WITH marked AS MATERIALIZED (
-            SELECT *, EXISTS (SELECT FROM {table} AS target WHERE {matches} {lock}) AS is_known
-            FROM {rows.relation} AS fresh ({values})
+        WITH known AS MATERIALIZED (
+            SELECT fresh.* FROM {fresh} JOIN {table} AS target ON {in_target} {lock}
         ), updated AS ({update})
         INSERT INTO {table} ({join_names(columns)}) OVERRIDING SYSTEM VALUE
-        SELECT {values} FROM marked WHERE NOT is_known AND (SELECT count(*) FROM updated) >= 0
-        ORDER BY {", ".join(aliases[name] for name in key)}
+        SELECT {values} FROM {fresh}
+        WHERE NOT EXISTS (SELECT FROM known WHERE {in_known})
+            AND (SELECT count(*) FROM updated) >= 0
+        ORDER BY {order}
     """
 
 

@@ -89,6 +89,11 @@ class Guess:
         )
 
     @property
+    def declared(self) -> frozenset[str]:
+        """The columns whose types the user gave in `schema=`."""
+        return frozenset(column.name for column in self.columns if column.declared is not None)
+
+    @property
     def unseen(self) -> frozenset[str]:
         """The columns that had no sampled value, and are provisionally typed as strings."""
         return frozenset(column.name for column in self.columns if column.is_unseen)
