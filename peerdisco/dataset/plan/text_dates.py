@@ -8,7 +8,7 @@ silently lose a day.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any, NamedTuple
 
 import pyarrow as pa
@@ -39,6 +39,8 @@ _LOWER_BOUNDS = {
 """The operand at which a range of the other operand starts inclusively, or ends exclusively."""
 
 _Path = tuple[str | None, ...]
+_Examples = dict[tuple[str, str], str]
+"""An example of each date format."""
 
 
 class _Comparison(NamedTuple):
@@ -52,13 +54,37 @@ class _Comparison(NamedTuple):
     is_start: bool = False
 
 
+class _Samples:
+    """The samples of a plan's sources, each of which is read at most once."""
+
+    def __init__(self) -> None:
+        self._rows: dict[Callable[[], Sequence[Any]], Sequence[Any]] = {}
+
+    def find_dates(self, node: Node, use: Use) -> _Examples:
+        """Return the date formats in the sources of one of a step's input columns."""
+        examples: _Examples = {}
+        for source, path in _find_origins(node, use):
+            values = [value for value in _values_at(self._read(source), path) if value is not None]
+            if all(isinstance(value, str) and _DATE.fullmatch(value) for value in values):
+                examples |= {_format_of(value): value for value in reversed(values)}
+        return examples
+
+    def _read(self, source: Source) -> Iterable[Any]:
+        if source.sample_rows is None:
+            return source.folders.values()
+        if source.sample_rows not in self._rows:
+            self._rows[source.sample_rows] = source.sample_rows()
+        return self._rows[source.sample_rows]
+
+
 def warn_of_text_dates(nodes: Iterable[Node]) -> None:
     """Warn once for each column whose dates these steps compare with another format."""
     messages: dict[str, str] = {}
+    samples = _Samples()
     for node in nodes:
         if isinstance(node.step, SqlStep) and any(map(_may_have_dates, walk(node))):
             for comparison in _find_comparisons(node.step):
-                if example := _find_mismatch(node, comparison):
+                if example := _find_mismatch(node, comparison, samples):
                     name = ".".join(
                         filter(None, [comparison.column.column, *comparison.column.keys])
                     )
@@ -119,13 +145,15 @@ def _as_date(tree: Tree) -> str | None:
     return constant["text"] if is_date else None
 
 
-def _find_mismatch(node: Node, comparison: _Comparison) -> str | None:
+def _find_mismatch(node: Node, comparison: _Comparison, samples: _Samples) -> str | None:
     """Return a value of the column whose format does not suit the other operand, if any."""
     column, other, is_start = comparison
-    ours = _sample_dates(node, column)
+    ours = samples.find_dates(node, column)
     if not ours:
         return None
-    theirs = _sample_dates(node, other) if isinstance(other, Use) else {_format_of(other): other}
+    theirs = (
+        samples.find_dates(node, other) if isinstance(other, Use) else {_format_of(other): other}
+    )
     for (local, zone), example in ours.items():
         for other_local, other_zone in theirs:
             is_prefix = local.startswith(other_local) and not other_zone and _UTC.fullmatch(zone)
@@ -139,16 +167,6 @@ def _format_of(date: str) -> tuple[str, str]:
     match = _DATE.fullmatch(date)
     assert match is not None
     return re.sub(r"\d", "0", match["local"]), match["zone"] or ""
-
-
-def _sample_dates(node: Node, use: Use) -> dict[tuple[str, str], str]:
-    """Return an example of each date format in the sources of one of a step's input columns."""
-    examples: dict[tuple[str, str], str] = {}
-    for source, path in _find_origins(node, use):
-        values = [value for value in _sample_values(source, path) if value is not None]
-        if all(isinstance(value, str) and _DATE.fullmatch(value) for value in values):
-            examples |= {_format_of(value): value for value in reversed(values)}
-    return examples
 
 
 def _find_origins(reader: Node, use: Use) -> Iterator[tuple[Source, _Path]]:
@@ -179,10 +197,8 @@ def _find_origins(reader: Node, use: Use) -> Iterator[tuple[Source, _Path]]:
             pending += ((child, earlier.column, (*earlier.keys, *keys)) for child in node.inputs)
 
 
-def _sample_values(source: Source, path: _Path) -> list[Any]:
-    values: list[Any] = list(
-        source.sample_rows() if source.sample_rows else source.folders.values()
-    )
+def _values_at(rows: Iterable[Any], path: _Path) -> list[Any]:
+    values = list(rows)
     for key in filter(None, path):
         members = (item for value in values if isinstance(value, dict) for item in value.items())
         found = (value for name, value in members if name.lower() == key.lower())

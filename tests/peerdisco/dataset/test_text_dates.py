@@ -1,6 +1,7 @@
 """Dates in partition folders and JSON are strings. Comparisons agree with DuckDB, or warn."""
 
 import json
+from unittest.mock import patch
 
 import pytest
 
@@ -9,6 +10,7 @@ pa = pytest.importorskip("pyarrow")
 parquet = pytest.importorskip("pyarrow.parquet")
 
 from peerdisco import query, read, sql  # noqa: E402 - after the skips
+from peerdisco.dataset.sources import json_files  # noqa: E402
 
 WARNING = "compared as text with a date in another format"
 
@@ -60,6 +62,14 @@ def test_a_comparison_that_differs_from_duckdb_warns(folder, name, condition):
 def test_other_comparisons_agree_with_duckdb_and_do_not_warn(folder, name, condition):
     rows = read(str(folder / name)).filter(condition)
     assert count_in_duckdb(folder, name, condition) == rows.count(runner="inline")
+
+
+def test_the_sample_is_read_once_for_many_comparisons(folder):
+    logins = read(str(folder / "logins.jsonl"))
+    times = ", ".join(f"'2026-01-{day}T00:00:00'" for day in range(10, 30))
+    with patch.object(json_files, "json_reader", wraps=json_files.json_reader) as reader:
+        logins.filter(f"seen in ({times}) or last.seen in ({times})")
+    assert 1 == reader.call_count
 
 
 def test_the_column_is_followed_through_a_query(folder):
