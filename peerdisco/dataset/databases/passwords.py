@@ -1,7 +1,7 @@
 """Finds a password in a connection function, before the function is sent to the cluster.
 
 A function travels with its constants, its defaults and the values of the variables that it uses.
-So do the modules of the user's program that it refers to, with all their variables.
+So do the functions and variables that it takes from other modules of the user's program.
 The function cannot be called on the client, so its source and those values are searched instead.
 A password that the function fetches while it runs, as from `os.environ`, is not part of the job.
 """
@@ -15,15 +15,15 @@ import re
 from collections import deque
 from collections.abc import Collection, Iterator
 from contextlib import suppress
-from functools import partial
+from functools import lru_cache, partial
 from types import CodeType, FunctionType, ModuleType
-from typing import Any
 
 from peerdisco.program.modules import find_own_modules
 from peerdisco.spec.variables import is_password_name
 
 DEPTH_MAX = 8
 """How far containers, objects and helper functions are followed."""
+SOURCES_CACHED_MAX = 16
 ITEMS_MAX = 200
 """A larger container is taken to be data, and is not searched."""
 
@@ -31,9 +31,9 @@ _IN_CONNECTION_STRING = re.compile(
     r"://[^\s/:]*:(?![{%$])[^\s/]+@|\b(password|pwd)='?\w", re.IGNORECASE
 )
 """Matches a connection string with a password, but not a template that a task fills in."""
-_REFERENCE = re.compile(r".*\{\w*\}.*|%(\(\w+\))?s|\$[A-Z_]+|[A-Z]*PASS[A-Z]*|[A-Z]+(_[A-Z\d]+)+")
-"""Matches a template, or the name of an environment variable, which only refers to a password."""
-_NOT_DATA = ("__doc__", "__builtins__", "__spec__", "__loader__")
+_REFERENCE = re.compile(r".*\{\w*\}.*|%(\(\w+\))?s|\$[A-Z_]+|[A-Z]+(_[A-Z\d]+)+|/.*")
+"""Matches a template, an environment variable or a path, which only refer to a password."""
+_GETENV = ("getenv", "environ.get")
 _PUSHING_ONE_VALUE = ("LOAD_CONST", "LOAD_SMALL_INT", "LOAD_GLOBAL", "LOAD_DEREF")
 
 
@@ -49,8 +49,10 @@ def contains_password(function: object) -> bool:
                 return True
         elif depth < DEPTH_MAX and id(value) not in searched and _is_sent(value, sent_modules):
             searched[id(value)] = value
-            is_function = isinstance(value, FunctionType)
-            parts = _list_function_parts(value) if is_function else _list_contents(value)
+            if isinstance(value, FunctionType):
+                parts = _list_function_parts(value, sent_modules)
+            else:
+                parts = _list_contents(value)
             pending.extend((name, part, depth + 1) for name, part in parts)
     return False
 
@@ -59,7 +61,8 @@ def _is_password(name: str, value: str | bytes) -> bool:
     """Return True if the value of the variable, key or keyword `name` contains a password."""
     if isinstance(value, bytes):
         return bool(value) and is_password_name(name)
-    is_named = bool(value) and is_password_name(name) and not _REFERENCE.fullmatch(value)
+    is_reference = is_password_name(value) or _REFERENCE.fullmatch(value)
+    is_named = bool(value) and is_password_name(name) and not is_reference
     return is_named or _IN_CONNECTION_STRING.search(value) is not None
 
 
@@ -84,31 +87,43 @@ def _list_contents(value: object) -> list[tuple[object, object]]:
         if len(value) > ITEMS_MAX:
             return []
         return list(value.items()) if isinstance(value, dict) else [("", item) for item in value]
-    if isinstance(value, type | ModuleType):
-        return [item for item in vars(value).items() if item[0] not in _NOT_DATA]
-    slots = [(name, getattr(value, name, None)) for name in getattr(value, "__slots__", ())]
-    return [("", type(value)), *slots, *getattr(value, "__dict__", {}).items()]
+    if isinstance(value, type):
+        return [item for item in vars(value).items() if item[0] != "__doc__"]
+    if isinstance(value, ModuleType):  # `_collect_variables` finds the members that are used.
+        return []
+    parts: list[tuple[object, object]] = [("", type(value))]
+    for name in ("__dict__", *getattr(type(value), "__slots__", ())):
+        with suppress(AttributeError):  # Unlike getattr, this never calls a user's `__getattr__`.
+            parts.append((name, object.__getattribute__(value, name)))
+    return parts
 
 
-def _list_function_parts(function: Any) -> list[tuple[object, object]]:
+def _list_function_parts(
+    function: FunctionType, sent_modules: Collection[str]
+) -> list[tuple[object, object]]:
     """Return the variables, arguments and strings of a function, each with its name or ""."""
-    variables = _collect_variables(function)
+    variables = _collect_variables(function, sent_modules)
     constants = [text for text in _list_constants(function.__code__) if text != function.__doc__]
     try:
-        module = ast.parse("".join(inspect.findsource(function)[0]))
-        arguments = list(_find_named_values(function, module, variables))
+        definitions = _index_definitions("".join(inspect.findsource(function)[0]))
+        own_definitions = definitions.get(function.__code__.co_firstlineno, [])
+        arguments = list(_find_named_values(own_definitions, variables))
     except (OSError, SyntaxError):  # The function was typed at a prompt, or read from a pipe.
         arguments = list(_find_keyword_constants(function, variables))
     return [*variables.items(), *arguments, *(("", text) for text in constants)]
 
 
-def _collect_variables(function: FunctionType) -> dict[str, object]:
-    """Return the defaults, closure variables and globals of a function, by name."""
+def _collect_variables(function: FunctionType, sent_modules: Collection[str]) -> dict[str, object]:
+    """Return the defaults, closure variables, globals and module members that a function uses."""
     names = [name for code in _list_code(function.__code__) for name in code.co_names]
     variables = {name: function.__globals__[name] for name in names if name in function.__globals__}
     for name, cell in zip(function.__code__.co_freevars, function.__closure__ or (), strict=True):
         with suppress(ValueError):  # The variable is not assigned yet.
             variables[name] = cell.cell_contents
+    for name in names:  # The names are in order of use, so `a.b.c` is followed too.
+        for module in filter(inspect.ismodule, list(variables.values())):
+            if module.__name__ in sent_modules and name in vars(module):
+                variables.setdefault(name, vars(module)[name])
     for parameter in inspect.signature(function).parameters.values():
         if parameter.default is not parameter.empty:
             variables[parameter.name] = parameter.default
@@ -131,11 +146,11 @@ def _list_constants(code: CodeType) -> Iterator[str]:
 
 
 def _find_named_values(
-    function: FunctionType, module: ast.Module, variables: dict[str, object]
+    definitions: list[ast.AST], variables: dict[str, object]
 ) -> Iterator[tuple[str, object]]:
     """Yield the known values that a function passes by keyword, stores or formats."""
     known = dict(variables)
-    for definition in _find_definitions(function, module):
+    for definition in definitions:
         for node in ast.walk(definition):
             match node:
                 case (
@@ -155,12 +170,15 @@ def _find_named_values(
                     yield "", _evaluate(node, known)
 
 
-def _find_definitions(function: FunctionType, module: ast.Module) -> Iterator[ast.AST]:
-    for node in ast.walk(module):
+@lru_cache(SOURCES_CACHED_MAX)
+def _index_definitions(source: str) -> dict[int, list[ast.AST]]:
+    """Return the functions and lambdas in a module's source, by the number of their first line."""
+    definitions: dict[int, list[ast.AST]] = {}
+    for node in ast.walk(ast.parse(source)):
         if isinstance(node, ast.FunctionDef | ast.Lambda):
             first_line = min(part.lineno for part in (node, *getattr(node, "decorator_list", ())))
-            if first_line == function.__code__.co_firstlineno:
-                yield node
+            definitions.setdefault(first_line, []).append(node)
+    return definitions
 
 
 def _evaluate(node: ast.expr | None, known: dict[str, object]) -> object:
@@ -172,10 +190,10 @@ def _evaluate(node: ast.expr | None, known: dict[str, object]) -> object:
             return known.get(name)
         case ast.Attribute(value=owner, attr=key) | ast.Subscript(owner, ast.Constant(value=key)):
             container = _evaluate(owner, known)
-            if type(container).__module__ == "os":
-                return None
-            return next((value for name, value in _list_contents(container) if name == key), None)
-        case ast.Call(func=ast.Attribute(attr="get" | "getenv"), args=[_, default]):
+            if isinstance(container, ModuleType):
+                return known.get(str(key))
+            return _get_part(container, key)
+        case ast.Call(func=called, args=[_, default]) if ast.unparse(called).endswith(_GETENV):
             return _evaluate(default, known)
         case ast.FormattedValue(value=inner):
             return _evaluate(inner, known)
@@ -184,6 +202,13 @@ def _evaluate(node: ast.expr | None, known: dict[str, object]) -> object:
         case ast.BinOp(left=left, op=ast.Add(), right=right):
             return _join_parts([left, right], known)
     return None
+
+
+def _get_part(container: object, key: object) -> object:
+    """Return an item or an attribute of a value, if it is pickled with the value."""
+    parts = dict(_list_contents(container))
+    attributes = parts.get("__dict__")
+    return attributes.get(key) if isinstance(attributes, dict) else parts.get(key)
 
 
 def _join_parts(parts: list[ast.expr], known: dict[str, object]) -> str:

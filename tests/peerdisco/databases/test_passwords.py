@@ -43,6 +43,15 @@ WITHOUT_PASSWORD = [
     "connect = lambda: open_it(user='ada', password=os.environ['SHOP_PASSWORD'])",
     "connect = lambda: open_it(user='ada', password='')",
     "connect = partial(open_it, password=None)",
+    "connect = lambda: open_it(password=load_settings().get('database', 'password'))",
+    "ENV = {'password': 'db_password'}\nconnect = lambda: open_it(os.environ[ENV['password']])",
+    "def connect():\n    pwd = '/srv/data'\n    return open_it(pwd)",
+    """
+    class Settings:
+        def __getattr__(self, name): return os.environ[name]
+    settings = Settings()
+    connect = lambda: open_it(password=settings.SHOP)
+    """,
     "ENV = {'password': 'DB_PW'}\nconnect = lambda: open_it(os.environ[ENV['password']])",
     "DB_PASSWORD = 'PGPASSWORD'\nconnect = lambda: open_it(password=os.environ[DB_PASSWORD])",
     "connect = lambda: open_it(password=os.environ['PIN'] + os.environ['OTP'])",
@@ -99,3 +108,15 @@ def test_a_password_in_another_module_of_the_program_is_found(program, tmp_path,
         assert contains_password(connect)
     finally:
         del sys.modules["shop_login"]
+
+
+def test_unused_strings_of_another_module_are_not_searched(tmp_path, monkeypatch):
+    (tmp_path / "shop_tools.py").write_text(
+        "RESET = 'update users set password=NULL'\ndef open_shop(): return None"
+    )
+    monkeypatch.syspath_prepend(tmp_path)
+    try:
+        program = "import shop_tools\nconnect = lambda: shop_tools.open_shop()"
+        assert not contains_password(define(program, tmp_path / "program.py"))
+    finally:
+        del sys.modules["shop_tools"]
