@@ -88,7 +88,8 @@ def _find_independent_columns(node: Node, known: Mapping[Node, frozenset[str]]) 
     inferred = {name for source in node.inputs for name in source.names - known[source]}
     names = {name for source in node.inputs for name in known[source]} - inferred
     for name, value in step.results.items() if isinstance(step, Project) else ():
-        if lowercase_names(value.columns) <= names:
+        # An expression can read earlier results, but an input column of the same name has priority.
+        if lowercase_names(value.columns) <= names - inferred:
             names.add(name.lower())
         else:
             names.discard(name.lower())

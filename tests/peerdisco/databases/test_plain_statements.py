@@ -209,6 +209,26 @@ def test_keys_are_compared_by_the_operator_of_their_index(database, temporary_ta
         database.psql("drop schema extras cascade")
 
 
+def test_a_key_may_be_a_domain_over_an_enum(database, temporary_tables):
+    database.run("""
+        create type size as enum ('small', 'large'); create domain shirt as size;
+        create table t (id shirt primary key, n int); insert into t values ('small', 0)
+    """)
+    write([{"id": "small", "n": 1}, {"id": "large", "n": 2}], mode="upsert", key="id")
+    assert database.run("select id::text, n from t order by n") == [("small", 1), ("large", 2)]
+
+
+def test_a_conflict_that_appears_only_during_the_insert_becomes_an_update(database):
+    database.run("""
+        create table t (id text primary key, n int); insert into t values ('a', 0);
+        create function fold() returns trigger language plpgsql
+            as 'begin new.id := lower(new.id); return new; end';
+        create trigger fold before insert on t for each row execute function fold()
+    """)
+    write([{"id": "A", "n": 1}], mode="upsert", key="id")
+    assert database.run("table t") == [("a", 1)]
+
+
 def test_an_update_can_free_a_unique_value_for_a_new_row(database):
     database.run(
         "create table t (id int primary key, discount int unique); insert into t values (2, 5)"

@@ -239,13 +239,15 @@ def test_a_text_column_receives_the_text_of_a_csv_file_or_nothing(database, tmp_
 
 def test_a_text_column_accepts_numbers_that_are_not_from_the_csv_file(database, tmp_path):
     (tmp_path / "orders.csv").write_text("id,price\n1,1.10\n")
-    database.run("create table t (id text, batch text, shop text)")
+    database.run("create table t (id text, batch text, shop text, tags text[])")
     orders = peerdisco.read((tmp_path / "orders.csv").as_uri(), schema={"id": int})
     joined = orders.join(peerdisco.from_items([{"id": 1, "shop": 3}]), on="id")
-    with pytest.raises(BadQuery, match=r"'batch'.*may have lost its text"):
-        write(joined.select("id", batch="price"))
+    swapped = orders.select(price="id", id="price").select(batch="id")
+    for rows in (joined.select("id", batch="price"), swapped, orders.select(tags="[price]")):
+        with pytest.raises(BadQuery, match="may have lost its text"):
+            write(rows)
     write(joined.select("id", "shop", batch="7"))
-    assert database.run("table t") == [("1", "7", "3")]
+    assert database.run("table t") == [("1", "7", "3", None)]
 
 
 @pytest.mark.parametrize(("kind", "zone"), [("timestamp", ""), ("timestamptz", "+00")])

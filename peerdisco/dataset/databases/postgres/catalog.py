@@ -38,7 +38,8 @@ _LIST_SIMILAR_NAMES = """
 _LIST_UNIQUE_KEYS = """
     SELECT indexrelid, attname, format('OPERATOR(%%s.%%s)', oprnamespace::regnamespace, oprname),
         coalesce((SELECT format('COLLATE %%s.%%I', collnamespace::regnamespace, collname)
-            FROM pg_collation WHERE oid = collation_id), '')
+            FROM pg_collation WHERE oid = collation_id), ''),
+        opcintype = 'anyenum'::regtype AND (SELECT typtype = 'd' FROM pg_type WHERE oid = atttypid)
     FROM pg_index CROSS JOIN unnest(indkey::int2[], indclass::oid[], indcollation::oid[])
         AS part (column_number, class_id, collation_id)
     JOIN pg_attribute ON attrelid = indrelid AND attnum = column_number
@@ -65,10 +66,15 @@ _FIND_CASCADES = """
 
 
 class Equality(NamedTuple):
-    """The SQL with which a unique index compares the values of one column."""
+    """The SQL with which a unique index compares the values of one column.
+
+    Attributes:
+        needs_cast: True for a domain over an enum, which the operator accepts only as the enum.
+    """
 
     operator: str
     collation: str
+    needs_cast: bool
 
 
 class DatabaseTable:
@@ -131,9 +137,14 @@ class DatabaseTable:
         """
         indexes: dict[int, dict[str, Equality]] = {}
         listed = self._connection.execute(_LIST_UNIQUE_KEYS, [str(self)])
-        for index, name, operator, collation in listed:
-            indexes.setdefault(index, {})[name] = Equality(operator, collation)
+        for index, name, *equality in listed:
+            indexes.setdefault(index, {})[name] = Equality(*equality)
         return next((columns for columns in indexes.values() if columns.keys() == set(key)), {})
+
+    def has_deferrable_index(self) -> bool:
+        """Return True if a unique constraint of the table is deferrable."""
+        query = "SELECT 1 FROM pg_index WHERE indrelid = %s::regclass AND NOT indimmediate"
+        return self._connection.execute(query, [str(self)]).fetchone() is not None
 
     def has_row_security(self) -> bool:
         """Return True if the table's row-level security policies apply to the user."""

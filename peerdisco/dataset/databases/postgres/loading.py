@@ -10,6 +10,7 @@ from collections.abc import Collection, Iterable, Mapping
 
 import pyarrow as pa
 
+from peerdisco.dataflow.columns.nesting import types_within
 from peerdisco.dataset.databases.postgres import privileges
 from peerdisco.dataset.databases.postgres.catalog import DatabaseTable
 from peerdisco.dataset.databases.postgres.column_types import ColumnType, choose_sql_type
@@ -141,8 +142,11 @@ def _require_original_text(
     """Return the rows, unless a text column would receive a value that was inferred from CSV."""
     for name, column_type in zip(rows.column_names, columns.values(), strict=True):
         values = rows[name]
-        is_converted = values.type != pa.string() and values.null_count < len(values)
-        if column_type.is_text and is_converted and name in inferred_columns:
+        leaves = (kind for kind in types_within(values.type) if not pa.types.is_nested(kind))
+        has_non_strings = any(kind not in (pa.string(), pa.null()) for kind in leaves)
+        is_converted = has_non_strings and values.null_count < len(values)
+        is_text = (column_type.element or column_type).is_text
+        if is_text and is_converted and name in inferred_columns:
             raise BadQuery(
                 f"the column {name!r} is {values.type}, and {column_type.shown} in the table. A "
                 "value inferred from CSV may have lost its text, as 1.10 does. Nothing was "

@@ -57,6 +57,11 @@ def may_insert(connection: Connection, table: DatabaseTable, columns: Collection
     return not _find_forbidden_columns(connection, table, "INSERT", columns)
 
 
+def may_select(connection: Connection, table: DatabaseTable, columns: Collection[str]) -> bool:
+    """Return True if the user may read these columns of an existing table."""
+    return not _find_forbidden_columns(connection, table, "SELECT", columns)
+
+
 def may_create_temporary_tables(connection: Connection) -> bool:
     """Return True if the user has the `TEMPORARY` privilege on the database."""
     return _holds(connection, "has_database_privilege(current_database(), 'TEMPORARY')")

@@ -5,8 +5,9 @@ existing rows, check constraints against default values, and use up the values o
 
 One statement finds and locks the existing rows, updates them, and inserts the rest. If another
 session inserts one of the new keys meanwhile, the unique index rejects the statement. The statement
-is then repeated, and finds that row. Rows are locked and inserted in the order of their keys, so
-that two upserts cannot deadlock.
+is then repeated, and finds that row. The repetition uses `ON CONFLICT` for the rows that still seem
+new, so that further inserts cannot make it fail again. Rows are locked and inserted in the order of
+their keys, so that two upserts cannot deadlock.
 """
 
 from __future__ import annotations
@@ -16,7 +17,9 @@ from collections.abc import Collection, Mapping, Sequence
 import psycopg
 
 from peerdisco.dataset.databases.address import DatabaseUnavailable
+from peerdisco.dataset.databases.postgres import privileges
 from peerdisco.dataset.databases.postgres.catalog import DatabaseTable
+from peerdisco.dataset.databases.postgres.column_types import ColumnType
 from peerdisco.dataset.databases.postgres.connecting import Connection
 from peerdisco.dataset.databases.postgres.new_rows import NewRows, join_names
 from peerdisco.dataset.sql.engine import quoted
@@ -29,29 +32,42 @@ TRIES_MAX = 10
 def upsert(
     connection: Connection,
     table: DatabaseTable,
-    columns: Collection[str],
+    columns: Mapping[str, ColumnType],
     key: Sequence[str],
     rows: NewRows,
 ) -> None:
     """Update the rows of `table` whose key is among `rows`, and insert the other `rows`."""
     _check_keys(connection, join_names(key), rows)
     statement = _build_statement(table, columns, key, rows)
+    on_conflict = ""
     earlier_conflict = None
     for _ in range(TRIES_MAX):
         try:
             with connection.transaction():
-                rows.execute(connection, statement)
+                rows.execute(connection, statement + on_conflict)
             return
         except psycopg.errors.UniqueViolation as error:
             # A conflict that repeats was not caused by a concurrent insert of a key.
             if str(error) == earlier_conflict:
                 raise
             earlier_conflict = str(error)
+            on_conflict = _build_conflict_clause(connection, table, columns, key)
     raise DatabaseUnavailable(f"the upsert into {table} keeps conflicting: {earlier_conflict}")
 
 
+def _build_conflict_clause(
+    connection: Connection, table: DatabaseTable, columns: Collection[str], key: Sequence[str]
+) -> str:
+    """Return an `ON CONFLICT` clause for the upsert, or "" if the server would refuse one."""
+    if table.has_deferrable_index() or not privileges.may_select(connection, table, columns):
+        return ""
+    changes = [f"{quoted(name)} = excluded.{quoted(name)}" for name in columns if name not in key]
+    action = f"UPDATE SET {', '.join(changes)}" if changes else "NOTHING"
+    return f"ON CONFLICT ({join_names(key)}) DO {action}"
+
+
 def _build_statement(
-    table: DatabaseTable, columns: Collection[str], key: Sequence[str], rows: NewRows
+    table: DatabaseTable, columns: Mapping[str, ColumnType], key: Sequence[str], rows: NewRows
 ) -> str:
     # The new rows' columns get numbered names, which are never ambiguous.
     aliases = {name: f"c{number}" for number, name in enumerate(columns)}
@@ -61,10 +77,11 @@ def _build_statement(
     index = table.find_unique_index(key)
 
     def match_keys(names: Mapping[str, str]) -> str:
-        return " AND ".join(
-            f"{names[name]} {equality.operator} fresh.{aliases[name]} {equality.collation}"
-            for name, equality in index.items()
-        )
+        terms = []
+        for name, (operator, collation, needs_cast) in index.items():
+            cast = f"::{columns[name].unrestricted}" if needs_cast else ""
+            terms.append(f"{names[name]}{cast} {operator} fresh.{aliases[name]}{cast} {collation}")
+        return " AND ".join(terms)
 
     in_target = match_keys({name: f"target.{quoted(name)}" for name in key})
     in_known = match_keys({name: f"known.{aliases[name]}" for name in key})
