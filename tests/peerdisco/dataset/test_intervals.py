@@ -95,6 +95,7 @@ def test_dates_and_numbers_are_refused():
 
 
 @pytest.mark.parametrize("has_offsets", [False, True])
+@pytest.mark.filterwarnings("ignore:.*are compared as text with a date")
 def test_the_advice_for_strings_works(has_offsets, tmp_path):
     path = tmp_path / "events.jsonl"
     times = [
