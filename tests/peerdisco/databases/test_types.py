@@ -88,6 +88,14 @@ def test_every_type_crosses_in_both_directions(database):
     check()
 
 
+def test_an_array_read_as_text_keeps_unicode_spaces(database):
+    elements = ["a\x85", "\xa0b", "\u2003", "\x1c"]
+    database.run("create table original (value text[]); create table t (like original)")
+    database.run("insert into original values (%s)", [elements])
+    write(read("table original", schema={"value": str}))
+    assert database.run("table t") == [(elements,)]
+
+
 def test_a_single_text_column_keeps_nulls_and_awkward_strings(database):
     values = [*reversed(AWKWARD), None, None]
     write(values)

@@ -27,9 +27,10 @@ _FIXED_PATTERNS = {
     "time": "24:00:00",
 }
 _INTERVAL_FIELDS = ("year", "month", "day", "hour", "minute", "second")
-_ARRAY_BOUNDS = re.compile(r"\s*((\[-?\d+:-?\d+\])+=)?(?=\{)")
+# The server ignores only ASCII white space, so other spaces are part of an element.
+_ARRAY_BOUNDS = re.compile(r"\s*((\[-?\d+:-?\d+\])+=)?(?=\{)", re.ASCII)
 _ARRAY_ELEMENT = re.compile(
-    r'"((?:[^"\\]|\\.)*+)"|((?:[^\s",{}\\]|\\.)(?:\s*(?:[^\s",{}\\]|\\.))*+)', re.DOTALL
+    r'"((?:[^"\\]|\\.)*+)"|((?:[^\s",{}\\]|\\.)(?:\s*(?:[^\s",{}\\]|\\.))*+)', re.DOTALL | re.ASCII
 )
 _ESCAPE = re.compile(r"\\(.)", re.DOTALL)
 
@@ -79,7 +80,7 @@ def replace_elements(text: str, replace: Callable[[str], str]) -> str:
     """Return the string of an array after applying `replace` to each element that is not null."""
 
     def substitute(match: re.Match[str]) -> str:
-        if match[2] and match[2].upper() == "NULL":
+        if match[2] and match[2].lower() == "null":
             return "NULL"
         element = replace(_ESCAPE.sub(r"\1", match[1] if match[2] is None else match[2]))
         return '"' + element.replace("\\", "\\\\").replace('"', '\\"') + '"'
