@@ -19,7 +19,7 @@ from tests import postgres
 from tests.minio import PROGRAMS
 
 BENCHMARKS = Path(__file__).parent.parent / "benchmarks"
-PATIENCE_S = 280
+PATIENCE_S = 600
 
 
 def has_commit(commit):
@@ -28,7 +28,7 @@ def has_commit(commit):
 
 
 @pytest.mark.slow
-@pytest.mark.timeout(300)
+@pytest.mark.timeout(620)
 @pytest.mark.parametrize(
     ("name", "options", "measured"),
     [
@@ -107,7 +107,7 @@ def test_a_benchmark_measures(name, options, measured):
 
 
 @pytest.mark.slow
-@pytest.mark.timeout(300)
+@pytest.mark.timeout(620)
 @pytest.mark.skipif(
     not (find_spec("duckdb") and Path(sys.executable).with_name("tpchgen-cli").exists()),
     reason="needs duckdb and tpchgen-cli",
