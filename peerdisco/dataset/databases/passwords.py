@@ -31,8 +31,10 @@ _IN_CONNECTION_STRING = re.compile(
     r"://[^\s/:]*:(?![{%$])[^\s/]+@|\b(password|pwd)='?\w", re.IGNORECASE
 )
 """Matches a connection string with a password, but not a template that a task fills in."""
-_REFERENCE = re.compile(r".*\{\w*\}.*|%(\(\w+\))?s|\$[A-Z_]+|[A-Z]+(_[A-Z\d]+)+|/.*")
-"""Matches a template, an environment variable or a path, which only refer to a password."""
+_REFERENCE = re.compile(
+    r".*\{\}.*|\$?\{\w+\}|%(\(\w+\))?s|\$[A-Z_]+|[A-Z]+(_[A-Z]+)+|PGPASSWORD|(?i:db_password)"
+)
+"""Matches a template or the name of an environment variable, which only refer to a password."""
 _GETENV = ("getenv", "environ.get")
 _PUSHING_ONE_VALUE = ("LOAD_CONST", "LOAD_SMALL_INT", "LOAD_GLOBAL", "LOAD_DEREF")
 
@@ -61,7 +63,8 @@ def _is_password(name: str, value: str | bytes) -> bool:
     """Return True if the value of the variable, key or keyword `name` contains a password."""
     if isinstance(value, bytes):
         return bool(value) and is_password_name(name)
-    is_reference = is_password_name(value) or _REFERENCE.fullmatch(value)
+    is_directory = name == "pwd" and value.startswith("/")
+    is_reference = is_directory or _REFERENCE.fullmatch(value)
     is_named = bool(value) and is_password_name(name) and not is_reference
     return is_named or _IN_CONNECTION_STRING.search(value) is not None
 

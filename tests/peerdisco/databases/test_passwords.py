@@ -30,6 +30,10 @@ WITH_PASSWORD = [
     "connect = (lambda word: lambda: open_it(password=word))('hunter2')",
     "connect = partial(open_it, {'password': 'hunter2'})",
     "connect = lambda: open_it(password=b'hunter2')",
+    "connect = lambda: open_it(password='mypassword')",
+    "connect = lambda: open_it(password='/k3Jd8sQ+w==')",
+    "connect = lambda: open_it(password='a{b}c9!')",
+    "connect = lambda: open_it(password='WINTER_2026')",
     "connect = lambda: open_it(password=os.environ.get('SHOP', 'hunter2'))",
     "def connect():\n    word: str = 'hunter2'\n    return open_it(password=word)",
     """
