@@ -69,7 +69,7 @@ def _build_options(address: Address, *, needs_primary: bool) -> dict[str, Any]:
 
 def _parse_url(url: str) -> dict[str, Any]:
     try:
-        given = conninfo_to_dict(url)
+        given: dict[str, Any] = conninfo_to_dict(url)
     except (psycopg.Error, UnicodeError):  # The driver's message might quote the password.
         given = {}
     # An unescaped password spills into these fields, which connection errors would show.
