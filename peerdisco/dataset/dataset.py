@@ -8,11 +8,10 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import suppress
 from dataclasses import replace
-from functools import cached_property, partial, reduce
+from functools import cached_property, reduce
 from inspect import isasyncgenfunction
-from itertools import islice, pairwise
+from itertools import islice
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal, NoReturn
 from weakref import WeakSet
@@ -27,11 +26,8 @@ from peerdisco.client.jobs.inputs import Input
 from peerdisco.client.resolve import Peer
 from peerdisco.client.submitting.stages import accepts, checked_resources
 from peerdisco.client.warnings import warn
-from peerdisco.dataflow.columns import is_table
 from peerdisco.dataflow.columns.json_types import has_json
-from peerdisco.dataflow.columns.tables import as_table, copied
 from peerdisco.dataflow.remembered import remembered_rows, shown_rows
-from peerdisco.dataflow.snapshot_records import copied as snapshot
 from peerdisco.dataset.api_hints import (
     DATASET_HINTS,
     GROUPS_HINTS,
@@ -64,7 +60,6 @@ from peerdisco.dataset.plan.python_steps import (
     Draw,
     Function,
     Limit,
-    Read,
     RowFunction,
     Settle,
     Tabulate,
@@ -86,14 +81,13 @@ from peerdisco.dataset.plan.sql_steps import (
 )
 from peerdisco.dataset.plan.windows import plan_filter, plan_projection
 from peerdisco.dataset.results import Rows
-from peerdisco.dataset.sources import decoding
 from peerdisco.dataset.sources.declared import Columns, declared_schema, types_of
 from peerdisco.dataset.sources.filenames import with_filename
 from peerdisco.dataset.sources.files import list_files
+from peerdisco.dataset.sources.items import items_source
 from peerdisco.dataset.sources.json_lines import is_json
 from peerdisco.dataset.sources.reading import build_source, remembered_source
 from peerdisco.dataset.sources.source import Source
-from peerdisco.dataset.sources.statistics import ROW_BYTES, statistics_from_size
 from peerdisco.dataset.sql.engine import quoted
 from peerdisco.dataset.sql.expressions import (
     Expression,
@@ -104,12 +98,10 @@ from peerdisco.dataset.sql.expressions import (
     split_aggregates,
 )
 from peerdisco.dataset.summary import Cells, Summary, summarize
-from peerdisco.dataset.tables.rows import chunk_to_table, rows_to_chunk
 from peerdisco.dataset.tables.schemas import (
     HIDDEN,
     UNKNOWN,
     lowercase_names,
-    unify_schemas,
     visible_names,
     visible_schema,
 )
@@ -283,28 +275,7 @@ def from_items(
         >>> peerdisco.from_items([{"shop": "north", "amount": 3}])
         <Dataset: shop string, amount int64>
     """
-    if isinstance(items, str | bytes | Mapping):
-        raise TypeError(f"from_items takes a list of rows, or a table; got {items!r:.100}")
-    # Iterating over a data frame yields its column names. `dir` does not make a lazy frame compute.
-    if not is_table(items) and {"columns", "dtypes"}.issubset(dir(items)):
-        raise TypeError(
-            f"from_items cannot take the rows of a {type(items).__qualname__}. Call its method "
-            "compute() or collect() first, or convert it to a PyArrow table"
-        )
-    data: Any = copied(as_table(items)) if is_table(items) else list(map(snapshot, items))
-    has_rows = isinstance(data, list)
-    inferred = None
-    size = ROW_BYTES * len(data)
-    with suppress(BadQuery):  # Items that Arrow cannot store can still be passed to a function.
-        table = chunk_to_table(rows_to_chunk(data)) if has_rows else data
-        inferred = unify_schemas([table.schema] if data or not has_rows else [])
-        size = table.nbytes
-    count = max(1, min(check_integer("tasks", tasks, 1), len(data)))
-    ends = pairwise(len(data) * number // count for number in range(count + 1))
-    step = Read(partial(decoding.items, data), has_rows, None if has_rows else inferred)
-    inputs = [f"raw://{start}-{end}" for start, end in ends]
-    statistics = statistics_from_size(size, len(data))
-    source = Source("items", inputs, step, schema=inferred, is_files=False, statistics=statistics)
+    source = items_source(items, schema, check_integer("tasks", tasks, 1))
     return _dataset_from_source(source, peer, schema)
 
 
@@ -937,7 +908,7 @@ class Dataset:
         query, listings = pin_listings(self._table, run.cluster, None)
         source = replace(
             run.result(query, is_reused=True).source(),
-            listings=note_filters(query, listings),
+            listings=[listing.tracking_own_writes() for listing in note_filters(query, listings)],
             is_from_csv=is_from_csv(query),
         )
         return _dataset_from_source(source, options.get("peer") or self._peer)

@@ -6,7 +6,7 @@ import atexit
 import time
 from collections.abc import Iterator, Sequence
 from itertools import chain
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import pyarrow as pa
 
@@ -14,12 +14,17 @@ from peerdisco.client.job import Job
 from peerdisco.client.jobs.first_rows import FirstRows
 from peerdisco.client.jobs.records import COLUMNS, Records
 from peerdisco.client.results import ResultUrls, result_iterator
+from peerdisco.dataflow.columns.frames import with_exact_floats
 from peerdisco.dataflow.records import result_tables
 from peerdisco.dataflow.writing.cells import with_columns
 from peerdisco.dataset.arguments import Format, check_format, check_integer
 from peerdisco.dataset.tables.batches import FORMATS
+from peerdisco.dataset.tables.data_frames import to_traced_frame
 from peerdisco.dataset.tables.rows import column_values, iter_rows, rebatch
 from peerdisco.dataset.tables.schemas import VALUE, conformed, empty_table, visible_schema
+
+if TYPE_CHECKING:
+    import pandas as pd
 
 EXIT_WAIT_S = 0.05
 """The number of seconds to wait for Arrow's threads when the program exits.
@@ -68,6 +73,19 @@ class Rows(Records):
             values = [column_values(selected.select([index]), name) for index, name in parts]
             yield from zip(*values, strict=True)
 
+    def to_pandas(self, columns: Sequence[str] = COLUMNS) -> pd.DataFrame:
+        """Return the rows as a pandas DataFrame. This requires pandas.
+
+        If you pass the frame to `from_items`, its JSON values and NaNs arrive unchanged.
+
+        Args:
+            columns: The columns to include. By default, all columns are included.
+
+        Returns:
+            A DataFrame with all the rows.
+        """
+        return to_traced_frame(with_exact_floats(self.table(columns)))
+
     def batches(self, rows: int = 8192, format: Format = "arrow") -> Iterator[Any]:
         """Iterate over the rows in batches, preserving their order.
 
@@ -86,7 +104,7 @@ class Rows(Records):
             [[1, 2], [3]]
         """
         count = check_integer("rows", rows, 1)
-        convert = FORMATS[check_format(format)]
+        convert = to_traced_frame if format == "pandas" else FORMATS[check_format(format)]
         return map(convert, rebatch(filter(len, self._tables()), count))
 
     def _tables(self) -> Iterator[pa.Table]:

@@ -61,7 +61,7 @@ def check_values(values: Sequence[Any], *, nanoseconds: bool = True) -> None:
     types = set(map(type, values)) - {type(None)}
     if any(types <= some for some in _CHECKED_BY_ARROW):
         return
-    present = [value for value in values if not _is_missing(value)]
+    present = [value for value in values if not is_missing(value)]
     kinds = sorted(set(map(_kind, present)))
     if len(kinds) > 1:
         raise ValueError(f"it has both {kinds[0]} and {kinds[1]} (refused since 0.3.0)")
@@ -108,7 +108,7 @@ def _kind(value: Any) -> str:
     return next((name for kind, name in _KINDS if isinstance(value, kind)), "numbers")
 
 
-def _is_missing(value: Any) -> bool:
+def is_missing(value: Any) -> bool:
     """Whether a value is None, or one of those that stand for it in pandas."""
     if isinstance(value, float):
         return value != value

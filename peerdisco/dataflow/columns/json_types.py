@@ -9,9 +9,9 @@ import json
 from collections.abc import Iterable
 from decimal import Decimal
 from importlib import import_module
-from typing import Any
+from typing import Any, Self
 
-from peerdisco.dataflow.columns.nesting import types_within
+from peerdisco.dataflow.columns.nesting import inner_types, types_within, with_inner_types
 
 pa: Any = import_module("pyarrow")
 
@@ -35,6 +35,29 @@ class _Named(pa.ExtensionType):  # type: ignore[misc]  # pyarrow has no types
 
     def __hash__(self) -> int:
         return hash((self.name, self.storage_type))
+
+
+class JsonText(str):
+    """A value that is already encoded as JSON, and is stored as it is in a JSON column."""
+
+    __slots__ = ()
+
+    def __deepcopy__(self, _memo: object) -> Self:
+        return self
+
+
+class _VerbatimScalar(pa.ExtensionScalar):  # type: ignore[misc]  # pyarrow has no types
+    def as_py(self, **_: object) -> JsonText | None:
+        return None if self.value is None else JsonText(self.value.as_py())
+
+
+class _VerbatimType(_Named):
+    """A view of JSON whose values reach Python as `JsonText`. It is never stored."""
+
+    name = "peerdisco.verbatim"
+
+    def __arrow_ext_scalar_class__(self) -> type:
+        return _VerbatimScalar
 
 
 class _JsonScalar(pa.ExtensionScalar):  # type: ignore[misc]  # pyarrow has no types
@@ -93,6 +116,23 @@ def has_json(kind: Any) -> bool:
     return any(isinstance(one, _Named) for one in types_within(kind))
 
 
+def verbatim_values(column: Any) -> list[Any]:
+    """Convert a chunked array to Python values, with a `JsonText` in place of each JSON value."""
+    if column.type == JSON:
+        texts = column.cast(pa.string()).to_pylist()
+        return [None if text is None else JsonText(text) for text in texts]
+    verbatim_type = _as_verbatim(column.type)
+    return [value for chunk in column.chunks for value in chunk.view(verbatim_type).to_pylist()]
+
+
+def _as_verbatim(data_type: Any) -> Any:
+    if data_type == JSON:
+        return _VerbatimType(pa.string())
+    if isinstance(data_type, ObjectType):
+        return object_of(_as_verbatim(data_type.item_type))
+    return with_inner_types(data_type, list(map(_as_verbatim, inner_types(data_type))))
+
+
 def exact_number(text: str) -> float | Decimal:
     """A number of JSON as a float; as a Decimal if that would lose digits."""
     number = float(text)
@@ -101,6 +141,8 @@ def exact_number(text: str) -> float | Decimal:
 
 def json_texts(values: Iterable[Any]) -> Any:
     """An array with the JSON of each value; null for None. Raises TypeError and ValueError."""
-    texts = (None if one is None else _ENCODER.encode(one) for one in values)
+    texts = (
+        one if one is None or type(one) is JsonText else _ENCODER.encode(one) for one in values
+    )
     # UTF-8 has no lone surrogates, and Python's escape for them is also that of JSON.
     return pa.array([one and one.encode(errors="backslashreplace") for one in texts], pa.string())

@@ -51,10 +51,12 @@ class TableReport:
 
     Attributes:
         text_columns: The names of the table's columns that hold text.
+        json_columns: The names of the table's `json` and `jsonb` columns.
         similar_tables: If the table does not exist, the tables whose names differ only in case.
     """
 
     text_columns: tuple[str, ...] = ()
+    json_columns: tuple[str, ...] = ()
     similar_tables: tuple[str, ...] = ()
 
 

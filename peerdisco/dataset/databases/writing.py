@@ -32,6 +32,7 @@ from peerdisco.dataset.sources import decoding
 from peerdisco.dataset.tables.schemas import conformed, visible_names
 from peerdisco.dataset.writes.csv_strings import read_as_strings, select_inferred_columns
 from peerdisco.dataset.writes.jobs import WriteJobs
+from peerdisco.dataset.writes.json_documents import keep_documents
 from peerdisco.functions.task import put
 
 REPEATED_KEY = "repeated"
@@ -69,6 +70,7 @@ def write_to_database(rows: Node, peer: Peer, target: Target, options: Mapping[s
     rows = read_as_strings(
         rows, lambda inferred: [name for name in report.text_columns if name.lower() in inferred]
     )
+    rows = keep_documents(rows, report.json_columns)
     staged = jobs.stage(rows)
     earlier = (*jobs.earlier, staged.job.name)
     schema = _check_columns(target, staged.schema)

@@ -64,12 +64,17 @@ class LimitedCalls:
         self._ending = ending
 
     def apply(self, rows: Iterable[Any], reject: Reject) -> Iterator[Any]:
+        return chain.from_iterable(self.apply_each(rows, reject))
+
+    def apply_each(self, rows: Iterable[Any], reject: Reject) -> Iterator[Iterable[Any]]:
+        """Yield the output rows of each input row in turn."""
         for row, value, succeeded in self._outcomes(rows, reject):
-            if self._step.method == "filter":
-                if succeeded and value:
-                    yield row
-            elif succeeded:
-                yield from [value] if self._step.method == "map" else check_flat_map_result(value)
+            if not succeeded:
+                yield ()
+            elif self._step.method == "filter":
+                yield [row] if value else ()
+            else:
+                yield [value] if self._step.method == "map" else check_flat_map_result(value)
 
     def of_tables(
         self, tables: Iterable[Any], rows_of: Callable[[Any], Iterator[Any]], reject: Reject

@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import ExitStack
 from functools import partial
 from itertools import chain, count, groupby, islice
+from operator import attrgetter
 from typing import TYPE_CHECKING, Any
 
 import pyarrow as pa
@@ -40,11 +41,13 @@ from peerdisco.dataset.plan.python_steps import (
     Read,
     RowFunction,
     Tabulate,
+    TabulateDocuments,
     Union,
     convert_valid_rows,
 )
 from peerdisco.dataset.plan.sql_steps import SqlStep, Window, substitute_inputs
 from peerdisco.dataset.sql.engine import Query, Stream
+from peerdisco.dataset.tables.json_originals import list_json_columns
 from peerdisco.dataset.tables.rows import PICKLES, iter_rows, pickle_rows, take_bytes, unpickle_rows
 from peerdisco.dataset.tables.schemas import (
     UNKNOWN,
@@ -52,6 +55,13 @@ from peerdisco.dataset.tables.schemas import (
     empty_table,
     narrow_schema,
     unify_schemas,
+)
+from peerdisco.dataset.tables.traced_rows import (
+    apply_to_traced,
+    as_returned,
+    compare_row,
+    encode_row,
+    trace_rows,
 )
 from peerdisco.errors import BadQuery
 from peerdisco.functions.bad_records import are_allowed, set_aside
@@ -217,7 +227,7 @@ class Evaluation:
                     conformed(table, narrow_schema(table.schema, node.wanted)) for table in kept
                 )
             case RowFunction():
-                return self._calls(node).apply(self._rows(child), reject)
+                return self._apply(node)
             case BatchFunction():
                 return step.apply(self._read(child), reject)
             case Tabulate():
@@ -233,15 +243,37 @@ class Evaluation:
         return map(partial(conformed, schema=self._schema(node)), tables)
 
     def _tabulate(self, node: Operator, step: Tabulate, read: Iterable[Any]) -> Iterator[pa.Table]:
+        (child,) = node.inputs
+        if child.gives_rows and self._is_traced(child):
+            may_keep_json = step.is_irregular or step.schema is not None
+            read = map(compare_row if may_keep_json else attrgetter("row"), read)
+        if isinstance(step, TabulateDocuments):
+            read = (encode_row(row, step.documents) for row in read)
         if step.is_irregular:
             return infer_json_types(node, read)
-        (child,) = node.inputs
         reject = partial(self._reject, node)
         if child.gives_rows:
             tables = step.of_rows(read, node.wanted, reject, self._input_fields(child))
         else:
             tables = step.of_tables(read, node.wanted, reject)
         return infer_table_types(node, tables) if node.is_inferring else tables
+
+    def _apply(self, node: Operator) -> Iterator[Any]:
+        """Apply an operator's row function to the rows of its input."""
+        (child,) = node.inputs
+        calls = self._calls(node)
+        reject = partial(self._reject, node)
+        if self._is_traced(child):
+            return apply_to_traced(partial(calls.apply_each, reject=reject), self._rows(child))
+        return calls.apply(self._rows(child), reject)
+
+    def _is_traced(self, node: Operator) -> bool:
+        """Return True if `_rows` yields `TracedRow` objects, because the rows come from JSON."""
+        while node.gives_rows or not node.is_typed:
+            if not node.inputs:
+                return False
+            node = node.inputs[0]
+        return not node.is_inferring and bool(list_json_columns(self._schema(node)))
 
     def _calls(self, node: Operator) -> RowFunction | LimitedCalls:
         step = node.step
@@ -313,9 +345,12 @@ class Evaluation:
         if node.gives_rows:
             return self._read(node)
         if isinstance(node.step, RowFunction) and self._readers[node] == 1:  # a filter
-            return self._calls(node).apply(self._rows(node.inputs[0]), partial(self._reject, node))
+            return self._apply(node)
         tables = self._read(node) if node.is_typed else self._read_and_record_fields(node)
-        return chain.from_iterable(map(self._converter(node), tables))
+        convert = self._converter(node)
+        if self._is_traced(node):
+            return chain.from_iterable(trace_rows(table, convert(table)) for table in tables)
+        return chain.from_iterable(map(convert, tables))
 
     def _read_and_record_fields(self, node: Operator) -> Iterator[pa.Table]:
         for table in self._read(node):
@@ -476,7 +511,8 @@ class Evaluation:
         """
         self._places.point_at(self._row if self._follows_source(node) else None)
         rows = len(record) if isinstance(record, pa.Table) else 1
-        record = next(iter_rows(record[:1])) if isinstance(record, pa.Table) else record
+        is_table = isinstance(record, pa.Table)
+        record = next(iter_rows(record[:1])) if is_table else as_returned(record)
         try:
             set_aside(error, record, count=rows)
         except Exception:

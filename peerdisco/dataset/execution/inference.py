@@ -23,6 +23,7 @@ from peerdisco.dataset.plan.nodes import walk
 from peerdisco.dataset.plan.programs import Operator, Program
 from peerdisco.dataset.plan.python_steps import Read, Tabulate
 from peerdisco.dataset.sql.engine import Engine
+from peerdisco.dataset.tables.former_json import unify_results
 from peerdisco.dataset.tables.json_shapes import Shape, shape_and_array
 from peerdisco.dataset.tables.rows import (
     PICKLES,
@@ -128,7 +129,7 @@ def infer_table_types(node: Operator, tables: Iterable[pa.Table]) -> Iterator[pa
     seen: list[pa.Schema] = []
     for table in filter(len, tables):  # The types of an empty table are unreliable.
         if table.schema not in seen:
-            seen = [unify_schemas([*seen, table.schema])]
+            seen = [unify_results([*seen, table.schema])]
         # Tasks must agree on the column order, and must hash a UUID as the string it becomes.
         yield conformed(table, seen[0]).select(sorted(seen[0].names))
     for schema in seen:
@@ -193,9 +194,8 @@ def _inferred_schema(notes: tuple[bytes, ...], are_shapes: bool) -> pa.Schema:
     The widest schema determines the column order.
     """
     if not (are_shapes and notes):
-        return unify_schemas(
-            sorted((pa.ipc.read_schema(pa.py_buffer(note)) for note in notes), key=_rank)
-        )
+        schemas = sorted((pa.ipc.read_schema(pa.py_buffer(note)) for note in notes), key=_rank)
+        return unify_schemas([unify_results(schemas)])  # The second call removes the marks.
     shapes = (msgspec.msgpack.decode(note, type=dict[str, Shape]) for note in notes)
     return _schema(_merge_shapes(sorted(shapes, key=lambda columns: _rank(_schema(columns)))))
 

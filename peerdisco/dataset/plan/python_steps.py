@@ -146,6 +146,10 @@ class RowFunction(Function):
             )
         return chain.from_iterable(_flat_call_each(function, rows, reject))
 
+    def apply_each(self, rows: Iterable[Any], reject: Reject) -> Iterator[Iterable[Any]]:
+        """Yield the output rows of each input row in turn."""
+        return (self.apply([row], reject) for row in rows)
+
     def of_tables(
         self, tables: Iterable[Any], rows_of: Callable[[Any], Iterator[Any]], reject: Reject
     ) -> Iterator[pa.Table]:
@@ -337,6 +341,13 @@ class Tabulate(Step):
             )
 
         return convert_valid_rows(data, convert, required, lambda error, row, _: reject(error, row))
+
+
+@dataclass(frozen=True)
+class TabulateDocuments(Tabulate):
+    """Like `Tabulate`, but dictionaries and lists become JSON in the lowercase `documents`."""
+
+    documents: tuple[str, ...] = ()
 
 
 def convert_valid_rows(

@@ -9,7 +9,7 @@ from __future__ import annotations
 import os
 import re
 from collections.abc import Iterable, Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
@@ -29,6 +29,13 @@ Entries = Sequence[Sequence[str]]
 _TAG_NAME = re.compile(r"[\w@:-]+")
 
 
+@dataclass(eq=False)
+class KnownParts:
+    """The part files that a persisted dataset may replace. Its own writes update them."""
+
+    paths: frozenset[str]
+
+
 @dataclass(frozen=True)
 class Listing:
     """The part files of one version of a table, which is a tag or a folder.
@@ -40,6 +47,7 @@ class Listing:
         changed_columns: A description of any column changes since the query was built.
         has_filtered: Whether the table may already have excluded rows from a source that is the
             stored result of an earlier query.
+        known: For the result of `persist`, what its own writes have made of `paths` since then.
     """
 
     table: str
@@ -47,6 +55,15 @@ class Listing:
     version: int | None = None
     changed_columns: str = ""
     has_filtered: bool = False
+    known: KnownParts | None = None
+
+    def tracking_own_writes(self) -> Listing:
+        """Return a listing for a dataset that may be written back to this table several times."""
+        return replace(self, known=self.known or KnownParts(self.paths))
+
+    def after_own_writes(self) -> Listing:
+        """Return the listing with the files of the dataset's earlier writes."""
+        return replace(self, paths=self.known.paths) if self.known else self
 
 
 def table_id(location: str) -> str:

@@ -55,6 +55,8 @@ class Source:
         is_from_csv: Whether some types were inferred from CSV.
         with_strings: For CSV, a function that rebuilds the source with the named columns as
             strings.
+        with_documents: For a data frame with dictionaries, a function that rebuilds the source with
+            the named columns as JSON. The names are lowercase.
         sample_rows: For JSON without a schema, a function that returns the first few rows.
     """
 
@@ -78,6 +80,7 @@ class Source:
     listings: Sequence[Listing] = ()
     is_from_csv: bool = False
     with_strings: Callable[[Sequence[str]], Source] | None = None
+    with_documents: Callable[[Collection[str]], Source] | None = None
     sample_rows: Callable[[], Sequence[Any]] | None = None
 
     def reader_for(self, wanted: RequiredColumns) -> Callable[..., Any] | None:

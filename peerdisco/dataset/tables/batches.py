@@ -18,12 +18,13 @@ import pyarrow as pa
 from pyarrow import compute, types
 
 from peerdisco.dataflow.columns import is_table
+from peerdisco.dataflow.columns.arrays import is_missing
 from peerdisco.dataflow.columns.frames import to_frame
 from peerdisco.dataflow.columns.json_types import JSON, has_json
 from peerdisco.dataflow.columns.nesting import inner_arrays, inner_types, types_within
 from peerdisco.dataflow.columns.tables import as_table, copied
 from peerdisco.dataflow.errors import shown
-from peerdisco.dataset.tables.json_shapes import infer_shape
+from peerdisco.dataset.tables.former_json import mark_former_json
 from peerdisco.dataset.tables.rows import (
     Chunk,
     chunk_to_table,
@@ -35,13 +36,15 @@ from peerdisco.dataset.tables.rows import (
     rows_to_chunk,
 )
 from peerdisco.dataset.tables.schemas import VALUE
+from peerdisco.dataset.tables.traced_columns import TracedColumns
 from peerdisco.errors import BadQuery
 
 _NULL, _NAN = np.array([0x7FFD_1500_0000_0000, 0x7FFD_2A00_0000_0000], "u8").view("f8")
 """Two NaN bit patterns that distinguish null from a real NaN, even after a cast to float32."""
 
 
-def _mark_nulls(table: pa.Table) -> pa.Table:
+def mark_nulls(table: pa.Table) -> pa.Table:
+    """Replace the nulls and NaNs in float columns with NaNs that can be told apart."""
     for index, (field, column) in enumerate(zip(table.schema, table.columns, strict=True)):
         if types.is_floating(field.type) and (column.null_count or _has_nan(column)):
             null, nan = (pa.scalar(mark).cast(field.type) for mark in (_NULL, _NAN))
@@ -75,30 +78,31 @@ def _to_polars(table: pa.Table) -> Any:
 
 FORMATS: dict[str, Callable[[pa.Table], Any]] = {
     "arrow": lambda table: table,
-    "pandas": lambda table: to_frame(_mark_nulls(table)),
+    "pandas": lambda table: to_frame(mark_nulls(table)),
     "polars": _to_polars,
     "numpy": lambda table: dict(
-        zip(table.column_names, map(_to_numpy, _mark_nulls(table).columns), strict=True)
+        zip(table.column_names, map(_to_numpy, mark_nulls(table).columns), strict=True)
     ),
     "rows": lambda table: list(iter_rows(table)),
 }
 """For each batch format, the function that converts an Arrow table to that format."""
 
 
-class Batch:
-    """Converts the input and the result of one call of a user's batch function.
+class BatchOriginals:
+    """Converts the results that were computed from a batch, and restores its fragile values.
 
-    Attributes:
-        argument: The input table, converted to the function's format.
+    Args:
+        received: The table in the given format, before any function has changed it.
     """
 
-    def __init__(self, table: pa.Table, batch_format: str) -> None:
+    def __init__(self, table: pa.Table, batch_format: str, received: Any) -> None:
         self._table = table
         self._form = batch_format
-        self.argument = FORMATS[batch_format](table)
-        self._arrays = dict(self.argument) if batch_format == "numpy" else {}
+        self._arrays = dict(received) if batch_format == "numpy" else {}
         fragile = (name for name in table.column_names if _is_fragile(table[name], batch_format))
-        self._fragile = {name: _values(self.argument, name) for name in fragile}
+        self._fragile = {name: _values(received, name) for name in fragile}
+        self._json_names = [name for name in self._fragile if table[name].type == JSON]
+        self._json = TracedColumns(table, {name: self._fragile[name] for name in self._json_names})
         self._with_nan = [
             name
             for name in table.column_names
@@ -110,8 +114,11 @@ class Batch:
 
         The result may be a table, a dictionary of columns, a list of rows, or an iterator of these.
         """
+        return (mark_former_json(table, self._json_names) for table in self._convert(result))
+
+    def _convert(self, result: Any) -> Iterator[pa.Table]:
         if isinstance(result, Iterator) and not is_table(result):
-            yield from chain.from_iterable(map(self.convert_result, result))
+            yield from chain.from_iterable(map(self._convert, result))
         elif isinstance(result, list):
             chunk = rows_to_chunk(result)
             table = chunk_to_table(
@@ -142,12 +149,14 @@ class Batch:
                 f"got {shown(result)}"
             )
         elif getattr(result, "shape", None) != (0, 0):
-            yield copied(self._restore_nulls_and_zones(self._frame_to_table(result)))
+            is_frame = type(result).__name__ == "DataFrame"
+            table = convert_frame(result, self.recover_frame(result) if is_frame else {})
+            yield copied(self._restore_nulls_and_zones(table))
 
-    def _frame_to_table(self, frame: Any) -> pa.Table:
-        is_frame = type(frame).__name__ == "DataFrame" and (self._fragile or self._with_nan)
-        if not is_frame or len(set(frame.columns)) < len(frame.columns):
-            return as_table(frame)
+    def recover_frame(self, frame: Any) -> dict[str, Any]:
+        """Return exact Arrow arrays for the columns that converting a data frame would change."""
+        if not (self._fragile or self._with_nan) or len(set(frame.columns)) < len(frame.columns):
+            return {}
         columns = {name: frame[name] for name in frame.columns if isinstance(name, str)}
         unchanged = self._recover_columns(columns)
         # Converting from pandas would turn every NaN into null.
@@ -155,13 +164,7 @@ class Batch:
             values = columns[name].to_numpy()
             if values.dtype in ("f4", "f8"):
                 unchanged[name] = pa.array(values, mask=np.isnan(values) & ~_has_mark(values, _NAN))
-        if unchanged and hasattr(frame, "assign"):  # pandas might not convert them at all
-            frame = frame.copy(deep=False)
-            frame[list(unchanged)] = None
-        table = as_table(frame)
-        for name, column in unchanged.items():
-            table = table.set_column(table.column_names.index(name), name, column)
-        return table
+        return unchanged
 
     def _restore_nulls_and_zones(
         self, table: pa.Table, renamed: Mapping[str, str] | None = None
@@ -188,32 +191,66 @@ class Batch:
         This works if a column contains only values from the input, or still contains JSON.
         """
         arrays = {}
-        for name in filter(returned.__contains__, self._fragile):
-            # Convert again, because the function may have mutated its argument.
-            fresh = FORMATS[self._form](self._table.select([name]))
-            rows = _find_original_rows(returned[name], self._fragile[name], _values(fresh, name))
-            if rows is not None:
-                arrays[name] = self._table[name].take(pa.array(rows, pa.int64()))
-            elif (array := _as_json(name, returned[name], self._table[name].type)) is not None:
+        may_be_renamed = any(has_json(self._table[name].type) for name in self._fragile)
+        for name, values in returned.items():
+            is_new = name not in self._table.schema.names
+            if name in self._json_names or (is_new and may_be_renamed):
+                # pandas gives a column of scalars a native type after almost any operation.
+                is_series = not is_new and hasattr(values, "to_frame")
+                objects = self._list_objects(list(values) if is_series else values)
+                array = self._json.restore(name, objects, returned) if objects else None
+            else:
+                array = self._recover_fragile(name, values) if name in self._fragile else None
+            if array is not None:
                 arrays[name] = array
-        # A JSON column may have been returned under a new name.
-        if any(has_json(self._table[name].type) for name in self._fragile):
-            for name in returned:
-                if name not in self._table.schema.names:
-                    array = _as_json(name, returned[name], JSON)
-                    if array is not None:
-                        arrays[name] = array
         return arrays
 
+    def _recover_fragile(self, name: str, values: Any) -> Any:
+        column = self._table[name]
+        # Convert again, because the function may have mutated its argument.
+        fresh = FORMATS[self._form](self._table.select([name]))
+        rows = _find_original_rows(values, self._fragile[name], _values(fresh, name))
+        if rows is not None:
+            return column.take(pa.array(rows, pa.int64()))
+        objects = self._list_objects(values) if has_json(column.type) else None
+        return exact_array(objects, column.type) if objects else None
 
-def _as_json(name: str, values: Any, kind: pa.DataType) -> Any:
-    """Convert values to the JSON type `kind`, or return None if no JSON type is needed."""
-    has_objects = isinstance(values, list) or str(getattr(values, "dtype", "")) == "object"
-    if not (has_json(kind) and has_objects):
-        return None
-    values = list(values)
-    is_regular = kind == JSON and not has_json(infer_shape(name, values).type(name))
-    return None if is_regular else exact_array(values, kind)
+    def _list_objects(self, values: Any) -> list[Any]:
+        """Return the Python objects in a column, or nothing if the column has a native type."""
+        if not (isinstance(values, list) or str(getattr(values, "dtype", "")) == "object"):
+            return []
+        if self._form == "pandas":
+            return [None if is_missing(value) else value for value in values]
+        return list(values)
+
+
+class Batch(BatchOriginals):
+    """Converts the input and the result of one call of a user's batch function.
+
+    Attributes:
+        argument: The input table, converted to the function's format.
+    """
+
+    def __init__(self, table: pa.Table, batch_format: str) -> None:
+        self.argument = FORMATS[batch_format](table)
+        super().__init__(table, batch_format, self.argument)
+
+
+def convert_frame(frame: Any, arrays: Mapping[str, Any]) -> pa.Table:
+    """Convert a data frame to a table, using the given Arrow arrays for some of its columns."""
+    if arrays and hasattr(frame, "assign"):  # pandas might not convert those columns at all.
+        frame = frame.copy(deep=False)
+        frame[list(arrays)] = None
+    table = as_table(frame)
+    for name, array in arrays.items():
+        table = table.set_column(table.column_names.index(name), name, array)
+    return table
+
+
+def list_fragile_columns(table: pa.Table) -> list[str]:
+    """Return the names of the columns that a round trip through pandas could change."""
+    columns = zip(table.column_names, table.columns, strict=True)
+    return [name for name, column in columns if _is_fragile(column, "pandas") or _has_nan(column)]
 
 
 def _values(batch: Any, name: str) -> list[Any]:

@@ -21,6 +21,7 @@ from pyarrow import compute
 
 from peerdisco.dataflow.columns.json_types import JSON, object_of
 from peerdisco.dataflow.columns.nesting import types_within
+from peerdisco.dataset.tables.json_originals import ReturnedJson
 from peerdisco.dataset.tables.rows import infer_array
 from peerdisco.dataset.tables.schemas import common_column_type
 from peerdisco.native import types_of
@@ -54,6 +55,9 @@ class Shape(msgspec.Struct, omit_defaults=True):
         unnamed: The merged shape of all object values, once there are too many keys to track.
         width: The largest number of keys in a single object.
         others: The Arrow types of non-JSON values from Python functions, as serialized schemas.
+        narrowest: The smallest number of keys in a single object.
+        returned: The values that a function has returned in place of JSON values. The other
+            attributes do not describe these values.
     """
 
     kinds: set[str] = set()
@@ -63,6 +67,8 @@ class Shape(msgspec.Struct, omit_defaults=True):
     unnamed: Shape | None = None
     width: int = 0
     others: set[bytes] = set()
+    narrowest: int = KEYS_MAX
+    returned: Returned | None = None
 
     def merge(self, other: Shape) -> Shape:
         """Merge another shape into this shape in place, and return `self`."""
@@ -70,6 +76,9 @@ class Shape(msgspec.Struct, omit_defaults=True):
         self.limits |= other.limits
         self.others |= other.others
         self.width = max(self.width, other.width)
+        self.narrowest = min(self.narrowest, other.narrowest)
+        if other.returned is not None:
+            self.returned = (self.returned or Returned(Shape())).merge(other.returned)
         if other.items is not None:
             self.items = (self.items or Shape()).merge(other.items)
         if other.unnamed is not None:
@@ -83,8 +92,21 @@ class Shape(msgspec.Struct, omit_defaults=True):
 
     def type(self, name: str) -> pa.DataType:
         """Return an Arrow type that holds all the values seen. `name` is used in errors."""
-        others = (pa.ipc.read_schema(pa.py_buffer(data))[0].type for data in sorted(self.others))
-        return common_column_type(name, [self._own_type(name), *others])
+        if self.returned is not None:
+            return self._type_after_function(name, self.returned)
+        return common_column_type(name, [self._own_type(name), *_decode_types(self.others)])
+
+    def _type_after_function(self, name: str, returned: Returned) -> pa.DataType:
+        """Keep the input's type if no value has changed, or if inference would alter documents."""
+        source_type, *other_types = _decode_types(returned.types)
+        if not (returned.is_changed or self.kinds or self.others or other_types):
+            return source_type
+        whole = merge_shapes([returned.shape, msgspec.structs.replace(self, returned=None)])
+        is_nested = bool(whole.kinds & {"object", "array"})
+        is_json = source_type == JSON and not other_types and not _has_others(whole)
+        if is_nested and is_json and (returned.needs_text or _is_uneven(whole)):
+            return JSON
+        return whole.type(name)
 
     def _own_type(self, name: str) -> pa.DataType:
         match sorted(self.kinds):
@@ -118,6 +140,57 @@ class Shape(msgspec.Struct, omit_defaults=True):
         return merge_shapes([*self.fields.values(), self.unnamed or Shape()])
 
 
+class Returned(msgspec.Struct, omit_defaults=True):
+    """A summary of the `ReturnedJson` values in one column.
+
+    Attributes:
+        shape: The shape of the returned values.
+        types: The types of the columns that the originals came from, as serialized schemas.
+        is_changed: Whether any value differs from its original.
+        needs_text: Whether any value can be stored only as JSON text.
+    """
+
+    shape: Shape
+    types: set[bytes] = set()
+    is_changed: bool = False
+    needs_text: bool = False
+
+    def merge(self, other: Returned) -> Returned:
+        """Merge another summary into this summary in place, and return `self`."""
+        self.shape.merge(other.shape)
+        self.types |= other.types
+        self.is_changed |= other.is_changed
+        self.needs_text |= other.needs_text
+        return self
+
+
+def _is_uneven(shape: Shape) -> bool:
+    """Return True if one Arrow type would add keys to objects, or make floats of integers."""
+    match sorted(shape.kinds):
+        case ["float", "integer"]:
+            return True
+        case ["array" | "object"]:
+            lacks_keys = shape.narrowest < len(shape.fields)
+            return lacks_keys or any(map(_is_uneven, _list_inner_shapes(shape)))
+    return False
+
+
+def _has_others(shape: Shape) -> bool:
+    return bool(shape.others) or any(map(_has_others, _list_inner_shapes(shape)))
+
+
+def _list_inner_shapes(shape: Shape) -> list[Shape]:
+    return [*shape.fields.values(), *filter(None, (shape.items, shape.unnamed))]
+
+
+def _encode_type(data_type: pa.DataType) -> bytes:
+    return bytes(pa.schema({"": data_type}).serialize())
+
+
+def _decode_types(encoded: Iterable[bytes]) -> list[pa.DataType]:
+    return [pa.ipc.read_schema(pa.py_buffer(data))[0].type for data in sorted(encoded)]
+
+
 def merge_shapes(shapes: Iterable[Shape]) -> Shape:
     """Merge the summaries of several sets of JSON values into a new summary."""
     return reduce(Shape.merge, shapes, Shape())
@@ -136,7 +209,7 @@ def shape_and_array(name: str, values: Sequence[Any]) -> tuple[Shape, Any]:
             ends = compute.min_max(array).as_py().values() if value_type is int else [value_type()]
             return infer_shape(name, list(ends)), array
     shape = infer_shape(name, values)
-    return shape, None if shape.kinds else infer_array(name, values)
+    return shape, None if shape.kinds or shape.returned else infer_array(name, values)
 
 
 def infer_shape(name: str, values: Sequence[Any]) -> Shape:
@@ -172,17 +245,29 @@ def _shape_of_class(name: str, value_type: type, values: Sequence[Any]) -> Shape
         keys = list(chain.from_iterable(values))
         if types_of(keys) <= {str}:
             return _shape_of_objects(name, values) if _is_unicode(keys) else Shape({"surrogates"})
+    if value_type is ReturnedJson:
+        return Shape(returned=_summarize_returned(name, values))
     if value_type is np.ndarray and not any(value.dtype.hasobject for value in values):
         values = list({(value.dtype, value.ndim): value for value in values}.values())
-    kind = infer_array(name, values).type
-    return Shape(others={pa.schema({"": kind}).serialize().to_pybytes()})
+    return Shape(others={_encode_type(infer_array(name, values).type)})
+
+
+def _summarize_returned(name: str, values: Sequence[ReturnedJson]) -> Returned:
+    # Hashing a type is slow, and most values share one type object.
+    types = {id(item.data_type): item.data_type for item in values}
+    return Returned(
+        infer_shape(name, [item.value for item in values]),
+        set(map(_encode_type, types.values())),
+        is_changed=any(item.is_changed for item in values),
+        needs_text=any(item.needs_text for item in values),
+    )
 
 
 def _shape_of_objects(name: str, objects: Sequence[dict[str, Any]]) -> Shape:
     by_key = defaultdict(list)
     for key, value in chain.from_iterable(map(dict.items, objects)):
         by_key[key].append(value)
-    shape = Shape({"object"}, width=max(map(len, objects)))
+    shape = Shape({"object"}, width=max(map(len, objects)), narrowest=min(map(len, objects)))
     if len(by_key) > KEYS_MAX:
         shape.unnamed = infer_shape(name, list(chain.from_iterable(by_key.values())))
     else:

@@ -15,12 +15,14 @@ from peerdisco.dataflow.collect import columns
 from peerdisco.dataflow.columns import ManyRecords
 from peerdisco.dataflow.columns.arrays import array_of, values_of
 from peerdisco.dataflow.columns.conversion import Misfit, array_as
+from peerdisco.dataflow.columns.json_types import JSON, JsonText
 from peerdisco.dataflow.columns.nesting import is_extension, types_within
 from peerdisco.dataflow.columns.tables import as_table
 from peerdisco.dataflow.errors import shown
 from peerdisco.dataflow.snapshot_records import take_chunk
 from peerdisco.dataflow.values.models import as_plain, is_model, without_models
 from peerdisco.dataset.sql.engine import batch_rows
+from peerdisco.dataset.tables.json_originals import resolve_returned
 from peerdisco.dataset.tables.schemas import (
     FILLER,
     VALUE,
@@ -116,7 +118,7 @@ def rows_to_chunk(rows: Sequence[Any], wanted: RequiredColumns = None) -> Chunk:
         return Chunk({VALUE: rows} if is_wanted(VALUE, wanted) else {}, len(rows), rows[0])
     if row_types != {dict}:
         originals = rows
-        rows = list(map(_as_mapping, rows))
+        rows = list(map(as_mapping, rows))
         pairs = zip(originals, rows, strict=True)
         bare = next(
             (item for item, row in pairs if item is not None and row.get(VALUE) is item), None
@@ -193,15 +195,17 @@ def convert_to_schema(
     for field in read:
         with report_invalid_values(field):
             values = batch.columns.get(field.name) or [None] * len(batch)
+            values = resolve_returned(values, field.type)
             arrays.append(array_as(values, field.type, has_json=has_json))
     return pa.Table.from_arrays(arrays, schema=read)
 
 
-def _as_mapping(row: Any) -> Mapping[str, Any]:
+def as_mapping(row: Any) -> Mapping[str, Any]:
+    """Return a row's values by column name."""
     if isinstance(row, Mapping):
         return row
     if is_model(type(row)):
-        return _as_mapping(as_plain(row))
+        return as_mapping(as_plain(row))
     return row._asdict() if hasattr(row, "_fields") else {VALUE: row}
 
 
@@ -230,7 +234,10 @@ def infer_array(name: str, values: Any) -> Any:
         )
     try:
         values = without_models(list(values))
-        return pa.array(values, pa.string()) if types_of(values) == {str} else array_of(values)
+        classes = types_of(values)
+        if JsonText in classes:
+            return array_as(values, JSON)
+        return pa.array(values, pa.string()) if classes == {str} else array_of(values)
     except ValueError as error:
         kinds = " and ".join(
             sorted({type(value).__name__ for value in values if value is not None})

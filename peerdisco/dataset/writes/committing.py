@@ -11,7 +11,8 @@ from contextlib import suppress
 from msgspec.structs import replace
 
 from peerdisco.client.errors import BadInput, JobError, WriteConflict
-from peerdisco.client.jobs.output import committed_parts
+from peerdisco.client.job import Job
+from peerdisco.client.jobs.output import committed_parts, parts_in
 from peerdisco.dataset.execution.folders import Layout
 from peerdisco.dataset.execution.running import Result, Run
 from peerdisco.dataset.plan.binding import build_node
@@ -22,7 +23,7 @@ from peerdisco.dataset.sources.listing import Listing
 from peerdisco.dataset.writes.request import Request
 from peerdisco.errors import BadQuery
 from peerdisco.messages import TableChange, TableSnapshot
-from peerdisco.spec.table_changes import CONFLICT, REPLACE_PARTITIONS, Misfit
+from peerdisco.spec.table_changes import CONFLICT, REPLACE_PARTITIONS, Misfit, Write, parsed
 from peerdisco.spec.wire_versions import Feature
 from peerdisco.spec.written_output import is_folder, shown
 
@@ -86,6 +87,31 @@ def build_snapshot(target: str, listings: Sequence[Listing]) -> TableSnapshot | 
     in_any = frozenset.union(*(listing.paths for listing in listings))
     in_all = frozenset.intersection(*(listing.paths for listing in listings))
     return TableSnapshot(tuple(sorted(in_any)), tuple(sorted(in_any - in_all)))
+
+
+def note_own_write(job: Job, request: Request, listings: Sequence[Listing]) -> None:
+    """Let the persisted datasets that a rewrite has read replace the rewrite's files later.
+
+    Otherwise, their next write would conflict with this one. The files of other writes stay
+    unknown to those datasets, and are still kept or cause a conflict.
+    """
+    read = frozenset().union(*(listing.paths for listing in listings))
+    complete = [listing.known for listing in listings if listing.known and listing.paths == read]
+    if not complete:
+        return
+    write = Write(job.name, TableChange(request.mode))
+    present = {
+        path: part for path in parts_in(job.cluster, request.target) if (part := parsed(path))
+    }
+    own = {path: part for path, part in present.items() if part.mark == write.mark}
+    if not own:  # Another write has already replaced these files.
+        return
+    earlier = {path: part.folder for path in read if (part := parsed(path))}
+    own_folders = {part.folder for part in own.values() if not part.keeps_columns}
+    replaced = write.replaced(earlier.values(), own_folders)
+    kept = {path for path, folder in earlier.items() if folder not in replaced}
+    for known in complete:
+        known.paths = frozenset(kept.union(own))
 
 
 def add_partition_step(rows: Node, keys: tuple[str, ...]) -> Node:

@@ -46,7 +46,7 @@ def read_as_strings(rows: Node, select: Callable[[Collection[str]], Sequence[str
     is_chain = all(isinstance(node.step, SqlStep) and len(node.inputs) == 1 for node in later)
     if not (is_chain and source and source.with_strings and isinstance(read, Read)):
         return rows
-    used = lowercase_names(name for node in later for name in _computes_with(node.step))
+    used = lowercase_names(name for node in later for name in list_computed_columns(node.step))
     guessed = lowercase_names(
         field.name
         for field in source.schema or ()
@@ -96,10 +96,10 @@ def _find_independent_columns(node: Node, known: Mapping[Node, frozenset[str]]) 
     return frozenset(names)
 
 
-def _computes_with(step: Step) -> Iterable[str]:
+def list_computed_columns(step: Step) -> Iterable[str]:
     """Return the input columns whose types affect a step's result.
 
-    The step would compute a different result if these columns were read as strings.
+    The step would compute a different result if these columns had other types.
     """
     if isinstance(step, Project):
         results = step.results.items()

@@ -27,7 +27,12 @@ from peerdisco.dataset.plan.nodes import Node, has_unsampled_column, is_from_csv
 from peerdisco.dataset.results import Rows
 from peerdisco.dataset.sources.listing import Listing
 from peerdisco.dataset.writes import notices, repeating
-from peerdisco.dataset.writes.committing import add_partition_step, build_snapshot, commit
+from peerdisco.dataset.writes.committing import (
+    add_partition_step,
+    build_snapshot,
+    commit,
+    note_own_write,
+)
 from peerdisco.dataset.writes.csv_strings import keep_csv_strings
 from peerdisco.dataset.writes.merging import merge
 from peerdisco.dataset.writes.request import Request
@@ -54,16 +59,19 @@ def write(rows: Node, peer: Peer, request: Request, options: Mapping[str, Any]) 
     listings: Sequence[Listing] = ()
     if request.mode != APPEND:  # an append removes nothing, whatever it has read
         rows, listings = pin_listings(rows, run.cluster, request.target)
+        listings = [listing.after_own_writes() for listing in listings]
     if request.mode in MERGES:
         return merge(rows, peer, request, options, listings)
     rows = add_partition_step(rows, request.partition_by)
     notices.warn_if_later_parts_stay(run.cluster, request, listings)
-    if request.mode != REPLACE:
-        return _add(run, rows, request, listings)
-    is_suspect = notices.may_have_forgotten_mode(run.cluster, request)
-    job = _replace(run, rows, request, listings)
-    if is_suspect:
-        notices.warn_of_replacement(run.cluster, request.target, job.name)
+    if request.mode == REPLACE:
+        is_suspect = notices.may_have_forgotten_mode(run.cluster, request)
+        job = _replace(run, rows, request, listings)
+        if is_suspect:
+            notices.warn_of_replacement(run.cluster, request.target, job.name)
+    else:
+        job = _add(run, rows, request, listings)
+    note_own_write(job, request, listings)
     return job
 
 

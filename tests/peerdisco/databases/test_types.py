@@ -1,66 +1,31 @@
 """Values cross between PostgreSQL and datasets unchanged, or the error names them."""
 
-import json
 from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
 
 import pytest
 from hypothesis import HealthCheck, given, settings
-from hypothesis import strategies as st
 
 import peerdisco
 from peerdisco import BadQuery
 from tests.peerdisco.databases.inline import read, rows_of, write
+from tests.peerdisco.databases.values import (
+    AWKWARD,
+    COLUMNS,
+    CREATE_TYPES,
+    DEFINITION,
+    PLACEHOLDERS,
+    ROWS,
+    comparable,
+)
 
 pytestmark = pytest.mark.slow
 
-AWKWARD = ["", " ", "NULL", "\\N", "\\.", "\n\\.\n", '"', "a,b", "{x}", "\r\n", "\\", "\ufeffx"]
-TEXTS = st.sampled_from(AWKWARD) | st.text(st.characters(codec="utf-8", min_codepoint=1))
-DOCUMENTS = st.recursive(
-    st.none() | st.booleans() | st.integers() | TEXTS,
-    lambda inner: st.lists(inner) | st.dictionaries(TEXTS, inner),
-    max_leaves=3,
-).map(json.dumps)
-VALUES = {
-    "text": TEXTS,
-    "bool": st.booleans(),
-    "int2": st.integers(-(2**15), 2**15 - 1),
-    "int4": st.integers(-(2**31), 2**31 - 1),
-    "int8": st.integers(-(2**63), 2**63 - 1),
-    "float4": st.floats(width=32),
-    "float8": st.floats(),
-    "numeric(9,2)": st.decimals(-(10**6), 10**6, places=2),
-    "numeric(38,10)": st.decimals(-(10**27), 10**27, places=10),
-    "numeric(50,-2)": st.integers(-(10**30), 10**30).map(lambda number: Decimal(100 * number)),
-    "numeric": st.integers(0, 18).flatmap(lambda n: st.decimals(-(10**19), 10**19, places=n)),
-    "date": st.dates(),
-    "time": st.times(),
-    "timestamp": st.datetimes(),
-    "timestamptz": st.datetimes(timezones=st.just(UTC)),
-    "interval": st.timedeltas(timedelta(-(10**6)), timedelta(10**6)),
-    "uuid": st.uuids().map(str),
-    "json": DOCUMENTS,
-    "jsonb": DOCUMENTS,
-    "bytea": st.binary(),
-    "mood": st.sampled_from(["sad", "so, so", ""]),
-    "price": st.decimals(0, 99, places=1),
-    "inet": st.ip_addresses(v=4).map(str),
-}
-COLUMNS = VALUES | {
-    f"{name}[]": st.lists(values | st.none(), max_size=3) for name, values in VALUES.items()
-}
-ROWS = st.lists(st.tuples(*(values | st.none() for values in COLUMNS.values())), max_size=4)
-
 
 def test_every_type_crosses_in_both_directions(database):
-    definition = ", ".join(f'"{name}" {name}' for name in COLUMNS)
-    placeholders = ", ".join(f"%s::{name}" for name in COLUMNS)
-    comparable = ", ".join(
-        f'"{name}"::{name.replace("jsonb", "json").replace("json", "jsonb")}' for name in COLUMNS
-    )
+    compared = ", ".join(map(comparable, COLUMNS))
     database.run(
-        "create type mood as enum ('sad', 'so, so', ''); create domain price as numeric(3,1);"
-        f"create table original ({definition}); create table copied (like original)"
+        f"{CREATE_TYPES}; create table original ({DEFINITION}); create table copied (like original)"
     )
 
     @settings(max_examples=15, suppress_health_check=list(HealthCheck))
@@ -68,7 +33,7 @@ def test_every_type_crosses_in_both_directions(database):
     def check(rows):
         database.run("truncate original; drop table if exists created")
         for row in rows:
-            database.run(f"insert into original values ({placeholders})", row)
+            database.run(f"insert into original values ({PLACEHOLDERS})", row)
         dataset = read("select * from original")
         for row, found in zip(rows, rows_of(dataset), strict=True):
             for name, value in zip(COLUMNS, row, strict=True):
@@ -76,9 +41,7 @@ def test_every_type_crosses_in_both_directions(database):
                     assert value == found[name] or repr(value) == repr(found[name]), name
         for table in ("copied", "created"):
             write(dataset, table, mode="replace")
-            missing = (
-                f"select {comparable} from original except all select {comparable} from {table}"
-            )
+            missing = f"select {compared} from original except all select {compared} from {table}"
             assert [(0,)] == database.run(f"select count(*) from ({missing}) missing")
             assert [(len(rows),)] == database.run(f"select count(*) from {table}")
         write(read("table original", schema=dict.fromkeys(COLUMNS, str)), "copied", mode="replace")

@@ -81,9 +81,30 @@ def test_persist_remembers_what_it_has_listed(table):
     with pytest.raises(WriteConflict, match="only some of the query's reads"):
         table.rewrite(table.read().join(kept, on="id", how="semi"))
     table.rewrite(kept)
-    with pytest.raises(WriteConflict, match="was removed"):
-        table.rewrite(kept)
     assert [(2, 2, 20), (3, 1, 30)] == table.rows()
+
+
+def test_a_persisted_dataset_replaces_its_own_writes_but_not_those_of_others(table):
+    base = table.read().persist(**INLINE)
+    doubled = base.with_columns(amount="amount * 2")
+    table.rewrite(doubled)
+    table.append((3, 1, 30))
+    table.rewrite(base.filter("day = 1"), "replace_partitions")
+    assert [(1, 1, 10), (2, 2, 40), (3, 1, 30)] == table.rows()
+    table.rewrite(base)
+    assert [(1, 1, 10), (2, 2, 20), (3, 1, 30)] == table.rows()
+    table.append((2, 2, 21), mode="replace_partitions")
+    table.rewrite(doubled.filter("day = 1"), "replace_partitions")
+    with pytest.raises(WriteConflict, match="was removed"):
+        table.rewrite(base)
+    assert [(1, 1, 20), (2, 2, 21), (3, 1, 30)] == table.rows()
+
+
+def test_a_persisted_dataset_is_written_back_several_times_without_partitions(table):
+    base = table.read().persist(**INLINE)
+    for factor in (2, 3):
+        base.with_columns(amount=f"amount * {factor}").write(table.target, **INLINE)
+    assert [(1, 1, 30), (2, 2, 60)] == table.rows()
 
 
 def test_a_rewrite_conflicts_only_if_a_part_that_it_replaces_is_gone(table):

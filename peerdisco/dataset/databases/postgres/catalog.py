@@ -121,10 +121,10 @@ class DatabaseTable:
         found = self._connection.execute(_LIST_SIMILAR_NAMES, [self.schema, self.name, self.name])
         return tuple(name for (name,) in found)
 
-    def list_text_columns(self) -> tuple[str, ...]:
+    def list_column_types(self) -> dict[str, ColumnType]:
         listed = self._connection.execute(_LIST_COLUMNS, [str(self)]).fetchall()
         look_up = cache(partial(look_up_type, self._connection))
-        return tuple(name for name, oid, modifier in listed if look_up(oid, modifier).is_text)
+        return {name: look_up(oid, modifier) for name, oid, modifier in listed}
 
     def find_collations(self) -> dict[str, str]:
         """Return the `COLLATE` clause of each column that has a collation."""

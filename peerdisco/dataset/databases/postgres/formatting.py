@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import json
 from collections.abc import Mapping
-from datetime import date, time
 from decimal import Decimal, InvalidOperation
 
 import pyarrow as pa
@@ -21,6 +20,7 @@ from peerdisco.dataflow.errors import shown
 from peerdisco.dataset.databases.postgres import literals
 from peerdisco.dataset.databases.postgres.column_types import MODIFIER_OFFSET, ColumnType
 from peerdisco.dataset.databases.target import IDENTIFIER_BYTES_MAX
+from peerdisco.dataset.tables.json_originals import encode_json
 from peerdisco.errors import BadQuery
 
 _BYTES_MAX = {"name": IDENTIFIER_BYTES_MAX, "char": 1}
@@ -240,13 +240,8 @@ def _format_json(scalar: pa.Scalar) -> str:
     if is_list(data_type):
         return "[" + ",".join(map(_format_json, scalar.values)) + "]"
     value = scalar.as_py()
-    if isinstance(value, Decimal):
-        return format(value, "f")
-    if isinstance(value, float) and value.is_integer() and "e" in repr(value):
-        return format(Decimal(repr(value)), "f")
     try:
-        plain = value.isoformat() if isinstance(value, date | time) else value
-        return json.dumps(plain, allow_nan=False, ensure_ascii=False)
+        return encode_json(value)
     except (TypeError, ValueError) as error:
         raise Misfit(shown(value), str(data_type), error) from None
 

@@ -10,6 +10,7 @@ from collections.abc import Collection, Iterable, Mapping
 
 import pyarrow as pa
 
+from peerdisco.dataflow.columns.json_types import JSON
 from peerdisco.dataflow.columns.nesting import types_within
 from peerdisco.dataset.databases.postgres import privileges
 from peerdisco.dataset.databases.postgres.catalog import DatabaseTable
@@ -46,7 +47,11 @@ def check_write(target: Target, schema: pa.Schema) -> TableReport:
         columns = _check_table(table, target, schema)
         key = _match_key(target, columns)
         privileges.check_privileges(connection, table, target.mode, columns, key)
-        return TableReport(text_columns=table.list_text_columns())
+        types = table.list_column_types().items()
+        return TableReport(
+            text_columns=tuple(name for name, column in types if column.is_text),
+            json_columns=tuple(name for name, column in types if column.arrow_type == JSON),
+        )
 
 
 def write_once(

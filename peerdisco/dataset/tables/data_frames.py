@@ -1,0 +1,102 @@
+"""Keeps values intact on a detour from `to_pandas` through a data frame to `from_items`.
+
+pandas has no JSON type, and does not tell NaN from null. A frame with such columns therefore
+carries their originals in its `attrs`, which pandas copies to the frames that are derived from it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+from contextlib import suppress
+from typing import Any, Self
+
+import pyarrow as pa
+
+from peerdisco.dataflow.columns.arrays import is_missing
+from peerdisco.dataflow.columns.conversion import Misfit, array_as
+from peerdisco.dataflow.columns.frames import to_frame
+from peerdisco.dataflow.columns.json_types import JSON
+from peerdisco.dataflow.columns.nesting import types_within
+from peerdisco.dataflow.snapshot_records import copied
+from peerdisco.dataset.tables.batches import (
+    BatchOriginals,
+    convert_frame,
+    list_fragile_columns,
+    mark_nulls,
+)
+from peerdisco.dataset.tables.json_originals import encode_document
+from peerdisco.dataset.tables.traced_columns import find_key_column
+
+ATTRIBUTE = "peerdisco"
+
+
+class _Originals(str):
+    """The value of `ATTRIBUTE`. It is a string, because `attrs` are saved as JSON with a frame."""
+
+    __slots__ = ("batch",)
+    batch: BatchOriginals
+
+    def __deepcopy__(self, _memo: object) -> Self:
+        return self
+
+    def __reduce__(self) -> tuple[type[str], tuple[str]]:
+        return str, (str(self),)
+
+
+def to_traced_frame(table: pa.Table) -> Any:
+    """Convert a table to a pandas data frame that remembers the originals of fragile columns."""
+    fragile = list_fragile_columns(table)
+    frame = to_frame(mark_nulls(table) if fragile else table)
+    if not fragile:
+        return frame
+    key = find_key_column(table)
+    originals = _Originals("original values")
+    kept = table.select([*fragile, key] if key else fragile)
+    originals.batch = BatchOriginals(kept, "pandas", frame)
+    frame.attrs[ATTRIBUTE] = originals
+    return frame
+
+
+def is_pandas_frame(data: object) -> bool:
+    """Return True for a pandas data frame, without importing pandas."""
+    return hasattr(data, "reset_index") and hasattr(data, "assign")
+
+
+def from_traced_frame(frame: Any, json_columns: Collection[str]) -> pa.Table:
+    """Convert a pandas data frame to a table, restoring what `to_traced_frame` has remembered.
+
+    The dictionaries in `json_columns` are converted to JSON directly, instead of via structs.
+    """
+    originals = frame.attrs.get(ATTRIBUTE)
+    arrays = originals.batch.recover_frame(frame) if isinstance(originals, _Originals) else {}
+    declared = {
+        name: frame[name]
+        for name in _list_object_columns(frame)
+        if name in json_columns and any(isinstance(value, dict) for value in frame[name])
+    }
+    return convert_frame(frame, encode_columns(declared) | arrays)
+
+
+def copy_document_columns(frame: Any, table: pa.Table) -> dict[str, list[Any]]:
+    """Copy the Python objects of the frame's columns that have become structs."""
+    return {
+        name: copied(frame[name].tolist())
+        for name in _list_object_columns(frame)
+        if any(map(pa.types.is_struct, types_within(table[name].type)))
+    }
+
+
+def encode_columns(columns: Mapping[str, Any]) -> dict[str, pa.Array]:
+    """Convert columns of Python objects to JSON, leaving out those that JSON cannot represent."""
+    arrays = {}
+    for name, values in columns.items():
+        encoded = [None if is_missing(value) else encode_document(value) for value in values]
+        if not any(isinstance(value, dict | list) for value in encoded):
+            with suppress(Misfit):
+                arrays[name] = array_as(encoded, JSON)
+    return arrays
+
+
+def _list_object_columns(frame: Any) -> list[str]:
+    types = frame.dtypes.items()
+    return [name for name, dtype in types if isinstance(name, str) and str(dtype) == "object"]

@@ -1,0 +1,72 @@
+"""Merges the types of batches in which a function has changed the documents of a JSON column.
+
+If the documents of one batch are all alike, they become structs. If those of another batch differ,
+a common struct would add null keys to both. The column then stays JSON, as it would in one batch.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Sequence
+from contextlib import suppress
+
+import pyarrow as pa
+from pyarrow import types
+
+from peerdisco.dataflow.columns.json_types import JSON
+from peerdisco.dataflow.columns.nesting import is_list
+from peerdisco.dataset.tables.schemas import common_column_type, unify_schemas
+from peerdisco.errors import BadQuery
+
+WAS_JSON = b"peerdisco.was_json"
+"""A metadata key that marks a nested column which a batch function has received as JSON."""
+
+
+def mark_former_json(table: pa.Table, names: Collection[str]) -> pa.Table:
+    """Mark those of the named columns that have become structs or lists."""
+    if not names:
+        return table
+    return pa.Table.from_arrays(table.columns, schema=_mark(table.schema, names))
+
+
+def unify_results(schemas: Sequence[pa.Schema]) -> pa.Schema:
+    """Like `unify_schemas`, but return marked columns to JSON if their types differ."""
+    fields = [field for schema in schemas for field in schema]
+    marked = {field.name for field in fields if WAS_JSON in (field.metadata or {})}
+    if not marked:
+        return unify_schemas(schemas)
+    uneven = {
+        name for name in marked if _need_json(name, [f.type for f in fields if f.name == name])
+    }
+    unified = unify_schemas(
+        pa.schema(field.with_type(JSON) if field.name in uneven else field for field in schema)
+        for schema in schemas
+    )
+    return _mark(unified, marked)
+
+
+def _mark(schema: pa.Schema, names: Collection[str]) -> pa.Schema:
+    return pa.schema(
+        field.with_metadata({WAS_JSON: b""})
+        if field.name in names and types.is_nested(field.type)
+        else field
+        for field in schema
+    )
+
+
+def _need_json(name: str, data_types: Sequence[pa.DataType]) -> bool:
+    with suppress(BadQuery):  # JSON cannot hold all types.
+        return _differ(data_types) and common_column_type(name, [JSON, *data_types]) == JSON
+    return False
+
+
+def _differ(data_types: Iterable[pa.DataType]) -> bool:
+    """Return True if the types differ in more than their nulls and the order of their fields."""
+    known = [data_type for data_type in data_types if not types.is_null(data_type)]
+    if known and all(map(is_list, known)):
+        return _differ(data_type.value_type for data_type in known)
+    if known and all(map(types.is_struct, known)):
+        names = [sorted(field.name for field in struct) for struct in known]
+        return any(other != names[0] for other in names) or any(
+            _differ(struct.field(name).type for struct in known) for name in names[0]
+        )
+    return any(data_type != known[0] for data_type in known)

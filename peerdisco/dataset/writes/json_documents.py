@@ -1,0 +1,91 @@
+"""Keeps the dictionaries that are written to a database's JSON columns as they are.
+
+Type inference would merge them into one struct type, which adds the keys of other rows as nulls,
+and turns integers into floats. So they are encoded as JSON before their type is inferred.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from dataclasses import replace
+
+import pyarrow as pa
+
+from peerdisco.dataflow.columns.json_types import JSON
+from peerdisco.dataset.plan.binding import build_node
+from peerdisco.dataset.plan.join_step import Join
+from peerdisco.dataset.plan.nodes import Node, find_consumers, walk
+from peerdisco.dataset.plan.python_steps import (
+    Limit,
+    Read,
+    Settle,
+    Tabulate,
+    TabulateDocuments,
+    Union,
+)
+from peerdisco.dataset.plan.reshaping import Drop, Rename
+from peerdisco.dataset.plan.sql_steps import EVERY, Distinct, Filter, Project, Sort, Step, Ties
+from peerdisco.dataset.tables.schemas import lowercase_names
+from peerdisco.dataset.writes.csv_strings import list_computed_columns
+
+
+def keep_documents(rows: Node, json_columns: Collection[str]) -> Node:
+    """Give the JSON type to those of the named columns that a query only passes on."""
+    consumers = find_consumers(rows)
+
+    def rewrite(node: Node, names: frozenset[str]) -> Node:
+        if not names or len(consumers[node]) > 1:  # Another consumer may need the structs.
+            return node
+        if isinstance(node.step, Read):
+            return _rewrite_source(node, node.step, names)
+        if isinstance(node.step, Tabulate):
+            return _rewrite_inference(node, node.step, names)
+        passed_on = _find_passed_columns(node.step, names)
+        inputs = tuple(rewrite(child, passed_on) for child in node.inputs)
+        return node if inputs == node.inputs else build_node(node.step, *inputs)
+
+    return rewrite(rows, lowercase_names(json_columns))
+
+
+def _find_passed_columns(step: Step, names: frozenset[str]) -> frozenset[str]:
+    """Return the input columns that become the columns `names`, and whose types do not matter."""
+    match step:
+        case Settle() | Limit() | Union() | Drop():
+            return names
+        case Rename():
+            old_names = {new.lower(): old.lower() for new, old in step.names.items()}
+            return frozenset(old_names.get(name, name) for name in names)
+        case Join(asof=None):
+            used = [*step.reads(0), *step.reads(1), *(step.where.columns if step.where else ())]
+        case Distinct(ties=Ties.BY_PLACE) if step.keys != EVERY:
+            used = list(step.reads(0))
+        case Filter() | Sort() | Project():
+            used = list(list_computed_columns(step))
+        case _:
+            return frozenset()
+    return frozenset() if set(used).issuperset(EVERY) else names - lowercase_names(used)
+
+
+def _rewrite_source(node: Node, step: Read, names: frozenset[str]) -> Node:
+    if node.source is None or node.source.with_documents is None:
+        return node
+    source = node.source.with_documents(names)
+    return build_node(replace(source.read, draws=step.draws), source=source)
+
+
+def _rewrite_inference(node: Node, step: Tabulate, names: frozenset[str]) -> Node:
+    (rows,) = node.inputs
+    schema = step.schema
+    if not rows.gives_rows:
+        return node
+    if schema is not None:
+        source = walk(rows)[0].source
+        if step.is_strict or source is None or schema != source.schema:
+            return node  # The user has declared these types.
+        nested = (field.name for field in schema if pa.types.is_nested(field.type))
+        names &= lowercase_names(nested)
+        schema = pa.schema(
+            field.with_type(JSON) if field.name.lower() in names else field for field in schema
+        )
+    documents = tuple(sorted(names))
+    return build_node(TabulateDocuments(schema, False, step.is_irregular, documents), rows)
