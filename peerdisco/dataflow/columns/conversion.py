@@ -16,7 +16,13 @@ from typing import Any
 
 from peerdisco.dataflow.columns.arrays import array_of, values_of
 from peerdisco.dataflow.columns.casts import cast, is_text
-from peerdisco.dataflow.columns.json_types import JSON, ObjectType, exact_number, json_texts
+from peerdisco.dataflow.columns.json_types import (
+    JSON,
+    JsonType,
+    ObjectType,
+    exact_number,
+    json_texts,
+)
 from peerdisco.dataflow.columns.nesting import (
     inner_arrays,
     inner_types,
@@ -115,6 +121,9 @@ def _converted(array: Any, kind: Any) -> Any:
         return _converted(array.dictionary_decode(), kind)
     if is_extension(kind) and own == kind.storage_type and kind != JSON:
         return pa.ExtensionArray.from_storage(kind, array)
+    if isinstance(own, JsonType) and own != JSON:  # Polars stores JSON as large strings.
+        texts = array.storage.cast(JSON.storage_type)
+        return _converted(pa.ExtensionArray.from_storage(JSON, texts), kind)
     if is_extension(own) and _is_its_storage(own):
         return _converted(array.storage, kind)
     if types.is_struct(own) and types.is_struct(kind):

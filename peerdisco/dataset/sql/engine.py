@@ -103,12 +103,17 @@ class Query(NamedTuple):
 
         This is needed because passing through Arrow converts days to hours.
         """
-        durations = (
-            field for field in self.schema if pa.types.is_duration(to_duckdb_type(field.type))
-        )
-        names = [quoted(field.name) for field in durations]
-        terms = ", ".join(f"in_days({name}) AS {name}" for name in names)
-        return f"(SELECT * REPLACE ({terms}) FROM ({self.text}))" if names else f"({self.text})"  # noqa: S608
+        terms = []
+        for field in self.schema:
+            name = quoted(field.name)
+            data_type = to_duckdb_type(field.type)
+            if pa.types.is_duration(data_type):
+                terms.append(f"in_days({name}) AS {name}")
+            elif pa.types.is_list(data_type) and pa.types.is_duration(data_type.value_type):
+                terms.append(f"list_transform({name}, lambda item: in_days(item)) AS {name}")
+        if not terms:
+            return f"({self.text})"
+        return f"(SELECT * REPLACE ({', '.join(terms)}) FROM ({self.text}))"  # noqa: S608
 
 
 def quoted(name: str) -> str:

@@ -303,12 +303,13 @@ def _has_nan(column: Any) -> bool:
 
 
 def _has_lossy_items(array: Any) -> bool:
-    """Return True if nested values contain nulls, NaNs or time zones, which NumPy would lose."""
+    """Return True if nested values contain what NumPy would lose: nulls, NaNs, zones, dates."""
     return any(
         _has_lossy_items(items)
         if inner_types(items.type)
         else bool(getattr(items.type, "tz", None))
         or (types.is_primitive(items.type) and items.null_count > 0)
         or _has_nan(items)
+        or types.is_date(items.type)
         for items in inner_arrays(array)
     )

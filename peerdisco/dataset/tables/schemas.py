@@ -9,6 +9,7 @@ import pyarrow as pa
 from pyarrow import types
 
 from peerdisco.dataflow.columns.conversion import Misfit, converted
+from peerdisco.dataflow.columns.json_types import JSON, JsonType, ObjectType, object_of
 from peerdisco.dataflow.columns.nesting import is_list
 from peerdisco.dataflow.columns.widening import NoCommonType, common_type
 from peerdisco.errors import BadQuery
@@ -119,6 +120,10 @@ def _canonical_type(data_type: pa.DataType, *, is_inner: bool = True) -> pa.Data
         return pa.binary()
     if types.is_interval(data_type) or (is_inner and data_type == pa.duration("ns")):
         return pa.duration("us")  # SQL computes with nanoseconds only in whole columns
+    if isinstance(data_type, JsonType):  # Polars stores JSON as large strings.
+        return JSON
+    if isinstance(data_type, ObjectType):
+        return object_of(_canonical_type(data_type.item_type))
     if data_type == pa.bool8():
         return pa.bool_()
     if types.is_dictionary(data_type):

@@ -1,7 +1,7 @@
 """A value that nobody has changed returns to PostgreSQL unchanged, whichever route it takes."""
 
 import json
-from datetime import date
+from datetime import date, timedelta
 from decimal import Decimal
 
 import pytest
@@ -52,6 +52,7 @@ ROUTES = {
 
 def awkward_row(document, number):
     values = {"json": document, "jsonb": document, "float8": number, "float4": number}
+    values |= {"date": date.min, "interval": timedelta(days=200_000, microseconds=1)}
     lists = {f"{name}[]": [value, None] for name, value in values.items()}
     return tuple((values | lists).get(name) for name in COLUMNS)
 

@@ -103,7 +103,7 @@ def test_a_persisted_dataset_replaces_its_own_writes_but_not_those_of_others(tab
 def test_a_persisted_dataset_is_written_back_several_times_without_partitions(table):
     base = table.read().persist(**INLINE)
     for factor in (2, 3):
-        base.with_columns(amount=f"amount * {factor}").write(table.target, **INLINE)
+        base.with_columns(amount=f"amount * {factor}").write(table.target, mode="replace", **INLINE)
     assert [(1, 1, 30), (2, 2, 60)] == table.rows()
 
 
