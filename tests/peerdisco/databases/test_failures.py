@@ -225,3 +225,17 @@ def test_later_steps_run_in_several_tasks_and_never_see_cached_rows(cluster, dat
         assert list(map(str, range(first, first + 1000))) == list(result)
         assert result.jobs[0].status().stages[0].done > 1
         database.run("update t set value = value + 1")
+
+
+def test_a_read_waits_for_a_reload_while_its_node_is_killed(daemons, cluster, database):
+    database.run("create table t as select -1 as value")
+    waiting = "select pid from pg_locks where not granted"
+    with ThreadPoolExecutor(1) as pool, closing(database.connect()) as loader:
+        loader.execute("truncate t; insert into t select generate_series(1, 1000)")
+        reading = pool.submit(peerdisco.read_sql, "table t", peerdisco.secret("SHOP"), peer=cluster)
+        wait_until(lambda: database.run(waiting), "the read waits for the reload")
+        first_attempt = database.run(waiting)
+        restart_connected_node(daemons, database)
+        wait_until(lambda: set(database.run(waiting)) - set(first_attempt), "the retry waits")
+        loader.commit()
+        assert list(reading.result().collect()) == list(range(1, 1001))
