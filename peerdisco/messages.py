@@ -212,6 +212,8 @@ class RunOptions(Message, frozen=True, array_like=True):
 
 KEYS_APART = "rows that a join should match may never meet"
 """The start of the warning from `worker/inputs/key_kinds.py`."""
+COLUMNS_MIXED = "tables with different columns are read as pairs, so their values may be mixed up"
+"""The start of the warning from `worker/inputs/value_columns.py`."""
 NOT_REUSED = "some tasks ran again although their outputs were stored, since "
 NOT_CACHED = "the outputs of some tasks are not cached, since "
 """The starts of the warnings about a cache miss and about a failure to cache."""
@@ -223,7 +225,8 @@ FIRST_ITEMS = 100
 FIRST_FAILED = f"the first {FIRST_ITEMS} items have all failed in the same way"
 """The start of the warning from `coordination/state/announcements.py`."""
 ALWAYS_SHOWN = tuple(
-    f"WARNING: {one}" for one in (KEYS_APART, NOT_REUSED, NOT_CACHED, COLUMN_LEFT_OUT, FIRST_FAILED)
+    f"WARNING: {one}"
+    for one in (KEYS_APART, COLUMNS_MIXED, NOT_REUSED, NOT_CACHED, COLUMN_LEFT_OUT, FIRST_FAILED)
 )
 """Clients always show the warnings that start with one of these strings."""
 NO_SLOT = "has had no slot for a minute"

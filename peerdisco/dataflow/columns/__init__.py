@@ -75,10 +75,14 @@ class ColumnOrder:
 
     Args:
         check: Gets the arguments of each call of `table`.
+
+    Attributes:
+        on_ordered: If set, it receives each reordered table with its keys and its name.
     """
 
     def __init__(self, check: Callable[[Any, Sequence[str], str, str], None] | None = None) -> None:
         self._check = check
+        self.on_ordered: Callable[[Any, Sequence[str], str], None] | None = None
         self._first: dict[tuple[Any, ...], list[str]] = {}
 
     def table(self, table: Any, keys: Sequence[str], name: str, join: str = "") -> Any:
@@ -86,7 +90,10 @@ class ColumnOrder:
             self._check(table, keys, name, join)
         names = table.column_names
         first = self._first.setdefault((name, tuple(keys), *sorted(names)), names)
-        return table if first == names else table.select(first)
+        ordered = table if first == names else table.select(first)
+        if self.on_ordered:
+            self.on_ordered(ordered, keys, name)
+        return ordered
 
 
 def record_count(records: Sequence[Any]) -> int:

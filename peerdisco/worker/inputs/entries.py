@@ -70,6 +70,7 @@ from peerdisco.worker.inputs.named_inputs import NamedInputs
 from peerdisco.worker.inputs.position import Place, Position
 from peerdisco.worker.inputs.ranged_file import InputError, check_whole, failures_naming
 from peerdisco.worker.inputs.remote_inputs import RemoteInputs
+from peerdisco.worker.inputs.value_columns import ValueColumns
 from peerdisco.worker.messages import InputKind, LocalInput
 from peerdisco_common.plural import plural
 from peerdisco_common.range_file import reading_at
@@ -235,6 +236,10 @@ class Entries:
         """Use tables in memory in place of inputs, and return `self`."""
         self._begun = iter(tables)
         return self
+
+    def check_value_columns(self) -> None:
+        """From now on, report tables with different columns when they are read as pairs."""
+        self._order.on_ordered = ValueColumns(self.warn, is_strict=self.are_records).add_table
 
     def counted(self, records: Iterator[Any]) -> Iterator[Any]:
         """Pass on records, such as sorted ones, and count them in place of the entries."""

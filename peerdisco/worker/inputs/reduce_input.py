@@ -186,6 +186,7 @@ class ReduceInput:
     @cached_property
     def _pairs(self) -> Iterator[Any]:
         entries, reading = self._entries, self._reading
+        entries.check_value_columns()
         if reading.ordered is not None:
             return reading.ordered(entries)
         if not entries.are_records:

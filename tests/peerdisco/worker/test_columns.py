@@ -265,6 +265,46 @@ def test_errors_say_what_to_do(bench):
         assert f"a map that yields Columns cannot have a {name} function" in message
 
 
+def reduce_as_pairs(bench, tables, **options):
+    """Return the outcome of a reduce that iterates over the given `Columns` objects."""
+    functions = {"map": lambda *_: tables(), "reduce": lambda records, _: records}
+    segments = bench.segments(bench.map(functions, bench.text("once\n")), 0)
+    return bench.run(bench.request(bench.pack(functions | options), "reduce", segments))
+
+
+def one_row(keys="k", name="", **values):
+    return Columns(pa.Table.from_pylist([values]), keys, name)
+
+
+@pytest.mark.parametrize("sort", [False, True])
+def test_tables_with_different_columns_cannot_be_read_as_pairs(bench, sort):
+    outcome = reduce_as_pairs(bench, lambda: [one_row(k=1, kg=2), one_row(k=1, eur=3)], sort=sort)
+    assert "must have the same columns; got k, kg and k, eur" in outcome.error.message
+
+
+def test_pairs_from_tables_of_different_names_and_columns_cause_a_warning(bench):
+    outcome = reduce_as_pairs(
+        bench, lambda: [one_row(name="a", k=1, kg=2), one_row(name="b", k=1, eur=3)]
+    )
+    assert [(1, 2), (1, 3)] == sorted(bench.records(outcome))
+    assert "'a' has kg, but 'b' has eur" in outcome.warnings[0]
+
+
+@pytest.mark.parametrize(
+    ("tables", "pairs"),
+    [
+        (lambda: [one_row(k=1, x=2, y=3), one_row("j", j=1, x=2, y=3)], [(1, (2, 3))] * 2),
+        (lambda: [one_row(k=1, j=2), one_row("j", k=1, j=2)], [(1, 2), (2, 1)]),
+        (lambda: [one_row(name="a", k=1, x=2), one_row(name="b", k=1, x=2)], [(1, 2)] * 2),
+        (lambda: [one_row(k=1, x=2), Columns(pa.table({"k": [1]})[:0], "k", "b")], [(1, 2)]),
+    ],
+    ids=["renamed key", "other key", "other name", "no rows"],
+)
+def test_tables_whose_values_mean_the_same_are_read_as_pairs(bench, tables, pairs):
+    outcome = reduce_as_pairs(bench, tables)
+    assert (pairs, []) == (sorted(bench.records(outcome)), list(outcome.warnings))
+
+
 @pytest.mark.quick
 def test_tables_that_do_not_fit_together_fail_the_reduce(bench):
     def shaped(line, params):
