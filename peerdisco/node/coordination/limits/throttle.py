@@ -7,7 +7,8 @@ beyond that allowance counts as an *overload*.
 Once per second, an overload lowers the rate according to the fraction of throttled calls, as DCTCP
 does with its window. For a while afterwards, the server's limit is known to be near, so every
 throttled response counts. However, responses within the allowance never push the rate far below the
-rate that the server last accepted.
+rate that the server last accepted. This caution lasts as long as throttling keeps starting near
+that rate, which shows that the server's limit is still there.
 """
 
 from __future__ import annotations
@@ -28,6 +29,8 @@ ALLOWANCE_PER_ANSWER = 0.125
 ALLOWANCE_MAX = 5.0
 CAUTIOUS_S = 20.0
 CAUTIOUS_FLOOR = 0.9
+LIMIT_TOLERANCE = 0.1
+"""Throttling confirms the server's limit if it starts within this fraction of that limit."""
 HOPELESS_S = 600.0
 HOPELESS_CALLS = 5
 """A job fails if this many calls are throttled and none succeeds for `HOPELESS_S` seconds."""
@@ -47,7 +50,9 @@ class Throttle:
         self._allowance = ALLOWANCE_MAX
         self._is_overloaded = False
         self._cautious_until = now
-        self._floor = 0.0
+        self._limit = 0.0
+        """The rate that the server accepted when it was last overloaded."""
+        self._was_throttled = False
         self._allowed = allowed
         self._period = Tally()
         self._began = now
@@ -82,11 +87,23 @@ class Throttle:
             self._adjust(period, now, is_binding=is_binding)
         if self._is_overloaded:
             self._cautious_until = now + CAUTIOUS_S
-            self._floor = CAUTIOUS_FLOOR * max(accepted, self._last_rate)
+            self._limit = max(accepted, self._last_rate)
             self._is_overloaded = False
+        elif now < self._cautious_until and self._confirms_limit(period, accepted):
+            self._cautious_until = now + CAUTIOUS_S
+        self._was_throttled = period.refused > 0
         self._period = Tally()
         self._began = now
         self._last_rate = accepted
+
+    @property
+    def _floor(self) -> float:
+        return CAUTIOUS_FLOOR * self._limit
+
+    def _confirms_limit(self, period: Tally, accepted: float) -> bool:
+        """Return True if throttling has started in this period, near the server's known limit."""
+        is_near = abs(accepted - self._limit) <= LIMIT_TOLERANCE * self._limit
+        return is_near and period.refused > 0 and not self._was_throttled
 
     def _spend_allowance(self, delta: Tally) -> None:
         change = (ALLOWANCE_PER_ANSWER * delta.returned - delta.refused) / self._batch_size

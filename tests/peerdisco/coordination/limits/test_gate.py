@@ -92,8 +92,21 @@ def paces(allowed, seconds, *, bad_share=0.0):
 
 def test_refusals_bring_the_rate_to_that_of_the_server():
     rates = paces(50, 200)[0][20:]
-    assert all(35 <= rate <= 65 for rate in rates)
+    assert all(35 <= rate <= 55 for rate in rates)
     assert 45 <= sum(rates) / len(rates) <= 55
+
+
+@pytest.mark.parametrize("allowed", [20, 77, 300])
+def test_a_hard_limit_is_not_forgotten(allowed):
+    assert max(paces(allowed, 300)[0][20:]) <= 1.1 * allowed
+
+
+def test_the_rate_rises_when_a_hard_limit_is_lifted():
+    _, throttle = paces(50, 100)
+    for now in range(100, 130):
+        made = int(min(throttle.rate, 1000))
+        throttle.note(Tally(made, made), 0.0, float(now), is_binding=True)
+    assert throttle.rate > 1000
 
 
 @pytest.mark.parametrize("allowed", [2, 8, 50, 1000])
