@@ -12,13 +12,17 @@ import ast
 import dis
 import inspect
 import re
+import sys
 from collections import deque
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import lru_cache, partial
+from importlib import import_module
+from itertools import count, takewhile
 from types import CodeType, FunctionType, ModuleType
+from typing import Any
 
-from peerdisco.program.modules import find_own_modules
+from peerdisco.program.modules import find_own_modules, inner_imports, installed_among
 from peerdisco.spec.variables import is_password_name
 
 DEPTH_MAX = 8
@@ -31,27 +35,43 @@ _IN_CONNECTION_STRING = re.compile(
     r"://[^\s/:]*:(?![{%$])[^\s/]+@|\b(password|pwd)='?\w", re.IGNORECASE
 )
 """Matches a connection string with a password, but not a template that a task fills in."""
-_REFERENCE = re.compile(
-    r".*\{\}.*|\$?\{\w+\}|%(\(\w+\))?s|\$[A-Z_]+|[A-Z]+(_[A-Z]+)+|PGPASSWORD|(?i:db_password)"
-)
-"""Matches a template or the name of an environment variable, which only refer to a password."""
+_UNKNOWN = "{?}"
+"""Stands for a part of a string that is known only when the function runs."""
+_REFERENCE = re.compile(r".*\{\?\}.*|\$?\{\w*\}|%(\(\w+\))?s|\$[A-Z_]+|PGPASSWORD")
+"""Matches a string that only refers to a password, or that the function completes."""
+_POSSIBLE_REFERENCE = re.compile(r".*\{\}.*|[A-Z]+(_[A-Z]+)+|(?i:db_password)")
+"""Matches what may be a template or a variable's name, unless it is passed as the password."""
+_PASSWORD_KEYWORDS = ("password", "passwd", "pwd")
+_TEXT = re.compile(r"\s|password(?!=)", re.IGNORECASE)
+"""Finds the signs of a statement, a message or a field's name in a module's string."""
+_PERCENT_FIELD = re.compile(r"%%|%\(?((?<=\()\w+|)\)?[-+ #.\d]*[a-zA-Z]")
+_BRACE_FIELD = re.compile(r"\{\{|\}\}|\{([^{}!:]*)[^{}]*\}")
+"""These match a template's field and capture its name, or match an escape and capture nothing."""
 _GETENV = ("getenv", "environ.get")
 _PUSHING_ONE_VALUE = ("LOAD_CONST", "LOAD_SMALL_INT", "LOAD_GLOBAL", "LOAD_DEREF")
 
 
+class _Keyword(str):
+    """The keyword of a call's argument, whose value is therefore used as it is."""
+
+    __slots__ = ()
+
+
 def contains_password(function: object) -> bool:
     """Return True if a connection function evidently carries a password into the job."""
-    sent_modules = {"__main__", *(module.__name__ for module in find_own_modules())}
+    sent_modules = _find_sent_modules()
     pending = deque[tuple[object, object, int]]([("", function, 0)])
     searched: dict[int, object] = {}  # Keeping the objects prevents their IDs from being reused.
     while pending:
         name, value, depth = pending.popleft()
         if isinstance(value, str | bytes):
-            if _is_password(str(name), value):
+            if _is_password(name if isinstance(name, str) else "", value):
                 return True
         elif depth < DEPTH_MAX and id(value) not in searched and _is_sent(value, sent_modules):
             searched[id(value)] = value
             if isinstance(value, FunctionType):
+                if _import_own_modules(value):
+                    sent_modules = _find_sent_modules()
                 parts = _list_function_parts(value, sent_modules)
             else:
                 parts = _list_contents(value)
@@ -59,12 +79,28 @@ def contains_password(function: object) -> bool:
     return False
 
 
+def _find_sent_modules() -> set[str]:
+    return {"__main__", *(module.__name__ for module in find_own_modules())}
+
+
+def _import_own_modules(function: FunctionType) -> bool:
+    """Load the program's modules that a function imports, as its job will. Return True if any."""
+    names = [name for name in inner_imports(function) if name not in sys.modules]
+    own_names = [name for name in names if not installed_among([name.partition(".")[0]])]
+    for name in own_names:
+        with suppress(Exception):  # It is not a module, or can be imported only on the nodes.
+            import_module(name)
+    return bool(own_names)
+
+
 def _is_password(name: str, value: str | bytes) -> bool:
     """Return True if the value of the variable, key or keyword `name` contains a password."""
     if isinstance(value, bytes):
         return bool(value) and is_password_name(name)
     is_directory = name == "pwd" and value.startswith("/")
-    is_reference = is_directory or _REFERENCE.fullmatch(value)
+    is_passed = isinstance(name, _Keyword) and name.lower() in _PASSWORD_KEYWORDS
+    may_refer = not is_passed and _POSSIBLE_REFERENCE.fullmatch(value)
+    is_reference = is_directory or may_refer or _REFERENCE.fullmatch(value)
     is_named = bool(value) and is_password_name(name) and not is_reference
     return is_named or _IN_CONNECTION_STRING.search(value) is not None
 
@@ -81,7 +117,7 @@ def _is_sent(value: object, sent_modules: Collection[str]) -> bool:
 def _list_contents(value: object) -> list[tuple[object, object]]:
     """Return the named parts of a value that are pickled with it."""
     if isinstance(value, partial):
-        return [("", value.func), ("", value.args), *value.keywords.items()]
+        return [("", value.func), ("", value.args), *_as_keywords(value.keywords)]
     if inspect.ismethod(value):
         return [("", value.__self__), ("", value.__func__)]
     if isinstance(value, tuple) and hasattr(value, "_fields"):
@@ -92,13 +128,19 @@ def _list_contents(value: object) -> list[tuple[object, object]]:
         return list(value.items()) if isinstance(value, dict) else [("", item) for item in value]
     if isinstance(value, type):
         return [item for item in vars(value).items() if item[0] != "__doc__"]
-    if isinstance(value, ModuleType):  # `_collect_variables` finds the members that are used.
-        return []
+    if isinstance(value, ModuleType):
+        # A module is sent whole. `_collect_variables` adds the other members that are used.
+        members = vars(value).items()
+        return [item for item in members if isinstance(item[1], str) and not _TEXT.search(item[1])]
     parts: list[tuple[object, object]] = [("", type(value))]
     for name in ("__dict__", *getattr(type(value), "__slots__", ())):
         with suppress(AttributeError):  # Unlike getattr, this never calls a user's `__getattr__`.
             parts.append((name, object.__getattribute__(value, name)))
     return parts
+
+
+def _as_keywords(arguments: Mapping[Any, object]) -> list[tuple[str, object]]:
+    return [(_Keyword(name), value) for name, value in arguments.items()]
 
 
 def _list_function_parts(
@@ -107,25 +149,36 @@ def _list_function_parts(
     """Return the variables, arguments and strings of a function, each with its name or ""."""
     variables = _collect_variables(function, sent_modules)
     constants = [text for text in _list_constants(function.__code__) if text != function.__doc__]
-    try:
-        definitions = _index_definitions("".join(inspect.findsource(function)[0]))
-        own_definitions = definitions.get(function.__code__.co_firstlineno, [])
-        arguments = list(_find_named_values(own_definitions, variables))
-    except (OSError, SyntaxError):  # The function was typed at a prompt, or read from a pipe.
-        arguments = list(_find_keyword_constants(function, variables))
-    return [*variables.items(), *arguments, *(("", text) for text in constants)]
+    definitions = None
+    with suppress(OSError, SyntaxError):  # The function was typed at a prompt, or read from a pipe.
+        source = "".join(inspect.findsource(function)[0])
+        definitions = _index_definitions(source).get(function.__code__.co_firstlineno)
+    if definitions:
+        arguments = _find_named_values(definitions, variables)
+    else:
+        arguments = _find_keyword_constants(function, variables)
+    named = [(name.rpartition(".")[2], value) for name, value in variables.items()]
+    return [*named, *arguments, *(("", text) for text in constants)]
 
 
 def _collect_variables(function: FunctionType, sent_modules: Collection[str]) -> dict[str, object]:
-    """Return the defaults, closure variables, globals and module members that a function uses."""
+    """Return the defaults, closure variables, globals and module members that a function uses.
+
+    A member is also listed as `module.member`, because several modules can use the same name.
+    """
     names = [name for code in _list_code(function.__code__) for name in code.co_names]
-    variables = {name: function.__globals__[name] for name in names if name in function.__globals__}
+    imported = (name for name in inner_imports(function) if name in sent_modules)
+    variables: dict[str, object] = {name: sys.modules[name] for name in imported}
+    variables |= {
+        name: function.__globals__[name] for name in names if name in function.__globals__
+    }
     for name, cell in zip(function.__code__.co_freevars, function.__closure__ or (), strict=True):
         with suppress(ValueError):  # The variable is not assigned yet.
             variables[name] = cell.cell_contents
     for name in names:  # The names are in order of use, so `a.b.c` is followed too.
         for module in filter(inspect.ismodule, list(variables.values())):
             if module.__name__ in sent_modules and name in vars(module):
+                variables[f"{module.__name__}.{name}"] = vars(module)[name]
                 variables.setdefault(name, vars(module)[name])
     for parameter in inspect.signature(function).parameters.values():
         if parameter.default is not parameter.empty:
@@ -156,21 +209,38 @@ def _find_named_values(
     for definition in definitions:
         for node in ast.walk(definition):
             match node:
-                case (
-                    ast.Assign(targets=[ast.Name(id=name)], value=value)
-                    | ast.AnnAssign(target=ast.Name(id=name), value=value)
-                ):
-                    known[name] = _evaluate(value, known)
-                    yield name, known[name]
-                case ast.Assign(targets=[ast.Subscript(slice=ast.Constant(value=key))]):
-                    yield str(key), _evaluate(node.value, known)
-                case ast.keyword(arg=str(name), value=value):
-                    yield name, _evaluate(value, known)
-                case ast.Dict(keys=keys, values=values):
-                    for key_node, value in zip(keys, values, strict=True):
-                        yield str(_evaluate(key_node, known)), _evaluate(value, known)
-                case ast.JoinedStr() | ast.BinOp():
+                case ast.Assign(targets=targets, value=value):
+                    assigned = _evaluate(value, known)
+                    for target in targets:
+                        yield from _assign(target, assigned, known)
+                case ast.AnnAssign(target=target) | ast.NamedExpr(target=target):
+                    yield from _assign(target, _evaluate(node.value, known), known)
+                case ast.Call(func=ast.Name(id="dict")):
+                    yield from _evaluate_keywords(node, known).items()
+                case ast.Call():
+                    yield from _as_keywords(_evaluate_keywords(node, known))
                     yield "", _evaluate(node, known)
+                case ast.Dict() | ast.JoinedStr() | ast.BinOp():
+                    yield "", _evaluate(node, known)
+
+
+def _assign(
+    target: ast.expr, value: object, known: dict[str, object]
+) -> Iterator[tuple[str, object]]:
+    """Record an assignment in `known`, and yield each name or key with the value that it gets."""
+    match target:
+        case ast.Name(id=name):
+            known[name] = value
+            yield name, value
+        case ast.Tuple(elts=targets) | ast.List(elts=targets):
+            is_known = isinstance(value, tuple | list) and len(value) == len(targets)
+            for index, inner in enumerate(targets):
+                yield from _assign(inner, _get_part(value, index) if is_known else None, known)
+        case ast.Attribute(attr=name):
+            yield name, value
+        case ast.Subscript(value=container, slice=key):
+            known.pop(ast.unparse(container), None)  # Its contents have changed.
+            yield str(_evaluate(key, known)), value
 
 
 @lru_cache(SOURCES_CACHED_MAX)
@@ -194,21 +264,78 @@ def _evaluate(node: ast.expr | None, known: dict[str, object]) -> object:
         case ast.Attribute(value=owner, attr=key) | ast.Subscript(owner, ast.Constant(value=key)):
             container = _evaluate(owner, known)
             if isinstance(container, ModuleType):
-                return known.get(str(key))
+                return known.get(f"{container.__name__}.{key!s}")
             return _get_part(container, key)
         case ast.Call(func=called, args=[_, default]) if ast.unparse(called).endswith(_GETENV):
             return _evaluate(default, known)
+        case ast.Tuple(elts=items) | ast.List(elts=items):
+            return _evaluate_items(items, known)
+        case ast.Dict(keys=keys, values=values):
+            pairs = zip(keys, values, strict=True)
+            return {str(_evaluate(name, known)): _evaluate(item, known) for name, item in pairs}
+    return _evaluate_string(node, known)
+
+
+def _evaluate_items(items: list[ast.expr], known: dict[str, object]) -> tuple[object, ...]:
+    """Return the values of a sequence's items, up to any `*items`, which hides later positions."""
+    placed = takewhile(lambda item: not isinstance(item, ast.Starred), items)
+    return tuple(_evaluate(item, known) for item in placed)
+
+
+def _evaluate_keywords(call: ast.Call, known: dict[str, object]) -> dict[str, object]:
+    """Return the values of a call's keyword arguments, including those from `**arguments`."""
+    arguments: dict[str, object] = {}
+    for keyword in call.keywords:
+        value = _evaluate(keyword.value, known)
+        if keyword.arg:
+            arguments[keyword.arg] = value
+        elif isinstance(value, dict):
+            arguments |= value
+    return arguments
+
+
+def _evaluate_string(node: ast.expr | None, known: dict[str, object]) -> object:
+    """Return the result of a concatenation or a formatting, or None for any other expression."""
+    match node:
         case ast.FormattedValue(value=inner):
             return _evaluate(inner, known)
         case ast.JoinedStr(values=parts):
             return _join_parts(parts, known)
         case ast.BinOp(left=left, op=ast.Add(), right=right):
             return _join_parts([left, right], known)
+        case ast.BinOp(left=left, op=ast.Mod(), right=right):
+            operand = _evaluate(right, known)
+            positional = operand if isinstance(operand, tuple) else (operand,)
+            named = operand if isinstance(operand, dict) else {}
+            return _fill_template(_evaluate(left, known), _PERCENT_FIELD, positional, named)
+        case ast.Call(func=ast.Attribute(value=template, attr="format"), args=items):
+            positional, named = _evaluate_items(items, known), _evaluate_keywords(node, known)
+            return _fill_template(_evaluate(template, known), _BRACE_FIELD, positional, named)
     return None
+
+
+def _fill_template(
+    template: object,
+    field: re.Pattern[str],
+    positional: Sequence[object],
+    named: Mapping[str, object],
+) -> str | None:
+    """Replace a template's fields with known strings or placeholders, without running any code."""
+    values = {**named, **{str(index): value for index, value in enumerate(positional)}}
+    indexes = map(str, count())
+
+    def fill(match: re.Match[str]) -> str:
+        if match[1] is None:
+            return match[0][0]
+        return _string_or_placeholder(values.get(match[1] or next(indexes)))
+
+    return field.sub(fill, template) if isinstance(template, str) else None
 
 
 def _get_part(container: object, key: object) -> object:
     """Return an item or an attribute of a value, if it is pickled with the value."""
+    if isinstance(container, tuple | list) and isinstance(key, int):
+        return container[key] if key < len(container) else None
     parts = dict(_list_contents(container))
     attributes = parts.get("__dict__")
     return attributes.get(key) if isinstance(attributes, dict) else parts.get(key)
@@ -216,8 +343,11 @@ def _get_part(container: object, key: object) -> object:
 
 def _join_parts(parts: list[ast.expr], known: dict[str, object]) -> str:
     """Concatenate strings, with a placeholder for each part that is unknown."""
-    values = (_evaluate(part, known) for part in parts)
-    return "".join(value if isinstance(value, str) else "{}" for value in values)
+    return "".join(_string_or_placeholder(_evaluate(part, known)) for part in parts)
+
+
+def _string_or_placeholder(value: object) -> str:
+    return value if isinstance(value, str) else _UNKNOWN
 
 
 def _find_keyword_constants(
@@ -234,5 +364,5 @@ def _find_keyword_constants(
             if instruction.opcode in dis.hasconst:
                 value = code.co_consts[instruction.arg or 0]
             if isinstance(value, tuple):
-                yield from zip(map(str, reversed(value)), reversed(pushed), strict=False)
+                yield from zip(map(_Keyword, reversed(value)), reversed(pushed), strict=False)
             pushed = [*pushed, value] if instruction.opname in _PUSHING_ONE_VALUE else []

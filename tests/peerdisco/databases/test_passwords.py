@@ -36,6 +36,21 @@ WITH_PASSWORD = [
     "connect = lambda: open_it(password='WINTER_2026')",
     "connect = lambda: open_it(password=os.environ.get('SHOP', 'hunter2'))",
     "def connect():\n    word: str = 'hunter2'\n    return open_it(password=word)",
+    "def connect():\n    user, word = 'ada', 'hunter2'\n    return open_it(password=word)",
+    "def connect():\n    user, password = 'ada', 'hunter2'\n    return open_it(user, password)",
+    "LOGIN = 'ada', 'hunter2'\ndef connect():\n    u, w = LOGIN\n    return open_it(password=w)",
+    "LOGIN = ['ada', 'hunter2']\nconnect = lambda: open_it(password=LOGIN[1])",
+    "def connect():\n    login = Login()\n    login.password = 'hunter2'\n    return login",
+    "connect = lambda: open_it('mysql://ada:%s@%s/db' % ('hunter2', os.getenv('H')))",
+    "WORD = 'hunter2'\nconnect = lambda: open_it('port=%d password=%s' % (port(), WORD))",
+    "LOGIN = {'w': 'hunter2'}\nconnect = lambda: open_it('password=%(w)s' % LOGIN)",
+    "connect = lambda: open_it('mysql://ada:{}@{}/db'.format('hunter2', os.getenv('H')))",
+    "URL = 'mysql://ada:{w}@db'\nconnect = lambda: open_it(URL.format(w='hunter2'))",
+    "LOGIN = {'w': 'hunter2'}\nconnect = lambda: open_it('password={w}'.format(**LOGIN))",
+    "connect = lambda: open_it(host=os.environ['HOST'], password='TOP_SECRET')",
+    "connect = partial(open_it, password='TOP_SECRET')",
+    "LOGIN = {'password': 'TOP_SECRET'}\nconnect = lambda: open_it(**LOGIN)",
+    "WORD = 'k3{}Jd8'\nconnect = lambda: open_it(password=WORD)",
     """
     class Database:
         def __init__(self): self.password = 'hunter2'
@@ -44,6 +59,26 @@ WITH_PASSWORD = [
     """,
 ]
 WITHOUT_PASSWORD = [
+    "def connect():\n    u, password = 'ada', os.getenv('A')\n    return open_it(u, password)",
+    "def connect():\n    user, password = fetch('shop')\n    return open_it(user, password)",
+    "def connect():\n    *_, password, b = *fetch(), 'x'\n    return open_it(password=password)",
+    "connect = lambda: open_it('mysql://%s:%s@db' % ('ada', os.environ['PGPASSWORD']))",
+    "connect = lambda: open_it('password=%s' % os.environ['PGPASSWORD'])",
+    "connect = lambda: open_it('user=%s password=%s' % fetch('shop'))",
+    "connect = lambda: open_it('mysql://{}:{!r}@db'.format('ada', os.environ['PGPASSWORD']))",
+    "connect = lambda: open_it('{}:password={}'.format(*fetch('shop'), 'x'))",
+    "connect = lambda: open_it('password={SHOP}'.format(**os.environ))",
+    "connect = lambda: open_it('password={0.word}'.format(fetch('shop')))",
+    "DB_PASSWORD = 'token:{}'\nconnect = lambda: open_it(password=DB_PASSWORD.format(get()))",
+    "connect = lambda: open_it(**from_environment(dict(password='DB_PW')))",
+    "connect = lambda: open_it(env_password='DB_PW')",
+    "connect = lambda: open_it(password='${DB_PW}')",
+    """
+    LOGIN = {'password': 'DB_PW'}
+    def connect():
+        LOGIN['password'] = os.environ[LOGIN['password']]
+        return open_it(**LOGIN)
+    """,
     "connect = lambda: open_it(user='ada', password=os.environ['SHOP_PASSWORD'])",
     "connect = lambda: open_it(user='ada', password='')",
     "connect = partial(open_it, password=None)",
@@ -97,6 +132,9 @@ def test_a_function_without_source_is_judged_by_its_byte_code(value, tmp_path):
         "import shop_login\nconnect = lambda: open_it(password=shop_login.PASSWORD)",
         "from shop_login import open_shop\nconnect = lambda: open_shop()",
         "from shop_login import open_shop as connect",
+        "import shop_login\nconnect = lambda: open_it(password=getattr(shop_login, 'PASSWORD'))",
+        "import shop_login\nconnect = lambda: open_it(**vars(shop_login))",
+        "import shop_login\nconnect = lambda: open_it(shop_login.os.environ['HOST'])",
     ],
 )
 def test_a_password_in_another_module_of_the_program_is_found(program, tmp_path, monkeypatch):
@@ -114,9 +152,20 @@ def test_a_password_in_another_module_of_the_program_is_found(program, tmp_path,
         del sys.modules["shop_login"]
 
 
-def test_unused_strings_of_another_module_are_not_searched(tmp_path, monkeypatch):
+def test_a_module_that_the_function_imports_is_searched(tmp_path, monkeypatch):
+    (tmp_path / "shop_words.py").write_text("WORD = 'hunter2'")
+    monkeypatch.syspath_prepend(tmp_path)
+    program = "def connect():\n    from shop_words import WORD\n    return open_it(password=WORD)"
+    try:
+        assert contains_password(define(program, tmp_path / "program.py"))
+    finally:
+        sys.modules.pop("shop_words", None)
+
+
+def test_unused_texts_of_another_module_are_not_passwords(tmp_path, monkeypatch):
     (tmp_path / "shop_tools.py").write_text(
-        "RESET = 'update users set password=NULL'\ndef open_shop(): return None"
+        "RESET_PASSWORD = 'update users set password=NULL'\nFIELD_PASSWORD = 'new_password'\n"
+        "def open_shop(): return None"
     )
     monkeypatch.syspath_prepend(tmp_path)
     try:
