@@ -9,9 +9,10 @@ pytest.importorskip("duckdb")
 import pyarrow as pa
 from pyarrow import parquet
 
-from peerdisco import BadQuery, JobError, from_items, read
+from peerdisco import DDFS, BadQuery, JobError, from_items, read
 from peerdisco.dataset.sources.files import File
 from peerdisco.node.coordination.state.input_list import PIECE_INPUTS
+from peerdisco_common.rest.file_names import file_name
 from tests.peerdisco.end_to_end.conftest import forked_daemons
 
 
@@ -59,6 +60,22 @@ def test_reading_a_written_tag_opens_one_footer(cluster):
         table = read("tag://small:footers", peer=cluster)
     assert opened.call_count == 1
     assert list(table.filter("day = 7").collect()) == [{"day": 7, "n": 7}]
+
+
+def test_a_changed_part_that_is_pushed_under_its_old_name_shows_its_column(cluster, tmp_path):
+    ddfs = DDFS(cluster)
+    from_items(pa.table({"n": range(6)}), tasks=6, peer=cluster).write("tag://small:written")
+    written = list(ddfs.blobs("small:written"))
+    paths = [tmp_path / file_name(entry).name for entry in written]
+    for path in paths:
+        parquet.write_table(pa.table({"n": [0]}), path)
+    parquet.write_table(pa.table({"n": [0], "note": ["checked"]}), paths[0])
+    ddfs.push("small:mixed", paths[:1])
+    ddfs.tag("small:mixed", written[1:])
+    with patch("time.time_ns", return_value=10**18):  # Some clocks tick only every 15 ms.
+        ddfs.push("small:pushed", paths)
+    for tag in ("small:mixed", "small:pushed"):
+        assert list(read(f"tag://{tag}", peer=cluster).columns) == ["n", "note"]
 
 
 def test_a_damaged_file_is_named_skipped_alone_and_can_be_repaired(cluster, tmp_path):
