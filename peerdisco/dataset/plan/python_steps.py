@@ -37,6 +37,7 @@ from peerdisco.errors import BadQuery
 from peerdisco.functions.bad_records import are_allowed
 from peerdisco.functions.task import Task
 from peerdisco.program.per_process import built
+from peerdisco.worker.calls.bisection import Bisection
 
 Reject = Callable[[Exception, Any], None]
 """A callback that reports a row or table as a bad record, or raises the error."""
@@ -239,10 +240,14 @@ class BatchFunction(Function):
 
     def apply(self, tables: Iterable[pa.Table], reject: Reject) -> Iterator[pa.Table]:
         tables = (table.select(visible_names(table.schema)) for table in tables if len(table))
+        bisection = Bisection()
         for batch in _groups(tables) if self.rows is None else rebatch(tables, self.rows):
-            yield from self._call(batch, reject)
+            yield from self._call(batch, reject, bisection)
 
-    def _call(self, batch: pa.Table, reject: Reject) -> Iterator[pa.Table]:
+    def _call(self, batch: pa.Table, reject: Reject, bisection: Bisection) -> Iterator[pa.Table]:
+        while self.rows is not None and bisection.sends_single_rows and len(batch) > 1:
+            yield from self._call(batch[:1], reject, bisection)
+            batch = batch[1:]
         function = built(self.function)
         call = Batch(batch, self.format)
         counts = Task.unasked.counts if Task.unasked else {}
@@ -250,10 +255,12 @@ class BatchFunction(Function):
         try:
             result = call.convert_result(function(call.argument))
             yield from list(result) if are_allowed() else result
+            bisection.note_success(len(batch))
             return
         except BadQuery:
             raise
         except Exception as error:
+            bisection.note_failure(len(batch))
             if isinstance(error, AttributeError) and error.obj is call.argument:
                 error.add_note(f"It gets format={self.format!r}, of {', '.join(FORMATS)}.")
             if self.rows is None or len(batch) == 1 or not are_allowed():
@@ -263,8 +270,8 @@ class BatchFunction(Function):
         # result.
         counts.clear()
         counts.update(counts_before)
-        yield from self._call(batch[: len(batch) // 2], reject)
-        yield from self._call(batch[len(batch) // 2 :], reject)
+        yield from self._call(batch[: len(batch) // 2], reject, bisection)
+        yield from self._call(batch[len(batch) // 2 :], reject, bisection)
 
 
 def _groups(tables: Iterable[pa.Table]) -> Iterator[pa.Table]:

@@ -65,6 +65,7 @@ from peerdisco.spec.call_limits import (
     Result,
 )
 from peerdisco.spec.host_pauses import HostPauses
+from peerdisco.worker.calls.bisection import Bisection
 from peerdisco.worker.calls.call import BadBatch, Call
 from peerdisco.worker.calls.classification import Cause, Diagnosis
 from peerdisco.worker.calls.permits import Permits
@@ -120,6 +121,7 @@ class DispatcherCore:
         """The start time of each running call, keyed by the first item of its batch."""
         self._pausing: list[tuple[float, int, Call]] = []
         """A heap of the paused items, ordered by resume time and then by insertion order."""
+        self._bisection = Bisection()
         self._suspects = Suspects()
         self._suspect_batches: dict[Call, tuple[list[Call], int]] = {}
         """The items and size of each failed batch that may be bad records, by its first item."""
@@ -204,7 +206,7 @@ class DispatcherCore:
         if self._next_call_at(now) > now:
             return []
         self.permits.use()
-        batch = self.window.begin(self._batch_size, now)
+        batch = self.window.begin(1 if self._bisection.sends_single_rows else self._batch_size, now)
         self._in_flight[batch[0]] = now
         self._linger_until = now + LINGER_S
         if self._first_call_at is None:
@@ -223,7 +225,7 @@ class DispatcherCore:
 
     def _next_call_at(self, now: float) -> float:
         window = self.window
-        if len(self._in_flight) >= self.permits.share:
+        if len(self._in_flight) >= min(self.permits.share, self._bisection.calls_max):
             return math.inf
         while window.may_begin() and self._wait_for_host(window.ready[0], now):
             window.ready.popleft()
@@ -257,6 +259,7 @@ class DispatcherCore:
     def call_returned(self, batch: Sequence[Call], stored: Sequence[bytes], now: float) -> None:
         """Record a successful call. `stored` contains the bytes to memoize for each item."""
         self._suspects.note_success(batch[0], self._end_call(batch, now))
+        self._bisection.note_success(len(batch))
         self._throttled_in_a_row = 0
         for call, value in zip(batch, stored, strict=True):
             if value:
@@ -282,6 +285,8 @@ class DispatcherCore:
         may_be_outage = cause not in (Cause.REJECTED, Cause.OTHER)
         if may_be_outage and batch[0].tries == 1 and not _likely_host(batch[0], diagnosis):
             self._suspects.note_api_failure()
+        if self._batch_size > 1 and cause is Cause.OTHER and self._splits_batch(error, cause):
+            self._bisection.note_failure(len(batch))
         is_retried = False
         suspects = []
         for call in batch:

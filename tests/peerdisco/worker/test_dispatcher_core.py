@@ -27,9 +27,9 @@ class HttpError(OSError):
         self.headers = {"Retry-After": retry_after}
 
 
-def run(items, respond, *, tasks=1, policy=SKIPPING, **options):
+def run(items, respond, *, tasks=1, policy=SKIPPING, concurrency=8, **options):
     """Return the finished items, and (time, *items) for each call. `respond` returns any error."""
-    limits = CallLimits(concurrency=8, **options)
+    limits = CallLimits(concurrency=concurrency, **options)
     gate = Gate(limits, CallCounts(0), 0.0, is_successor=False)
     cores = [DispatcherCore(limits, policy) for _ in range(tasks)]
     calls = [Call(tuple, item, hosts=hosts_in(item)) for item in items]
@@ -124,6 +124,24 @@ def test_one_bad_item_does_not_take_its_batch_with_it(error):
     assert [*range(21), *range(22, 64)] == sorted(answered)
     assert all(call.is_done for call in calls)
     assert 4 + 2 * 4 == len(log)
+
+
+@pytest.mark.parametrize(("concurrency", "sent_max"), [(1, 450), (8, 800), (100, 800)])
+def test_a_bug_after_the_request_does_not_pay_again_and_again(concurrency, sent_max):
+    calls, log = run(range(300), lambda *_: KeyError(), batch_size=50, concurrency=concurrency)
+    assert all(call.is_done and call.error for call in calls)
+    assert sum(len(items) for _, *items in log) <= sent_max
+
+
+@pytest.mark.parametrize("concurrency", [1, 3, 100])
+@pytest.mark.parametrize("bad", [range(70), range(30, 100), range(0, 300, 2)])
+def test_only_bad_items_fail_however_many_they_are(concurrency, bad):
+    def respond(_, *items):
+        return set(bad) & set(items) and KeyError()
+
+    _, log = run(range(300), respond, batch_size=20, concurrency=concurrency)
+    answered = [item for at, *items in log if not respond(at, *items) for item in items]
+    assert [item for item in range(300) if item not in bad] == sorted(answered)
 
 
 @pytest.mark.parametrize("status", [403, 500])
