@@ -39,6 +39,7 @@ def read_parquet(
     *,
     is_compact: bool = False,
     on_added: Callable[[Mapping[str, object]], None] = lambda _: None,
+    on_footer: Callable[[Any], None] = lambda _: None,
 ) -> Generator[Any, None, Any]:
     """The batches of a split, with these columns or all. Raises BadRow.
 
@@ -47,13 +48,14 @@ def read_parquet(
     `constants` are further columns with one value each; those that the file has too are ignored,
     and those of a written table get their types. `on_added` is told the ones that remain.
     A row group may be left out if `is_needed` is false for its metadata. `is_compact` asks for
-    the types of `compact.py`.
+    the types of `compact.py`. `on_footer` receives the file's metadata.
     """
     opened = partial(ParquetFile, fd, pre_buffer=not is_local(fd))  # there, small reads cost less
     try:
         file: Any = opened(metadata=parsed(footer) if (footer := footer_of(fd)) else None)
     except pa.ArrowInvalid as error:
         raise BadRow(f"{name} is not a whole Parquet file: {error}") from None
+    on_footer(file.metadata)
     index = range_index(file.schema_arrow, lambda: file.metadata.num_rows)
     own = [*file.schema_arrow.names, *([index.name] if index else [])]
     typed, order = written_columns(file.schema_arrow, name) if constants else ({}, [])

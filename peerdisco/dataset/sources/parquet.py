@@ -25,6 +25,7 @@ from peerdisco.dataset.sources.drift import Drift, fingerprint_files
 from peerdisco.dataset.sources.far_times import Nanoseconds
 from peerdisco.dataset.sources.files import File, inspect_files, warn_of_folders
 from peerdisco.dataset.sources.footers import inspect_columns
+from peerdisco.dataset.sources.geometry import mark_geometries, warn_of_geometries
 from peerdisco.dataset.sources.source import Source
 from peerdisco.dataset.tables.schemas import lowercase_names, unify_schemas, visible_names
 from peerdisco.dataset.tables.uniting import unite_files
@@ -68,8 +69,10 @@ def _with_columns(
         content.seek(0, io.SEEK_END)
         constants = partition_values(file.name, string_partitions)
         partitions: dict[str, Any] = {}
-        read = partial(read_parquet, is_needed=lambda _: False, on_added=partitions.update)
-        return next(read(content, file.name, None, constants, 1)).schema, partitions
+        footers: list[Any] = []
+        read = partial(read_parquet, on_added=partitions.update, on_footer=footers.append)
+        empty = next(read(content, file.name, None, constants, 1, is_needed=lambda _: False))
+        return mark_geometries(empty.schema, footers[0]), partitions
 
     inspected = inspect_columns(cluster, files, inspect)
     overrides = declared_schema(declared)
@@ -81,6 +84,7 @@ def _with_columns(
     folders = {file.name: values for file, (_, values) in zip(files, inspected, strict=True)}
     known = list(dict.fromkeys(name for file_schema in schemas for name in file_schema.names))
     check_declared(source.name, declared, known)
+    warn_of_geometries(source.name, (file_schema for file_schema, _ in inspected), declared)
     # Names that differ only in case are one column, named as in the first file that has it.
     canonical = {name.lower(): name for name in (*reversed(known), *declared)}
 

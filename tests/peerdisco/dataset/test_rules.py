@@ -12,6 +12,7 @@ import pytest
 
 pytest.importorskip("duckdb")
 
+import duckdb
 import numpy as np
 import pyarrow as pa
 from pyarrow import parquet
@@ -23,6 +24,7 @@ from peerdisco import (
     from_items,
     increment_counter,
     per_process,
+    query,
     read,
     sql,
 )
@@ -411,6 +413,45 @@ def test_a_failed_batch_loses_only_its_bad_rows():
     made = from_items([1, 2, 0, 4, 5], tasks=1).map_batches(divide, format="rows")
     found = made.collect(**HERE, max_bad_records=1)
     assert ([20, 10, 5, 4], {"seen": 5}) == (list(found), found.jobs[-1].counters())
+
+
+@pytest.mark.parametrize(("bad", "sent_max", "calls_max"), [(300, 450, 330), (60, 500, 100)])
+def test_batches_are_not_halved_while_most_rows_fail(bad, sent_max, calls_max, tmp_path):
+    log = tmp_path / "sizes"
+
+    def embed(numbers):
+        with log.open("a") as file:
+            print(len(numbers), file=file)
+        return [1 // (n >= bad) * n for n in numbers]
+
+    made = from_items(range(300), tasks=1).map_batches(embed, rows=50, format="rows")
+    assert list(range(bad, 300)) == rows(made, max_bad_records=300)
+    sizes = list(map(int, log.read_text().split()))
+    assert sum(sizes) <= sent_max
+    assert len(sizes) <= calls_max
+
+
+def test_a_group_stays_whole_after_many_groups_have_failed():
+    def count(group):
+        return [{"rows": 2 // (len(group) - 1)}]
+
+    groups = from_items([{"k": k} for k in (*range(40), *range(36, 40))], tasks=1).group_by("k")
+    counts = groups.map_groups(count, format="rows")
+    assert [{"rows": 2}] * 4 == rows(counts, max_bad_records=36)
+
+
+@pytest.mark.parametrize("version", ["V1", "V2", "NONE"])
+def test_a_geometry_column_is_read_as_bytes_with_a_warning(version, tmp_path):
+    path = tmp_path / "places.parquet"
+    select = "select 'POINT(1 2)'::geometry as shape, 'x'::blob as photo"
+    with duckdb.connect() as database:
+        database.execute(f"copy ({select}) to '{path}' (geoparquet_version '{version}')")
+    expected = parquet.read_table(path).to_pylist()
+    with pytest.warns(UserWarning, match="loses the geometry type of 'shape':"):
+        assert expected == rows(read(path))
+    with pytest.warns(UserWarning, match="loses the geometry type of 'shape':"):
+        query(f"from '{path}'")
+    assert expected == rows(read(path, schema={"shape": bytes}))
 
 
 def test_whole_files_and_lines(tmp_path):

@@ -1,0 +1,46 @@
+"""Detection of geometry columns in Parquet files, which datasets read as plain values."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Collection, Iterable
+from contextlib import suppress
+from typing import Any
+
+import pyarrow as pa
+
+from peerdisco.client.warnings import warn
+
+GEOPARQUET = b"geo"
+"""The key under which a GeoParquet file describes its geometry columns in its footer."""
+LOGICAL_TYPES = ("GEOMETRY", "GEOGRAPHY")
+_MARK = b"peerdisco.geometry"
+
+
+def mark_geometries(schema: pa.Schema, footer: Any) -> pa.Schema:
+    """Return a file's schema with the names of its geometry columns in the metadata."""
+    described: Collection[str] = ()
+    with suppress(KeyError, TypeError, ValueError):  # The file is not valid GeoParquet.
+        described = set(json.loads(footer.metadata[GEOPARQUET])["columns"])
+    paths = [column.path for column in footer.schema if column.logical_type.type in LOGICAL_TYPES]
+    names = [
+        name
+        for name in schema.names
+        if name in described or any(f"{path}.".startswith(f"{name}.") for path in paths)
+    ]
+    return schema.with_metadata({_MARK: json.dumps(names)}) if names else schema
+
+
+def warn_of_geometries(
+    source: str, schemas: Iterable[pa.Schema], declared: Collection[str]
+) -> None:
+    """Warn of the columns that `mark_geometries` has marked, unless their types are declared."""
+    marks = {(schema.metadata or {}).get(_MARK, b"[]") for schema in schemas}
+    names = sorted({name for mark in marks for name in json.loads(mark)} - set(declared))
+    if names:
+        warn(
+            f"reading {source} loses the geometry type of {', '.join(map(repr, names))}: the "
+            "values are plain data, usually bytes in WKB format, and are written without their "
+            "geometry type and coordinate system. In SQL, convert them with st_geomfromwkb. To "
+            f"accept this, declare their type, as in read(..., schema={{{names[0]!r}: bytes}})"
+        )
