@@ -176,12 +176,25 @@ class _Merge:
         if not match.takes_whole_parts(self._table):
             paths = self._find(match, paths)
             if paths:
+                self._check_columns(paths)
                 source = self._source(paths)
                 kept_rows = match.others(build_node(source.read, source=source))
                 rows = build_node(Union(), kept_rows, replace(rows))
         if self._order is not None:
             rows = build_node(self._order, rows)
         return tuple(paths), add_partition_step(rows, self._layout.partition_by)
+
+    def _check_columns(self, paths: Sequence[str]) -> None:
+        """Raise BadQuery if rewriting one of these parts would drop a column."""
+        known = lowercase_names(self._schema.names)
+        for path, footer in zip(paths, self._table.footers(paths), strict=True):
+            names = footer.schema.to_arrow_schema().names
+            if extra := [name for name in names if name.lower() not in known]:
+                raise BadQuery(
+                    f"{path} has the column {extra[0]!r}, which is not in the schema of "
+                    f"{self._request.target} and would be lost. Nothing was written. Read the "
+                    "whole table, and write it back with mode='replace' first"
+                )
 
     def _find(self, match: Match, paths: Sequence[str]) -> list[str]:
         """Scan the candidate files, and return those that really contain a matching row."""
