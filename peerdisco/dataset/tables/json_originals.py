@@ -155,8 +155,8 @@ def encode_json(value: Any, original: Any = None) -> str:
 
 
 def _encode_scalar(value: Any) -> str:
-    if isinstance(value, np.bool_ | np.number):
-        value = value.item()
+    if isinstance(value, np.generic):
+        value = pa.scalar(value).as_py()
     if isinstance(value, Decimal) and value.is_finite():
         return format(value, "f")
     if isinstance(value, float) and value.is_integer() and "e" in repr(value):

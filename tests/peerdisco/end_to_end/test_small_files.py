@@ -78,6 +78,20 @@ def test_a_changed_part_that_is_pushed_under_its_old_name_shows_its_column(clust
         assert list(read(f"tag://{tag}", peer=cluster).columns) == ["n", "note"]
 
 
+def test_an_upsert_does_not_drop_the_column_of_a_pushed_part(cluster, tmp_path):
+    ddfs = DDFS(cluster)
+    rows = from_items(pa.table({"n": range(2)}), tasks=2, peer=cluster)
+    rows.write("tag://small:source", mode="append", single_task=False)
+    changed, *others = ddfs.blobs("small:source")
+    path = tmp_path / file_name(changed).name
+    parquet.write_table(pa.table({"n": [0, 7], "note": ["old", "kept"]}), path)
+    ddfs.push("small:edited", [path])
+    ddfs.tag("small:edited", others)
+    with pytest.raises(BadQuery, match="'note'"):
+        rows.write("tag://small:edited", mode="upsert", key="n")
+    assert read("tag://small:edited", peer=cluster).filter("n = 7").take(1)[0]["note"] == "kept"
+
+
 def test_a_damaged_file_is_named_skipped_alone_and_can_be_repaired(cluster, tmp_path):
     total = total_of(read(write_days(tmp_path, range(60)), peer=cluster))
     (tmp_path / "0059.parquet").write_bytes(b"damaged")

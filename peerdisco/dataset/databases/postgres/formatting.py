@@ -84,6 +84,8 @@ def _convert(values: pa.Array, column_type: ColumnType) -> pa.Array:
     name = column_type.name
     if values.type == JSON and (column_type.arrow_type == JSON or column_type.is_text):
         values = values.storage
+        if column_type.arrow_type == JSON:
+            _check_finite(values)
     elif column_type.arrow_type == JSON and values.type != pa.string():
         values = pa.array([_format_json(value) if value.is_valid else None for value in values])
     is_unrestricted_interval = name == "interval" and column_type.modifier < 0
@@ -117,6 +119,17 @@ def _refuse(values: pa.Array, is_invalid: pa.Array, reason: str) -> None:
         value = values.filter(is_invalid)[0].as_py()
         text = str(value) if types.is_temporal(values.type) else shown(value)
         raise Misfit(text, str(values.type), ValueError(reason))
+
+
+def _check_finite(documents: pa.Array) -> None:
+    """Raise Misfit for NaN or infinity, which Python accepts in JSON but the server does not."""
+
+    def refuse(constant: str) -> None:
+        raise Misfit(shown(float(constant)), "float", ValueError("JSON has no such number"))
+
+    suspects = documents.filter(compute.match_substring_regex(documents, "NaN|Infinity"))
+    for document in suspects.to_pylist():
+        json.loads(document, parse_constant=refuse)
 
 
 def _check_single_precision(doubles: pa.Array, singles: pa.Array) -> None:
