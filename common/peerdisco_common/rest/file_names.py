@@ -27,6 +27,8 @@ DISCO_NAME_MAX = 511
 """The maximum length of a name for Disco's clients."""
 HOST = "localhost"
 NAMED = "name="
+PUSHED = "@pushed"
+"""Ends the Disco name of a pushed file whose real name looks like that of a job's part."""
 
 _REPLACED = re.compile(r"[^A-Za-z0-9_\-@:]")
 _NUMBER = re.compile(r"[0-9]{1,18}")
@@ -168,12 +170,6 @@ def is_file(entry: Sequence[str]) -> bool:
     return alias is not None and alias["host"] == HOST and "$" in alias["name"]
 
 
-def upload_stamp(entry: Sequence[str]) -> str:
-    """Return the timestamp in the entry of a whole file, or "" for any other entry."""
-    alias = next(filter(None, map(ALIAS.fullmatch, entry)), None)
-    return alias["name"].partition("$")[2] if alias else ""
-
-
 def readable(entry: Sequence[str]) -> tuple[str, ...]:
     """Return the URLs from which a tag entry can be read. Disco-style URLs become `blob:` URLs."""
     return tuple(dict.fromkeys(blob_of(url) or url for url in entry))
@@ -184,6 +180,17 @@ def file_url(blob: str, name: str, now: float) -> str:
     safe = disco_name(name)
     volume = VOLUME if safe == name and "_" not in name else _volume(name)
     return disco_blob_url(HOST, blob, f"{safe}${stamp(now)}", volume)
+
+
+def pushed_part_url(blob: str, name: str, now: float) -> str:
+    """Like `file_url`, but record that no job has written this file, whatever its name suggests."""
+    safe = disco_name(name)[: DISCO_NAME_MAX - len(PUSHED)]
+    return disco_blob_url(HOST, blob, f"{safe}{PUSHED}${stamp(now)}", _volume(name))
+
+
+def is_pushed_part(entry: Sequence[str]) -> bool:
+    """Return True if a tag entry contains a URL from `pushed_part_url`."""
+    return any(f"{PUSHED}$" in url for url in entry)
 
 
 def chunk_url(blob: str, name: str, part: Part) -> str:

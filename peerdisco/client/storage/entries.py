@@ -4,19 +4,15 @@ from __future__ import annotations
 
 import time
 from collections.abc import Iterable, Iterator, Sequence
-from itertools import count
 from typing import Any, TypeVar
 
+from peerdisco.spec.table_changes import url_of_upload
 from peerdisco_common.rest.disco_urls import blob_of
-from peerdisco_common.rest.file_names import Part, chunk_url, file_name, file_url
+from peerdisco_common.rest.file_names import Part, chunk_url, file_name
 from peerdisco_common.rest.messages import BlobView
 from peerdisco_common.urls import DISCO, blob_id
 
 T = TypeVar("T")
-
-STAMP_STEP_NS = 2000
-_stamp_offsets_ns = count(0, STAMP_STEP_NS)
-"""Gives each file its own timestamp even on a coarse clock; see `dataset/sources/footers.py`."""
 
 
 class ChunkEntry(list[str]):
@@ -75,8 +71,7 @@ def entry_of(blob: BlobView, name: str, part: Part | None = None) -> list[str]:
         return [blob.url]
     if part is not None:
         return [blob.url, chunk_url(blob.id, name, part)]
-    now_ns = time.time_ns() + next(_stamp_offsets_ns)
-    return [blob.url, file_url(blob.id, name, now_ns / 1e9)]
+    return [blob.url, url_of_upload(blob.id, name, time.time_ns() / 1e9)]
 
 
 def name_in(entry: Sequence[str]) -> str:

@@ -39,11 +39,11 @@ _UNKNOWN = "{?}"
 """Stands for a part of a string that is known only when the function runs."""
 _REFERENCE = re.compile(r".*\{\?\}.*|\$?\{\w*\}|%(\(\w+\))?s|\$[A-Z_]+|PGPASSWORD")
 """Matches a string that only refers to a password, or that the function completes."""
-_POSSIBLE_REFERENCE = re.compile(r".*\{\}.*|[A-Z]+(_[A-Z]+)+|(?i:db_password)")
+_POSSIBLE_REFERENCE = re.compile(r".*\{\}.*|PG[A-Z]+|[A-Z][A-Z\d]*(_[A-Z\d]+)+|(?i:db_password)")
 """Matches what may be a template or a variable's name, unless it is passed as the password."""
 _PASSWORD_KEYWORDS = ("password", "passwd", "pwd")
-_TEXT = re.compile(r"\s|password(?!=)", re.IGNORECASE)
-"""Finds the signs of a statement, a message or a field's name in a module's string."""
+_TEXT = re.compile(r"\s|^/|password(?!=)", re.IGNORECASE)
+"""Finds the signs of a statement, a message, a path or a field's name in a module's string."""
 _PERCENT_FIELD = re.compile(r"%%|%\(?((?<=\()\w+|)\)?[-+ #.\d]*[a-zA-Z]")
 _BRACE_FIELD = re.compile(r"\{\{|\}\}|\{([^{}!:]*)[^{}]*\}")
 """These match a template's field and capture its name, or match an escape and capture nothing."""
@@ -88,7 +88,8 @@ def _import_own_modules(function: FunctionType) -> bool:
     names = [name for name in inner_imports(function) if name not in sys.modules]
     own_names = [name for name in names if not installed_among([name.partition(".")[0]])]
     for name in own_names:
-        with suppress(Exception):  # It is not a module, or can be imported only on the nodes.
+        # It may not be a module, or may be importable only on the nodes.
+        with suppress(Exception, SystemExit):
             import_module(name)
     return bool(own_names)
 
@@ -218,6 +219,8 @@ def _find_named_values(
                 case ast.Call(func=ast.Name(id="dict")):
                     yield from _evaluate_keywords(node, known).items()
                 case ast.Call():
+                    if isinstance(node.func, ast.Attribute) and node.func.attr == "update":
+                        known.pop(ast.unparse(node.func.value), None)  # Its contents have changed.
                     yield from _as_keywords(_evaluate_keywords(node, known))
                     yield "", _evaluate(node, known)
                 case ast.Dict() | ast.JoinedStr() | ast.BinOp():

@@ -10,7 +10,7 @@ restarted run reattaches to the same job, so the database recognizes both.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any
 
@@ -32,11 +32,16 @@ from peerdisco.dataset.sources import decoding
 from peerdisco.dataset.tables.schemas import conformed, visible_names
 from peerdisco.dataset.writes.csv_strings import read_as_strings, select_inferred_columns
 from peerdisco.dataset.writes.jobs import WriteJobs
-from peerdisco.dataset.writes.json_documents import keep_documents
+from peerdisco.dataset.writes.json_documents import (
+    has_null_members,
+    keep_documents,
+    list_inferred_structs,
+)
 from peerdisco.functions.task import put
 
 REPEATED_KEY = "repeated"
 REPORT_KEY = "report"
+MERGED_KEY = "merged"
 
 
 def write_to_database(rows: Node, peer: Peer, target: Target, options: Mapping[str, Any]) -> Job:
@@ -74,10 +79,17 @@ def write_to_database(rows: Node, peer: Peer, target: Target, options: Mapping[s
     staged = jobs.stage(rows)
     earlier = (*jobs.earlier, staged.job.name)
     schema = _check_columns(target, staged.schema)
+    task = WriteTask(
+        target,
+        schema,
+        earlier[0],
+        select_inferred_columns(rows, schema.names),
+        list_inferred_structs(rows, schema, report.json_columns),
+    )
     job = run_database_job(
         "write",
         description,
-        WriteTask(target, schema, earlier[0], select_inferred_columns(rows, schema.names)),
+        task,
         target.address,
         options,
         staged.urls,
@@ -90,6 +102,12 @@ def write_to_database(rows: Node, peer: Peer, target: Target, options: Mapping[s
     )
     if jobs.earlier and values_of_job(job, REPEATED_KEY):
         warn(f"the resumed write to {target} had already been committed, so it was not repeated")
+    for name in values_of_job(job, MERGED_KEY) if task.inferred_structs else ():
+        warn(
+            f"the dictionaries in the column {name.decode()!r} were merged into one struct type, "
+            f"so {target} has received null for each key that a dictionary lacked. To keep their "
+            "own keys, convert the dictionaries with json.dumps where they are created"
+        )
     jobs.discard_staged(staged)
     return job
 
@@ -117,6 +135,7 @@ class WriteTask:
     schema: pa.Schema
     write_id: str | None
     inferred_columns: tuple[str, ...] = ()
+    inferred_structs: tuple[str, ...] = ()
 
     def __call__(self, _interface: Any, _state: None, _label: int, records: Any) -> None:
         from peerdisco.dataset.databases.postgres import loading
@@ -126,7 +145,22 @@ class WriteTask:
             return
         tables = (conformed(table, self.schema) for table in decoding.tables(iter(records)))
         is_new = loading.write_once(
-            self.target, self.schema, tables, self.write_id, inferred_columns=self.inferred_columns
+            self.target,
+            self.schema,
+            self._report_merged_keys(tables),
+            self.write_id,
+            inferred_columns=self.inferred_columns,
         )
         if not is_new:
             put(REPEATED_KEY, b"yes")
+
+    def _report_merged_keys(self, tables: Iterable[pa.Table]) -> Iterator[pa.Table]:
+        """Pass the tables on, and publish the name of the first inferred struct that has nulls."""
+        suspects = self.inferred_structs
+        for table in tables:
+            for name in suspects:
+                if any(map(has_null_members, table[name].chunks)):
+                    put(MERGED_KEY, name.encode())
+                    suspects = ()
+                    break
+            yield table

@@ -33,6 +33,7 @@ from peerdisco.dataset.execution.source_files import SourceFiles
 from peerdisco.dataset.execution.spool import Spools
 from peerdisco.dataset.plan.binding import Binding, bind
 from peerdisco.dataset.plan.exchanges import Exchange, SmallSide
+from peerdisco.dataset.plan.nodes import walk
 from peerdisco.dataset.plan.programs import Operator
 from peerdisco.dataset.plan.python_steps import (
     BatchFunction,
@@ -273,6 +274,10 @@ class Evaluation:
             if not node.inputs:
                 return False
             node = node.inputs[0]
+        # A field of JSON files that merely mixes types is inferred again, so it can be cleaned.
+        reads = (source.step for source in walk(node) if isinstance(source.step, Read))
+        if not any(list_json_columns(read.schema) for read in reads if read.schema is not None):
+            return False
         return not node.is_inferring and bool(list_json_columns(self._schema(node)))
 
     def _calls(self, node: Operator) -> RowFunction | LimitedCalls:

@@ -23,7 +23,7 @@ from peerdisco.dataset.plan.nodes import walk
 from peerdisco.dataset.plan.programs import Operator, Program
 from peerdisco.dataset.plan.python_steps import Read, Tabulate
 from peerdisco.dataset.sql.engine import Engine
-from peerdisco.dataset.tables.former_json import unify_results
+from peerdisco.dataset.tables.former_json import settle_results, unify_results
 from peerdisco.dataset.tables.json_shapes import Shape, shape_and_array
 from peerdisco.dataset.tables.rows import (
     PICKLES,
@@ -195,7 +195,7 @@ def _inferred_schema(notes: tuple[bytes, ...], are_shapes: bool) -> pa.Schema:
     """
     if not (are_shapes and notes):
         schemas = sorted((pa.ipc.read_schema(pa.py_buffer(note)) for note in notes), key=_rank)
-        return unify_schemas([unify_results(schemas)])  # The second call removes the marks.
+        return settle_results(schemas)
     shapes = (msgspec.msgpack.decode(note, type=dict[str, Shape]) for note in notes)
     return _schema(_merge_shapes(sorted(shapes, key=lambda columns: _rank(_schema(columns)))))
 

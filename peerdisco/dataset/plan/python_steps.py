@@ -245,9 +245,6 @@ class BatchFunction(Function):
             yield from self._call(batch, reject, bisection)
 
     def _call(self, batch: pa.Table, reject: Reject, bisection: Bisection) -> Iterator[pa.Table]:
-        while self.rows is not None and bisection.sends_single_rows and len(batch) > 1:
-            yield from self._call(batch[:1], reject, bisection)
-            batch = batch[1:]
         function = built(self.function)
         call = Batch(batch, self.format)
         counts = Task.unasked.counts if Task.unasked else {}
@@ -270,8 +267,12 @@ class BatchFunction(Function):
         # result.
         counts.clear()
         counts.update(counts_before)
-        yield from self._call(batch[: len(batch) // 2], reject, bisection)
-        yield from self._call(batch[len(batch) // 2 :], reject, bisection)
+        for half in (batch[: len(batch) // 2], batch[len(batch) // 2 :]):
+            rest = half
+            while bisection.sends_single_rows and len(rest) > 1:
+                yield from self._call(rest[:1], reject, bisection)
+                rest = rest[1:]
+            yield from self._call(rest, reject, bisection)
 
 
 def _groups(tables: Iterable[pa.Table]) -> Iterator[pa.Table]:

@@ -19,6 +19,7 @@ from pyarrow import compute, types
 
 from peerdisco.dataflow.columns import is_table
 from peerdisco.dataflow.columns.arrays import is_missing
+from peerdisco.dataflow.columns.conversion import converted
 from peerdisco.dataflow.columns.frames import to_frame
 from peerdisco.dataflow.columns.json_types import JSON, has_json
 from peerdisco.dataflow.columns.nesting import inner_arrays, inner_types, types_within
@@ -35,7 +36,7 @@ from peerdisco.dataset.tables.rows import (
     iter_rows,
     rows_to_chunk,
 )
-from peerdisco.dataset.tables.schemas import VALUE
+from peerdisco.dataset.tables.schemas import VALUE, common_column_type
 from peerdisco.dataset.tables.traced_columns import TracedColumns
 from peerdisco.errors import BadQuery
 
@@ -114,7 +115,8 @@ class BatchOriginals:
 
         The result may be a table, a dictionary of columns, a list of rows, or an iterator of these.
         """
-        return (mark_former_json(table, self._json_names) for table in self._convert(result))
+        for table in self._convert(result):
+            yield mark_former_json(_with_canonical_json(table), self._json_names)
 
     def _convert(self, result: Any) -> Iterator[pa.Table]:
         if isinstance(result, Iterator) and not is_table(result):
@@ -244,6 +246,15 @@ def convert_frame(frame: Any, arrays: Mapping[str, Any]) -> pa.Table:
     table = as_table(frame)
     for name, array in arrays.items():
         table = table.set_column(table.column_names.index(name), name, array)
+    return table
+
+
+def _with_canonical_json(table: pa.Table) -> pa.Table:
+    """Undo the conversion of JSON to large strings by Polars, which a later function would miss."""
+    for index, field in enumerate(table.schema):
+        if has_json(field.type):
+            canonical = common_column_type(field.name, [field.type])
+            table = table.set_column(index, field.name, converted(table[index], canonical))
     return table
 
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Mapping
 from contextlib import suppress
+from itertools import count
 from typing import Any, Self
 
 import pyarrow as pa
@@ -28,6 +29,8 @@ from peerdisco.dataset.tables.json_originals import encode_document
 from peerdisco.dataset.tables.traced_columns import find_key_column
 
 ATTRIBUTE = "peerdisco"
+
+_frame_numbers = count(1)
 
 
 class _Originals(str):
@@ -50,7 +53,8 @@ def to_traced_frame(table: pa.Table) -> Any:
     if not fragile:
         return frame
     key = find_key_column(table)
-    originals = _Originals("original values")
+    # `concat` keeps only equal attributes. It must not apply one frame's originals to another.
+    originals = _Originals(f"original values {next(_frame_numbers)}")
     kept = table.select([*fragile, key] if key else fragile)
     originals.batch = BatchOriginals(kept, "pandas", frame)
     frame.attrs[ATTRIBUTE] = originals

@@ -18,20 +18,33 @@ from peerdisco.dataset.tables.schemas import common_column_type, unify_schemas
 from peerdisco.errors import BadQuery
 
 WAS_JSON = b"peerdisco.was_json"
-"""A metadata key that marks a nested column which a batch function has received as JSON."""
+"""A metadata key that marks a column which a batch function has received as JSON."""
 
 
 def mark_former_json(table: pa.Table, names: Collection[str]) -> pa.Table:
-    """Mark those of the named columns that have become structs or lists."""
+    """Mark those of the named columns that have become structs or lists, or have no values."""
     if not names:
         return table
+    for index, name in enumerate(table.column_names):
+        if name in names and table[index].null_count == len(table):
+            # The other batches decide whether the function has changed the column's type.
+            table = table.set_column(index, name, pa.nulls(len(table)))
     return pa.Table.from_arrays(table.columns, schema=_mark(table.schema, names))
+
+
+def settle_results(schemas: Sequence[pa.Schema]) -> pa.Schema:
+    """Merge the schemas of all tasks, and remove the marks. A column without values stays JSON."""
+    fields = [
+        field.with_type(JSON) if _is_marked(field) and types.is_null(field.type) else field
+        for field in unify_results(schemas)
+    ]
+    return unify_schemas([pa.schema(fields)])
 
 
 def unify_results(schemas: Sequence[pa.Schema]) -> pa.Schema:
     """Like `unify_schemas`, but return marked columns to JSON if their types differ."""
     fields = [field for schema in schemas for field in schema]
-    marked = {field.name for field in fields if WAS_JSON in (field.metadata or {})}
+    marked = {field.name for field in fields if _is_marked(field)}
     if not marked:
         return unify_schemas(schemas)
     uneven = {
@@ -44,10 +57,14 @@ def unify_results(schemas: Sequence[pa.Schema]) -> pa.Schema:
     return _mark(unified, marked)
 
 
+def _is_marked(field: pa.Field) -> bool:
+    return WAS_JSON in (field.metadata or {})
+
+
 def _mark(schema: pa.Schema, names: Collection[str]) -> pa.Schema:
     return pa.schema(
         field.with_metadata({WAS_JSON: b""})
-        if field.name in names and types.is_nested(field.type)
+        if field.name in names and (types.is_nested(field.type) or types.is_null(field.type))
         else field
         for field in schema
     )

@@ -23,14 +23,15 @@ import msgspec
 import numpy as np
 import pyarrow as pa
 
+from peerdisco.dataflow.columns.arrays import is_missing
 from peerdisco.dataflow.columns.json_types import JSON, JsonText, exact_number, verbatim_values
 from peerdisco.dataflow.columns.nesting import types_within
 from peerdisco.dataflow.snapshot_records import copied
 from peerdisco.dataflow.values.models import without_models
 from peerdisco.native import types_of
 
-_MAY_BE_ROUNDED = re.compile(r"[\d.]{17}|\d[eE][-+]?\d{3}")
-"""Matches within every number that a float cannot hold."""
+_LONG_NUMBER = re.compile(r"[\d.]{17,}(?:[eE][-+]?\d+)?|\d[\d.]*[eE][-+]?\d{3,}")
+"""Matches every number that a float cannot hold, and some other text."""
 _FAST_ENCODER = json.JSONEncoder(ensure_ascii=False, allow_nan=False, separators=(",", ":"))
 
 
@@ -103,12 +104,20 @@ def compare_with_original(value: Any, original: Original) -> ReturnedJson:
 
 def _restore_digits(value: Any, original: str) -> JsonText | None:
     """Encode a value with the long decimals that it has kept, or return None if it has none."""
-    if _MAY_BE_ROUNDED.search(original):
+    if any(map(_is_rounded, _LONG_NUMBER.findall(original))):
         with suppress(TypeError, ValueError):  # The value is no longer JSON.
             restored = encode_json(value, json.loads(original, parse_float=exact_number))
             if restored != encode_json(value):
                 return JsonText(restored)
     return None
+
+
+def _is_rounded(text: str) -> bool:
+    """Return True if the text is a number with digits that parsing it as JSON would lose."""
+    with suppress(ValueError, ArithmeticError):
+        is_exact = text.isdigit() or repr(float(text)) == text
+        return not is_exact and isinstance(exact_number(text), Decimal)
+    return False
 
 
 def resolve_returned(values: Sequence[Any], data_type: pa.DataType) -> Sequence[Any]:
@@ -162,7 +171,7 @@ def _encode_scalar(value: Any) -> str:
     if isinstance(value, float) and value.is_integer() and "e" in repr(value):
         return format(Decimal(repr(value)), "f")
     if isinstance(value, date | time):
-        value = value.isoformat()
+        value = None if is_missing(value) else value.isoformat()
     elif isinstance(value, UUID):
         value = str(value)
     return json.dumps(value, allow_nan=False, ensure_ascii=False)
@@ -174,14 +183,12 @@ def encode_document(value: Any) -> Any:
     Any other value is returned unchanged. So is a value that JSON cannot represent, which is
     reported when it is converted.
     """
-    plain = value
-    if isinstance(value, ReturnedJson):
-        if isinstance(value.exact, JsonText):
-            return value.exact
-        plain = value.value
-    (plain,) = without_models([plain])
+    is_returned = isinstance(value, ReturnedJson)
+    (plain,) = without_models([value.value if is_returned else value])
     if not isinstance(plain, dict | list):
         return value
+    if is_returned and isinstance(value.exact, JsonText):
+        return value.exact
     with suppress(TypeError, ValueError):
         text = _FAST_ENCODER.encode(plain)
         if "e+" not in text:  # A whole number must not have an exponent.

@@ -12,6 +12,7 @@ from dataclasses import replace
 import pyarrow as pa
 
 from peerdisco.dataflow.columns.json_types import JSON
+from peerdisco.dataflow.columns.nesting import inner_arrays, inner_types, types_within
 from peerdisco.dataset.plan.binding import build_node
 from peerdisco.dataset.plan.join_step import Join
 from peerdisco.dataset.plan.nodes import Node, find_consumers, walk
@@ -24,7 +25,16 @@ from peerdisco.dataset.plan.python_steps import (
     Union,
 )
 from peerdisco.dataset.plan.reshaping import Drop, Rename
-from peerdisco.dataset.plan.sql_steps import EVERY, Distinct, Filter, Project, Sort, Step, Ties
+from peerdisco.dataset.plan.sql_steps import (
+    EVERY,
+    Aggregate,
+    Distinct,
+    Filter,
+    Project,
+    Sort,
+    Step,
+    Ties,
+)
 from peerdisco.dataset.tables.schemas import lowercase_names
 from peerdisco.dataset.writes.csv_strings import list_computed_columns
 
@@ -45,6 +55,35 @@ def keep_documents(rows: Node, json_columns: Collection[str]) -> Node:
         return node if inputs == node.inputs else build_node(node.step, *inputs)
 
     return rewrite(rows, lowercase_names(json_columns))
+
+
+def list_inferred_structs(rows: Node, schema: pa.Schema, names: Collection[str]) -> tuple[str, ...]:
+    """Return those of the named columns in which inference may have merged dictionaries."""
+    nodes = walk(rows)
+    has_inference = any(
+        (isinstance(node.step, Tabulate) and not node.step.is_strict)
+        or (node.source is not None and node.source.with_documents is not None)
+        for node in nodes
+    )
+    steps = (node.step for node in nodes if isinstance(node.step, Project | Aggregate))
+    results = (result for step in steps for result in step.results.items())
+    computed = lowercase_names(name for name, value in results if not value.is_column)
+    candidates = lowercase_names(names if has_inference else ()) - computed
+    return tuple(
+        field.name
+        for field in schema
+        if field.name.lower() in candidates
+        and any(map(pa.types.is_struct, types_within(field.type)))
+    )
+
+
+def has_null_members(array: pa.Array) -> bool:
+    """Return True if any struct within the values has a null field."""
+    if not inner_types(array.type):
+        return False
+    members = inner_arrays(array.drop_null())
+    has_null = pa.types.is_struct(array.type) and any(member.null_count for member in members)
+    return has_null or any(map(has_null_members, members))
 
 
 def _find_passed_columns(step: Step, names: frozenset[str]) -> frozenset[str]:

@@ -2,7 +2,8 @@
 
 Halving finds one bad row among 64 in twelve calls. But if the function fails for every row, halving
 sends each row seven times, and the function may pay for a request each time. So while most rows
-fail, the function receives one row at a time. Both methods find the same bad rows.
+fail, the rows of a failed batch are repeated one at a time. New rows are still tried in a whole
+batch first, because some functions fail for any single row.
 """
 
 from __future__ import annotations
@@ -27,7 +28,7 @@ class Bisection:
 
     @property
     def sends_single_rows(self) -> bool:
-        """Whether most rows have recently failed, so that any batch would fail too."""
+        """Whether most rows have recently failed, so that the halves of a batch would fail too."""
         return self._excess_bad_rows >= BAD_ROWS_MIN
 
     @property

@@ -206,7 +206,9 @@ class DispatcherCore:
         if self._next_call_at(now) > now:
             return []
         self.permits.use()
-        batch = self.window.begin(1 if self._bisection.sends_single_rows else self._batch_size, now)
+        has_failed = bool(self.window.ready[0].batch_size_max)
+        is_alone = has_failed and self._bisection.sends_single_rows
+        batch = self.window.begin(1 if is_alone else self._batch_size, now)
         self._in_flight[batch[0]] = now
         self._linger_until = now + LINGER_S
         if self._first_call_at is None:

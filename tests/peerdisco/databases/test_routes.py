@@ -145,3 +145,22 @@ def test_a_query_that_computes_with_a_struct_still_sees_the_struct(database):
     database.run("create table t (payload jsonb, twice int)")
     write(peerdisco.from_items([{"payload": {"n": 2}}]).with_columns(twice="payload.n * 2"))
     assert database.run("table t") == [({"n": 2}, 4)]
+
+
+def test_merged_dictionaries_cause_a_warning(database):
+    database.run("create table t (id int, payload jsonb, items float8)")
+    with pytest.warns(UserWarning, match="column 'payload' were merged"):
+        write(peerdisco.from_items(EVENTS).with_columns(items="payload.items"))
+
+
+def test_a_function_may_return_the_text_of_a_document(database):
+    database.run("create table t (document jsonb)")
+    documents = read("""select unnest(array['{"a": 1}', 'null']::jsonb[]) as document""")
+    write(documents.map(lambda row: {"document": row["document"] and json.dumps(row["document"])}))
+    assert database.run("table t") == [({"a": 1},), (None,)]
+
+
+def test_a_missing_time_of_pandas_becomes_null(database):
+    database.run("create table t (document jsonb)")
+    write([{"document": {"at": pd.NaT}}, {"document": {"at": pd.Timestamp("2026-01-02")}}])
+    assert database.run("table t") == [({"at": None},), ({"at": "2026-01-02T00:00:00"},)]

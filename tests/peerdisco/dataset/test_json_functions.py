@@ -1,5 +1,6 @@
 """What becomes of a JSON column that passes through Python functions and data frames."""
 
+import json
 import pickle
 from datetime import date
 
@@ -11,7 +12,7 @@ pytest.importorskip("pandas")
 import pandas as pd
 import pyarrow as pa
 
-from peerdisco import from_items
+from peerdisco import from_items, read
 from peerdisco.dataflow.columns.json_types import JSON
 
 INLINE = {"runner": "inline"}
@@ -168,3 +169,28 @@ def test_a_declared_json_column_of_a_data_frame_does_not_become_a_struct_first()
 def test_a_document_keeps_its_digits_in_a_string_column():
     declared = events(DOCUMENTS[:3]).map(dict, schema={"id": int, "doc": str})
     assert column(declared).to_pylist() == ['{"items":1}', None, DOCUMENTS[2]]
+
+
+def test_concatenated_frames_do_not_share_their_originals():
+    first, second = (events([text]).collect(**INLINE).to_pandas() for text in ("null", None))
+    assert column(from_items(pd.concat([first, second]))).null_count == 2
+
+
+@pytest.mark.parametrize("route", ROUTES)
+def test_a_batch_without_values_does_not_decide_the_type(route):
+    dumped = changing(json.dumps, route, events(['{"a": 1}', '{"b": 1}', None, None]))
+    assert column(dumped).type == pa.string()
+
+
+def test_json_passes_from_polars_to_a_row_function():
+    pytest.importorskip("polars")
+    passed = events(DOCUMENTS).map_batches(lambda frame: frame, format="polars").map(dict)
+    assert texts(passed) == DOCUMENTS
+
+
+def test_a_mixed_field_of_a_json_file_can_be_cleaned_by_a_filter(tmp_path):
+    (tmp_path / "sizes.jsonl").write_text('{"id": 0, "size": 10}\n{"id": 1, "size": "n/a"}\n')
+    known = (
+        read(tmp_path / "sizes.jsonl").filter("id >= 0").filter(lambda row: row["size"] != "n/a")
+    )
+    assert column(known.map(dict), "size").type == pa.int64()

@@ -415,7 +415,7 @@ def test_a_failed_batch_loses_only_its_bad_rows():
     assert ([20, 10, 5, 4], {"seen": 5}) == (list(found), found.jobs[-1].counters())
 
 
-@pytest.mark.parametrize(("bad", "sent_max", "calls_max"), [(300, 450, 330), (60, 500, 100)])
+@pytest.mark.parametrize(("bad", "sent_max", "calls_max"), [(300, 750, 330), (60, 550, 100)])
 def test_batches_are_not_halved_while_most_rows_fail(bad, sent_max, calls_max, tmp_path):
     log = tmp_path / "sizes"
 
@@ -429,6 +429,18 @@ def test_batches_are_not_halved_while_most_rows_fail(bad, sent_max, calls_max, t
     sizes = list(map(int, log.read_text().split()))
     assert sum(sizes) <= sent_max
     assert len(sizes) <= calls_max
+
+
+@pytest.mark.parametrize("method", ["map", "map_batches"])
+def test_a_function_that_needs_several_rows_recovers_from_a_run_of_bad_rows(method):
+    def check(numbers):
+        if min(numbers) < 10 or len(numbers) == 1:
+            raise ValueError
+        return numbers
+
+    options = {"batch_size": 20} if method == "map" else {"rows": 20, "format": "rows"}
+    checked = getattr(from_items(range(100), tasks=1), method)(check, **options)
+    assert set(rows(checked, max_bad_records=20)) >= set(range(20, 100))
 
 
 def test_a_group_stays_whole_after_many_groups_have_failed():

@@ -72,8 +72,7 @@ def test_a_changed_part_that_is_pushed_under_its_old_name_shows_its_column(clust
     parquet.write_table(pa.table({"n": [0], "note": ["checked"]}), paths[0])
     ddfs.push("small:mixed", paths[:1])
     ddfs.tag("small:mixed", written[1:])
-    with patch("time.time_ns", return_value=10**18):  # Some clocks tick only every 15 ms.
-        ddfs.push("small:pushed", paths)
+    ddfs.push("small:pushed", paths)
     for tag in ("small:mixed", "small:pushed"):
         assert list(read(f"tag://{tag}", peer=cluster).columns) == ["n", "note"]
 

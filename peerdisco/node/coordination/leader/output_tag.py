@@ -42,7 +42,6 @@ async def replace_output_tag(state: JobState, ports: Ports) -> TaskError | None:
     urls = [part.urls[0] for part in final_parts(written, committed)]
 
     def make_entries(names: Sequence[str]) -> Entries:
-        # Readers recognize the parts of one write by their common timestamp.
         pairs = zip(urls, names, strict=True)
         return [(url, file_url(blob_id(url), name, state.submitted_at)) for url, name in pairs]
 
