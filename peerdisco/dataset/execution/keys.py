@@ -15,6 +15,7 @@ from peerdisco.dataflow.keys import default_partition
 from peerdisco.dataset.plan.sql_steps import EVERY, KEY, Keys
 from peerdisco.dataset.sql.types import to_duckdb_array
 from peerdisco.dataset.tables.schemas import find_field, lowercase_names
+from peerdisco.errors import BadQuery
 
 
 def add_shuffle_keys(table: pa.Table, names: Keys | None) -> tuple[pa.Table, list[str]]:
@@ -33,7 +34,13 @@ def add_shuffle_keys(table: pa.Table, names: Keys | None) -> tuple[pa.Table, lis
             values = chain.from_iterable(
                 to_duckdb_array(chunk).to_pylist() for chunk in table[name].chunks
             )
-            hashes = pa.array(map(_hash, values), pa.int64())
+            try:
+                hashes = pa.array(map(_hash, values), pa.int64())
+            except OverflowError as error:
+                raise BadQuery(
+                    f"the key {name!r} contains a value that Python cannot hold ({error}), such as "
+                    "an infinite date in a list: cast the key to varchar"
+                ) from None
             name = f"{KEY} {len(keys)}"
             table = table.append_column(name, hashes)
         keys.append(name)

@@ -19,6 +19,7 @@ from duckdb.sqltypes import DuckDBPyType
 from peerdisco.dataset.sql.types import (
     CODED_TEXT,
     TYPES_MAX,
+    check_range,
     from_duckdb_array,
     from_duckdb_name,
     to_duckdb_array,
@@ -340,6 +341,8 @@ def _reader(
 
 
 def _restore_types(batch: pa.RecordBatch, schema: pa.Schema) -> pa.Table:
+    for field, array in zip(schema, batch.columns, strict=True):
+        check_range(field.name, array)
     if batch.schema.equals(schema, check_metadata=True):
         return pa.Table.from_batches([batch])
     arrays = []

@@ -147,6 +147,27 @@ def from_duckdb_array(array: Any, data_type: pa.DataType) -> Any:
     return with_inner_arrays(array, inner, data_type)
 
 
+def check_range(name: str, array: Any) -> None:
+    """Raise BadQuery if a column from DuckDB has a value that its Arrow type does not allow."""
+    if _has_narrower_range(array.type):
+        try:
+            array.validate(full=True)
+        except pa.ArrowInvalid:
+            raise BadQuery(
+                f"the column {name!r} has a value that a dataset cannot store, such as the time "
+                "24:00:00 or an integer of 39 digits: cast it to varchar"
+            ) from None
+
+
+@lru_cache(TYPES_MAX)
+def _has_narrower_range(data_type: pa.DataType) -> bool:
+    """Return True if a type contains a time, or a nested HUGEINT, which arrives as a decimal."""
+    return types.is_time(data_type) or any(
+        inner == pa.decimal128(SQL_DIGITS_MAX) or _has_narrower_range(inner)
+        for inner in inner_types(data_type)
+    )
+
+
 def result_type(
     result: pa.DataType, sql_type: DuckDBPyType, input_types: Collection[Any]
 ) -> pa.DataType:
@@ -161,6 +182,8 @@ def result_type(
         raise BadQuery(
             f"a {sql_type} within a list or a struct would be garbled: cast it to varchar"
         )
+    if types.is_map(result) and types.is_null(result.key_type):
+        raise BadQuery("an empty map has no key type: cast it, as in map()::map(varchar, int)")
     inner = inner_types(result)
     if not inner:
         return result
