@@ -46,6 +46,7 @@ select t.id, x.* from t left join lateral (select u.id, t.b from u where u.a = t
 select t.id, n from t, lateral (select count(*) n from u where u.a < t.a)
 select id, x, y from t, unnest([a, b]) as l(x), range(a) y where x > 0
 select id, x from t left join unnest(range(a)) l(x) on true
+select t.id from t join u using (a) where list_filter([t.b], lambda x: x > 0) <> [] and u.d * 2 > 1
 
 -- topic: types
 select t.id, u.id from t join u on t.a = '0' || u.a
@@ -185,3 +186,17 @@ select count(*) between 4000 and 6000 from (select 1), range(10000) where random
 select count(distinct (select random())), bool_or(x <> y) from (select random() x, random() y from t)
 select first(uuid()) over () = first(uuid()) over () from range(2)
 select list(r) = list_sort(list(r)) from (select max(random()) over (partition by id) r from t order by max(random()) over (partition by id))
+
+-- topic: the order of lists and sorted subqueries
+select id, (select x from unnest([9, b, a]) l(x) where x < 9 limit 1) from t
+select id, (select unnest([7, a, 5]) limit 2 offset 2), (select x from (values (b), (a)) v(x) limit 1) from t
+select id, (select string_agg(x) from (select regexp_split_to_table('z,' || s || ',c', ',') x limit 2)) from t
+select id, (select list(n * x) from (select x, row_number() over () n from unnest([9, a, 5]) l(x))) from t
+select id, x, row_number() over (partition by id), lag(x) over (partition by id) from (select id, unnest([9, t.a, 5]) x from t join u using (id))
+select id, x from (select id, unnest([9, t.a]) x from t join u using (id)) qualify row_number() over (partition by id order by (select null)) = 1
+with w as (select id, unnest([9, a, 5]) x from t join u using (id, a)) select distinct on (id) id, x, (select count(*) from w) from w
+select list(id) from (select id, count(*) over () n from (from t order by id desc)) where n > 0
+select id, (select max(a) from u) from (from t order by id desc) where b in (select b from u) -- ordered
+select id, l.* from t, unnest(if(b > 0, [s, 'z', null], null)) with ordinality l(x, n) where n < 3
+select id, x, ordinality from t left join generate_series(a, 1, -1) with ordinality l(x) on ordinality > 1
+from range(3, 5) with ordinality r, unnest(['b', 'a']) with ordinality

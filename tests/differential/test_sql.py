@@ -183,6 +183,71 @@ def test_a_file_is_a_table_with_its_base_name(database, tmp_path, text):
     check_query(database, {}, text.format(file=f"'{path}'"), ["single task"])
 
 
+SMALL_TABLES = {
+    "t": """select id, 1 g, l, n from (values
+        (3, ['b', 'a'], [[5, 1], [3]]), (3, ['b', 'a'], [[4], [2, 6]]), (1, ['c'], [[0]])
+    ) t(id, l, n)""",
+    "u": "from (values (1, 30), (2, 10), (3, 20)) u(id, w)",
+    "big": "select range % 3 + 1 id, range v from range(300)",
+    "a": "from (values ('num ', '1'), ('txt', 'abc'), ('num', '3')) a(kind, s)",
+    "k": "select 'num' k",
+}
+LETTERS = "(select g, id, unnest(l) x from t)"
+NUMBERS = "(select id, unnest(n, recursive := true) x from t) join u using (id)"
+DESCENDING = "(from big order by v desc)"
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        f"select string_agg(x, '') from {LETTERS} where id in (select id from u)",
+        f"select g, list(x), list(w) from {LETTERS} join u using (id) group by g",
+        f"select v from u join {DESCENDING} using (id) limit 3 -- ordered",
+        f"select distinct on (id) id, v from u join {DESCENDING} using (id)",
+        f"from u join {DESCENDING} using (id) qualify row_number() over (partition by id) = 1",
+        f"select v from {DESCENDING} join u using (id) -- ordered",
+        "select 0 v union all (select v from big order by v desc) -- ordered",
+        f"select id, list(x) from (from {LETTERS} union all select 0, 3, 'c') group by id",
+        f"select x, last_value(x) over (partition by id) from {LETTERS} join u using (id)",
+        f"with w as {LETTERS} select list(x), (select count(*) from w) from w join u using (id)",
+        "select list(x) from (select unnest(l) x from (from t order by id, n))",
+        f"select sum(v), any_value(id // 9) from (from u order by w) join {DESCENDING} using (id)",
+        "select id from (select id from u order by id desc) union all select 9 limit 2 -- ordered",
+        f"select id, x from {NUMBERS} limit 4 -- ordered",
+        f"select id, any_value(w), sum(x) from {NUMBERS} group by id",
+        f"select x, row_number() over (partition by id order by x) from {NUMBERS}",
+        f"select distinct on (id) id, x from {NUMBERS} order by id, x -- ordered",
+        """select id from t
+        where exists (select 1 from (select unnest(n, recursive := true) x) where x > 3 limit 1)""",
+        "select w from a join u on s::int = id where trim(kind) in (select k from k)",
+        "select w from a join u on s::int = id where trim(kind) = (select max(k) from k)",
+        "select s from a semi join u on s::int = id where trim(kind) in (select k from k)",
+    ],
+)
+def test_row_order_and_guards_equal_duckdb(database, text):
+    datasets = {}
+    for name, rows in SMALL_TABLES.items():
+        database.execute(f"CREATE OR REPLACE TABLE {name} AS {rows}")
+        datasets[name] = from_items(database.table(name).to_arrow_table(), tasks=2)
+    check_query(database, datasets, text, ["shuffled"])
+
+
+@pytest.mark.parametrize("tasks", [1, 3])
+def test_an_order_does_not_depend_on_the_sizes_of_tables_or_tasks(tasks):
+    """DuckDB would follow the larger side here, so it cannot be the judge."""
+    tables = {
+        "big": from_items([{"id": number % 3} for number in range(30)], tasks=tasks),
+        "t": from_items([{"id": 1, "l": ["b", "a"]}] * 2 + [{"id": 0, "l": ["c"]}], tasks=tasks),
+    }
+    for text, expected in {
+        "select id from big join (from t order by id desc) using (id) limit 3": [1, 1, 1],
+        "select x from t semi join big using (id), unnest(l) p(x) limit 4": ["b", "a", "b", "a"],
+        "select x from t left join unnest(l) p(x) on true limit 4": ["b", "a", "b", "a"],
+    }.items():
+        result = query(text, **tables).collect(runner="inline", single_task=False, partitions=tasks)
+        assert expected == result.to_arrow().column(0).to_pylist(), text
+
+
 def test_a_union_column_is_refused():
     with pytest.raises(BadQuery, match="the UNION column 'x'"):
         query("select union_tag(x) from (select distinct union_value(k := null::int) x)")

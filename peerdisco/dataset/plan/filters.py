@@ -34,6 +34,7 @@ from peerdisco.dataset.plan.sql_steps import (
     SqlStep,
     Window,
 )
+from peerdisco.dataset.plan.windows import Numbering
 from peerdisco.dataset.sql.conditions import conjunction, conjuncts, may_raise
 from peerdisco.dataset.sql.expressions import Expression
 from peerdisco.dataset.tables.schemas import find_field, lowercase_names
@@ -141,6 +142,8 @@ def _pushable_sides(node: Node, condition: Expression, shared: Container[Node]) 
             can_push = bool(_pushable_sides(node.inputs[0], condition, shared))
         case Project() | Rename() | Drop() | Unnest():
             can_push = all(map(step.keeps, names))
+        case Numbering():
+            can_push = names.isdisjoint(lowercase_names(step.results))
         case Aggregate() | Distinct() | Window():
             can_push = step.keys == EVERY or names <= lowercase_names(step.keys)
         case Sort() | Arrange():

@@ -25,6 +25,10 @@ Results = Mapping[str, str | Sql | None]
 """The SQL of each output column, or None for a column that is passed through unchanged."""
 
 
+class Numbering(Window):
+    """A window step whose row numbers are only sorted by, so that filters may move past it."""
+
+
 def plan_filter(node: Node, sql: str | Sql) -> Node:
     """Add a SQL filter to a plan, preceded by any window steps that the condition needs."""
     windows = Windows()

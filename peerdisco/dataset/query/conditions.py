@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
+from functools import partial
+from itertools import takewhile
 
 from peerdisco.dataset.query.relations import Columns, columns_in, subqueries_in
 from peerdisco.dataset.query.trees import arguments_of, column_name, function_of, is_same
@@ -41,7 +43,13 @@ def split_condition(condition: Tree) -> list[Tree]:
     remainders = [[part for part in branch if not _contains(common, part)] for branch in branches]
     if not all(remainders):
         return common
-    return [*common, combine(OR, [combine(AND, parts) for parts in remainders])]
+    # A computation that follows another part in some branch may rely on it as a guard.
+    leading = [list(takewhile(partial(_contains, common), branch)) for branch in branches]
+    early, late = partition(
+        common,
+        lambda part: _only_compares(part) or all(_contains(parts, part) for parts in leading),
+    )
+    return [*early, combine(OR, [combine(AND, parts) for parts in remainders]), *late]
 
 
 def _contains(conditions: Iterable[Tree], condition: Tree) -> bool:

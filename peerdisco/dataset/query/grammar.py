@@ -77,7 +77,7 @@ _CHOICES = {
     "setop_type": ("UNION", "UNION_BY_NAME", "INTERSECT", "EXCEPT"),
     "subquery_type": ("SCALAR", "EXISTS", "ANY"),
     "syntax_type": ("LAMBDA_KEYWORD", "SINGLE_ARROW"),
-    "with_ordinality": ("WITHOUT_ORDINALITY",),
+    "with_ordinality": ("WITHOUT_ORDINALITY", "WITH_ORDINALITY"),
 }
 """The supported values of the fields that select a behaviour."""
 
@@ -97,7 +97,6 @@ _REFUSALS = {
     "POSITIONAL_REFERENCE": ("ARRAY(SELECT ...) or positions like #1", "use list(x), or a name"),
     "RECURSIVE_CTE_NODE": ("WITH RECURSIVE", "loop in Python, and call persist() in each round"),
     "SHOW_REF": ("DESCRIBE, SHOW and SUMMARIZE", "use Dataset.schema or Dataset.describe"),
-    "WITH_ORDINALITY": ("WITH ORDINALITY", "select unnest(x) and generate_subscripts(x, 1)"),
     "at_clause": ("AT", "pass read(tag, version=...) as a table"),
     "export_state": ("EXPORT_STATE", "compute the aggregate itself"),
     "key_targets": ("USING KEY", "loop in Python, and call persist() in each round"),

@@ -9,14 +9,19 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
+from enum import Enum, auto
 from functools import cached_property
 from typing import Any, NamedTuple
 
 from peerdisco.dataset.plan.nodes import Node
+from peerdisco.dataset.query.grammar import refuse
+from peerdisco.dataset.query.strings import Strings, is_string, is_string_type
 from peerdisco.dataset.query.trees import reference
 from peerdisco.dataset.sql.expressions import Tree, walk_tree
+from peerdisco.dataset.tables.schemas import HIDDEN
 
 Columns = frozenset[str]
+ASCENDING = "ASC NULLS LAST"
 
 
 @dataclass(frozen=True, eq=False)
@@ -50,6 +55,15 @@ class Relation:
         """The columns of enclosing queries that the relation depends on."""
         return self.used.union(*(child.outer for child in self.inputs)) - self.input_columns
 
+    @cached_property
+    def strings(self) -> Strings:
+        """Which columns are strings, including the columns that the relation has dropped."""
+        known = {name: kind for child in self.inputs for name, kind in child.strings.items()}
+        return known | self._own_strings(known)
+
+    def _own_strings(self, _known: Strings) -> dict[str, bool | None]:
+        return {}
+
 
 @dataclass(frozen=True, eq=False)
 class Scan(Relation):
@@ -64,6 +78,11 @@ class Scan(Relation):
     sources: Mapping[str, str]
     is_table: bool = False
 
+    def _own_strings(self, _known: Strings) -> dict[str, bool | None]:
+        schema = self.node.schema
+        assert schema is not None
+        return {name: is_string_type(schema.field(own).type) for name, own in self.sources.items()}
+
     @cached_property
     def columns(self) -> Columns:
         return Columns(self.sources)
@@ -71,10 +90,17 @@ class Scan(Relation):
 
 @dataclass(frozen=True, eq=False)
 class View(Relation):
-    """Some columns of the input under other names. Shared views of an input use the same plan."""
+    """Some columns of the input under other names. Shared views of an input use the same plan.
+
+    `order_columns` are the input columns that the view has only to describe the order of its rows.
+    """
 
     sources: Mapping[str, str]
     is_shared: bool = False
+    order_columns: Columns = frozenset()
+
+    def _own_strings(self, known: Strings) -> dict[str, bool | None]:
+        return {name: known.get(own) for name, own in self.sources.items()}
 
     @cached_property
     def columns(self) -> Columns:
@@ -94,10 +120,14 @@ class Product(Relation):
 
 @dataclass(frozen=True, eq=False)
 class DirectedJoin(Relation):
-    """A join whose sides cannot be reordered: a left, full, semi, anti or lateral join."""
+    """A join whose sides cannot be reordered: a left, full, semi, anti or lateral join.
+
+    If `row_number` is set, it is a further column that ascends with the rows of the left side.
+    """
 
     how: str
     conditions: Sequence[Tree]
+    row_number: str = ""
 
     @property
     def expressions(self) -> list[Tree]:
@@ -105,7 +135,9 @@ class DirectedJoin(Relation):
 
     @cached_property
     def columns(self) -> Columns:
-        return self.inputs[0].columns if self.how in ("semi", "anti") else self.input_columns
+        if self.how in ("semi", "anti"):
+            return self.inputs[0].columns
+        return self.input_columns.union(filter(None, [self.row_number]))
 
     @property
     def is_lateral(self) -> bool:
@@ -126,6 +158,31 @@ class Extension(Relation):
     @cached_property
     def columns(self) -> Columns:
         return self.input_columns.union(self.results)
+
+    def _own_strings(self, known: Strings) -> dict[str, bool | None]:
+        return {name: is_string(tree, known) for name, tree in self.results.items()}
+
+
+@dataclass(frozen=True, eq=False)
+class Unnesting(Extension):
+    """An extension that turns each input row into one row for each element of its lists.
+
+    It provides further columns, which are computed only if they are read.
+
+    Attributes:
+        row_number: A column that ascends with the input rows.
+        position: A column that ascends with the elements of one input row.
+        ordinality: If set, a column that numbers the elements of one input row from 1.
+    """
+
+    row_number: str
+    position: str
+    ordinality: str = ""
+
+    @cached_property
+    def columns(self) -> Columns:
+        numbers = filter(None, [self.row_number, self.position, self.ordinality])
+        return self.input_columns.union(self.results, numbers)
 
 
 @dataclass(frozen=True, eq=False)
@@ -158,6 +215,9 @@ class Grouping(Relation):
     def columns(self) -> Columns:
         return Columns([*self.keys, *self.calls])
 
+    def _own_strings(self, known: Strings) -> dict[str, bool | None]:
+        return {name: is_string(tree, known) for name, tree in self.calls.items()}
+
 
 @dataclass(frozen=True, eq=False)
 class GroupingSets(Grouping):
@@ -171,17 +231,49 @@ class GroupingSets(Grouping):
         return Columns([*self.keys, *self.calls, self.set_column])
 
 
+class Origin(Enum):
+    """What a sort key stands for."""
+
+    SORT = auto()
+    """A term of an ORDER BY."""
+    LIST = auto()
+    """The position in a list that a row contains."""
+    CONSTANT = auto()
+    """The position in VALUES, a range or another list that depends on no row."""
+    NUMBER = auto()
+    """The number of the row that contains a list, or of the input of a UNION ALL."""
+
+
 class SortKey(NamedTuple):
-    """A column to sort by, and a direction such as "ASC NULLS LAST"."""
+    """A column to sort by, and a direction such as "ASC NULLS LAST".
+
+    For the position in a list, `elements` are the columns that contain the list's elements.
+    """
 
     column: str
     direction: str
+    origin: Origin = Origin.SORT
+    elements: Columns = Columns()
 
     def to_syntax(self) -> Tree:
         """Return the key as a term of an ORDER BY in a syntax tree."""
+        check_unambiguous([self])
         direction, null_order = self.direction.split(maxsplit=1)
         kind = "DESCENDING" if direction == "DESC" else "ASCENDING"
         return {"type": kind, "null_order": null_order, "expression": reference(self.column)}
+
+
+AMBIGUOUS = SortKey(f"{HIDDEN}ambiguous order", ASCENDING, Origin.LIST)
+"""Stands for the order after a join of two ordered sides. No plan can sort by it."""
+
+
+def check_unambiguous(keys: Sequence[SortKey]) -> None:
+    """Raise BadQuery if an operator would have to follow the orders of both sides of a join."""
+    if AMBIGUOUS in keys:
+        refuse(
+            "relying on the order of rows after a join whose sides are both sorted or unnested",
+            "add an ORDER BY to the LIMIT, DISTINCT ON, window or aggregate that follows the join",
+        )
 
 
 @dataclass(frozen=True, eq=False)
@@ -208,9 +300,23 @@ class Ordering(Relation):
 
 @dataclass(frozen=True, eq=False)
 class Concatenation(Relation):
-    """UNION ALL. `sources` contains the expression for each column in each input."""
+    """UNION ALL.
+
+    Attributes:
+        sources: The expression for each column in each input.
+        order: The columns that describe the order of the rows, if any input has an order.
+    """
 
     sources: Mapping[str, Sequence[Tree]]
+    order: Sequence[SortKey] = ()
+
+    def _own_strings(self, known: Strings) -> dict[str, bool | None]:
+        kinds = {
+            name: {is_string(tree, known) for tree in trees} for name, trees in self.sources.items()
+        }
+        return {
+            name: True in own or (None if None in own else False) for name, own in kinds.items()
+        }
 
     @cached_property
     def columns(self) -> Columns:
@@ -243,6 +349,14 @@ def subqueries_in(part: Any) -> list[Subquery]:
     return [node["subquery_plan"] for node in walk_tree(part) if node["class"] == "SUBQUERY"]
 
 
+def is_stored(name: str, rows: Relation) -> bool:
+    """Return True if a column that a relation reads or provides comes unchanged from a table."""
+    if isinstance(rows, View):
+        name = rows.sources.get(name, name)
+    providers = (child for child in rows.inputs if name in child.columns)
+    return isinstance(rows, Scan) or any(is_stored(name, child) for child in providers)
+
+
 def restrict(relation: Relation, conditions: Iterable[Tree]) -> Relation:
     """Return the rows of a relation that satisfy all conditions."""
     conditions = list(conditions)
@@ -252,27 +366,3 @@ def restrict(relation: Relation, conditions: Iterable[Tree]) -> Relation:
 def extend(relation: Relation, results: Mapping[str, Tree]) -> Relation:
     """Return a relation with additional, computed columns."""
     return Extension([relation], dict(results)) if results else relation
-
-
-def inherited_order(relation: Relation) -> Sequence[SortKey]:
-    """Return the order that a relation's rows have from an ORDER BY in a subquery, if any."""
-    *later, first = order_keeping_chain(relation)
-    order = first.order if isinstance(first, Ordering) else ()
-    for view in reversed(later):
-        if isinstance(view, View):
-            names = {source: name for name, source in view.sources.items()}
-            if not all(key.column in names for key in order):
-                return ()
-            order = [key._replace(column=names[key.column]) for key in order]
-    return order
-
-
-def order_keeping_chain(relation: Relation) -> list[Relation]:
-    """Return a relation and its inputs, back to the first that sorts or does not keep an order."""
-    chain = [relation]
-    while isinstance(relation, Extension | Product | Ordering | View) and len(relation.inputs) == 1:
-        if isinstance(relation, Ordering) and relation.order:
-            break
-        (relation,) = relation.inputs
-        chain.append(relation)
-    return chain

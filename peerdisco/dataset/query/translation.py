@@ -12,10 +12,12 @@ from peerdisco.dataset.query.analysis.queries import analyze_query
 from peerdisco.dataset.query.analysis.scopes import Context
 from peerdisco.dataset.query.grammar import refuse
 from peerdisco.dataset.query.names import Names, number_duplicates
+from peerdisco.dataset.query.observers import Observers
 from peerdisco.dataset.query.planning.nodes import arrow_type
 from peerdisco.dataset.query.planning.planner import Planner
 from peerdisco.dataset.query.planning.steps import StepBuilder
 from peerdisco.dataset.query.relations import Columns, Scan
+from peerdisco.dataset.query.row_order import sort_result
 from peerdisco.dataset.query.statements import (
     ResultColumn,
     bind_statement,
@@ -51,7 +53,8 @@ def translate(statement: Tree, source: Sql, tables: Tables) -> Node:
     # DuckDB saw the values of parameters, and would put them into the names of expressions.
     named = fields if parameter_names(statement) else expected
     titles = number_duplicates(output.name for output in named)
-    planner = Planner(steps)
+    relation = sort_result(relation)
+    planner = Planner(steps, Observers(relation))
     if titles == columns:
         node = planner.plan_exactly(relation, columns)
     else:

@@ -448,13 +448,15 @@ def replace_nodes(part: Any, replacement: Callable[[Tree], Tree | None]) -> Any:
 
 @cache
 def function_names(kind: str) -> frozenset[str]:
-    """Return the names of DuckDB's functions of one kind: "aggregate", "unnest" or "macro".
+    """Return the names of DuckDB's functions of one kind.
 
-    The first two kinds include the macros that call such a function.
+    The kinds are "macro", "aggregate", "unnest" and "volatile". The last three include the macros
+    that call such a function.
     """
+    test = "stability = 'VOLATILE'" if kind == "volatile" else "function_type = 'aggregate'"
     rows = planning_engine().rows(
         "SELECT DISTINCT function_name, macro_definition FROM duckdb_functions() "
-        "WHERE function_type IN ('aggregate', 'macro')"
+        f"WHERE function_type = 'macro' OR {test}"
     )
     calls = [(name, re.findall(r'(\w+)"?\(', body)) for name, body in rows if body]
     if kind == "macro":

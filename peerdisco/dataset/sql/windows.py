@@ -54,6 +54,30 @@ class WindowCall:
     is_rank: bool
 
 
+def sees_ties(call: Tree) -> bool:
+    """Return True if the result of a window function depends on the order of tied rows."""
+    function = call["function_name"].lower()
+    return function not in _BY_PEERS and (_counts_rows(call) or function not in _COMMUTATIVE)
+
+
+def takes_order(call: Tree) -> bool:
+    """Return True if a window function has no `order by`, but depends on the order of the rows."""
+    return _needs_order(call) or (_is_unordered(call) and call["function_name"].lower() in _LISTING)
+
+
+def _needs_order(call: Tree) -> bool:
+    is_positional = _counts_rows(call) or call["function_name"].lower() in _NEIGHBOURS
+    return _is_unordered(call) and is_positional
+
+
+def _is_unordered(call: Tree) -> bool:
+    return not (call["orders"] or call["arg_orders"])
+
+
+def _counts_rows(call: Tree) -> bool:
+    return any(call[bound].endswith("_ROWS") for bound in ("start", "end"))
+
+
 class Windows:
     """Collects the window functions from the expressions of one `Dataset` method call.
 
@@ -99,10 +123,6 @@ class Windows:
             for term in node["orders"]
         ]
         function = node["function_name"].lower()
-        bounds = (node["start"], node["end"])
-        counts_rows = any(bound.endswith("_ROWS") for bound in bounds)
-        is_unordered = not (orders or node["arg_orders"])
-        needs_order = is_unordered and (counts_rows or function in _NEIGHBOURS)
         return WindowCall(
             f"{HIDDEN}window {len(self.calls)}",
             check_expression(node | {"partitions": keys, "orders": orders}, source, is_window=True),
@@ -110,9 +130,9 @@ class Windows:
                 {key["column_names"][0].lower(): key["column_names"][0] for key in keys}.values()
             ),
             tuple(self._order_term(order, source) for order in orders),
-            sees_ties=function not in _BY_PEERS and (counts_rows or function not in _COMMUTATIVE),
-            takes_order=needs_order or (is_unordered and function in _LISTING),
-            needs_order=needs_order,
+            sees_ties=sees_ties(node),
+            takes_order=takes_order(node),
+            needs_order=_needs_order(node),
             is_rank=function in RANKS and not node["arg_orders"],
         )
 

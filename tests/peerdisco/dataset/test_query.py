@@ -17,6 +17,7 @@ from peerdisco.dataset.plan.join_step import Join  # noqa: E402
 from peerdisco.dataset.plan.nodes import walk  # noqa: E402
 from peerdisco.dataset.plan.python_steps import Read  # noqa: E402
 from peerdisco.dataset.plan.sql_steps import Aggregate, Distinct, Filter  # noqa: E402
+from peerdisco.dataset.plan.windows import Numbering  # noqa: E402
 from peerdisco.dataset.query import aggregates, grammar, statements  # noqa: E402
 from peerdisco.dataset.sources.csv import source as csv_source  # noqa: E402
 from peerdisco.dataset.sql.expressions import Sql, function_names  # noqa: E402
@@ -127,6 +128,7 @@ def test_a_semi_join_on_a_range_and_another_condition_keeps_nulls(tables):
     assert expected == run(query(f"from t semi join u on {condition} order by id", **tables))
 
 
+BOTH_ORDERED = "(from t order by id) join (select a, unnest([id]) x from u) using (a)"
 ERRORS = {
     "selec 1": "syntax error",
     "": "but the text has 0",
@@ -151,7 +153,6 @@ ERRORS = {
     "from t limit 10%": "LIMIT with a percentage",
     "from t limit (select 1)": "a subquery or a column in LIMIT",
     "from t order by s collate nocase": "COLLATE",
-    "from range(3) with ordinality": "WITH ORDINALITY",
     "select columns('a') from t": "COLUMNS",
     "select max(columns(*)) from t": "COLUMNS",
     "select array(select a from t)": "ARRAY(SELECT",
@@ -165,8 +166,12 @@ ERRORS = {
     "select (select sum(t.a)) from t": "an aggregate of only outer columns",
     "select (select id from u where u.a = t.a order by random() limit 1) from t": "random",
     "from t where exists (select 1 from u where u.a = t.a group by rollup (b))": "ROLLUP",
-    "select list(x) from (select unnest([b, a]) x from (from t order by id))": "then unnested",
-    "from (from t order by id) x join u using (a) limit 3": "the order of a sort",
+    f"from {BOTH_ORDERED} limit 3": "both sorted or unnested: add an ORDER BY",
+    f"select list(x) from {BOTH_ORDERED}": "both sorted or unnested",
+    f"select distinct on (a) x from {BOTH_ORDERED}": "both sorted or unnested",
+    f"select lag(x) over () from {BOTH_ORDERED}": "both sorted or unnested",
+    "select json_group_array(x) from t, unnest([a]) l(x) where a in (from range(3))": "to_json",
+    "select map()": "an empty map has no key type",
 }
 
 
@@ -283,6 +288,95 @@ def test_conditions_reach_the_scans_of_their_tables(tables):
     filters = nodes_with(Filter, query(text, **tables))
     on_scans = [node.step.condition.shown for node in filters if node.inputs[0].source]
     assert ["((a = 1) OR (a = 3))", "((b = 2) OR (b = 4))", "(s = 'x')"] == on_scans
+
+
+NUMBERS = "(from facts join measures using (attribute))"
+GUARDED = [
+    f"with n as materialized {NUMBERS} select text from n where text::int > 5",
+    f"select text from {NUMBERS} where text::int = least + 7",
+    f"select text from {NUMBERS} where trim(text) = 12",
+    "select text from measures m left join facts f on f.attribute = m.attribute and text::int > 5",
+    """select text from facts left join (select 'colour' word) on attribute = word
+    where word is null and text::int > 5""",
+    """select text from facts
+    where (attribute = 'weight' and text::int > 5) or (text = '3' and text::int > 5)""",
+    "select text from facts where list_filter([text], lambda x: x < 'a') <> [] and text::int > 5",
+    f"select text from {NUMBERS} where text = 12",
+    f"select text from {NUMBERS} where if(text = 'red', error('no number'), text = '12')",
+    f"select text from {NUMBERS} where text::int in (select 12)",
+    f"select text from range(12, 13) join {NUMBERS} on text::int = range",
+    f"select text from {NUMBERS} where (text = 12 and least = 5) or (text = 1 and least = 0)",
+    "select text from facts semi join measures using (attribute) where text::int > 5",
+    "select text from facts where attribute in (select attribute from measures) and text::int > 5",
+    """select text from facts f, range(12, 13)
+    where exists (from measures m where m.attribute = f.attribute) and text::int = range""",
+    "select text from facts, range(12, 13) where trim(text) in (select '12') and text::int = range",
+    "select text from facts, range(12, 13) where text ~ '[0-9]+' and text::int = range",
+    "select (select max(text::int) from facts where attribute = m.attribute)::text from measures m",
+    """select (select text from facts where attribute = m.attribute and text::int > 5)
+    from measures m""",
+]
+
+
+@pytest.fixture(scope="module")
+def attributes(tmp_path_factory):
+    path = tmp_path_factory.mktemp("attributes") / "facts.parquet"
+    rows = "values ('weight', '12'), ('weight', '3'), ('colour', 'red')"
+    duckdb.sql(f"from ({rows}) facts(attribute, text)").write_parquet(str(path))
+    return {"facts": read(str(path)), "measures": from_items([{"attribute": "weight", "least": 5}])}
+
+
+@pytest.mark.parametrize("text", GUARDED, ids=range(len(GUARDED)))
+def test_a_condition_that_can_fail_waits_for_its_guard(attributes, text):
+    assert [("12",)] == run(query(text, **attributes))
+
+
+def test_a_condition_that_can_fail_still_filters_early_and_still_fails(attributes):
+    result = query("from facts, measures where text::int > 5", **attributes)
+    assert [True, False] == [bool(node.inputs[0].source) for node in nodes_with(Filter, result)]
+    with pytest.raises(BadQuery, match="Could not convert string 'red'"):
+        run(result)
+
+
+@pytest.mark.parametrize("key", ["t.a + 1", "t.s::int"])
+def test_a_key_that_can_fail_remains_a_key(tables, key):
+    text = f"from t join u on {key} = u.id semi join u v on v.a = t.b"
+    assert all(node.step.keys[0] for node in nodes_with(Join, query(text, **tables)))
+
+
+def test_arithmetic_does_not_delay_a_join(tables):
+    text = "from t, u, u v where u.a = v.a and t.a + 1 = u.id"
+    first, _ = nodes_with(Join, query(text, **tables))
+    assert ("u.id",) == first.step.keys[1]
+
+
+@pytest.mark.parametrize(
+    ("text", "keys"),
+    [
+        ("select sum(x), (select count(*) from w) from w join u using (id)", []),
+        ("select x, list(id) from w join u using (id) group by x", []),
+        ("select row_number() over (order by x) from w join u using (id)", []),
+        ("select list(x) from w join u using (id) group by id", [1]),
+        ("from w join u using (id) limit 2", [0]),
+    ],
+)
+def test_rows_are_numbered_only_as_far_as_their_order_is_observed(tables, text, keys):
+    result = query(f"with w as (select id, unnest([b, a]) x from t) {text}", **tables)
+    assert keys == [len(node.step.keys) for node in nodes_with(Numbering, result)]
+
+
+@pytest.mark.parametrize(
+    "value", ["time '24:00:00'", "{a: [time '24:00:00']}", f"[{(1 << 127) - 1}::hugeint]"]
+)
+def test_a_value_beyond_the_range_of_arrow_is_refused(value):
+    with pytest.raises(BadQuery, match="the column 'x' has a value that a dataset cannot store"):
+        run(query(f"select {value} x"))
+
+
+def test_an_infinite_date_within_a_shuffle_key_is_refused():
+    result = query("select distinct ['infinity'::date] x from range(2)")
+    with pytest.raises(BadQuery, match="the key 'x' contains a value that Python cannot hold"):
+        result.collect(runner="inline", single_task=False, partitions=2)
 
 
 def test_a_with_query_is_shared_and_a_single_row_is_broadcast(tables):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from dataclasses import replace
 from typing import NamedTuple
 
 from peerdisco.dataset.query.analysis.resolver import Resolver
@@ -16,9 +17,11 @@ from peerdisco.dataset.query.relations import (
     Product,
     Relation,
     Scan,
+    Unnesting,
     extend,
     restrict,
 )
+from peerdisco.dataset.query.row_order import extend_or_unnest, row_order
 from peerdisco.dataset.query.trees import call, function_of, template
 from peerdisco.dataset.sql.expressions import Tree
 from peerdisco.dataset.tables.schemas import lowercase_names, visible_names
@@ -83,17 +86,26 @@ def _analyze_function(table: Tree, context: Context) -> From:
     if function != "unnest":
         values = template("unnest($1)", values)
     result = _generate_rows({name: values}, context)
+    if table["with_ordinality"] == "WITH_ORDINALITY":
+        result = _add_ordinality(result, table["column_name_alias"], context)
     fields = [field._replace(table=alias.lower()) for field in result.fields]
     # In `FROM range(3) AS n`, the table's alias is a second name for its only column.
     synonyms = [] if table["column_name_alias"] else [fields[0]._replace(name=alias)]
     return From(result.relation, Scope(fields, fields, synonyms))
 
 
+def _add_ordinality(result: Result, aliases: Sequence[str], context: Context) -> Result:
+    assert isinstance(result.relation, Unnesting)
+    ordinality = Field("ordinality", context.names.allocate("ordinality"))
+    fields = rename_fields([*result.fields, ordinality], aliases)
+    return Result(replace(result.relation, ordinality=ordinality.column), fields)
+
+
 def _generate_rows(columns: Mapping[str, Tree], context: Context) -> Result:
     resolver = Resolver(context, Scope())
     fields = [Field(name, context.names.allocate(name)) for name in columns]
     results = {field.column: resolver.resolve(columns[field.name]) for field in fields}
-    return Result(extend(context.single_row, results), fields)
+    return Result(extend_or_unnest(context.single_row, results, context.names), fields)
 
 
 def _analyze_join(join: Tree, context: Context) -> From:
@@ -152,10 +164,12 @@ def _join_relations(
         refuse(f"a lateral {how.upper()} JOIN", "use an inner or a left join")
     if how == "right":
         return DirectedJoin([right, left], "left", conditions)
+    is_numbered = is_lateral and how in ("inner", "left") and row_order(right).keys
+    row_number = context.names.allocate("list_number") if is_numbered else ""
     if how != "inner":
-        return DirectedJoin([left, right], how, conditions)
+        return DirectedJoin([left, right], how, conditions, row_number)
     if not is_lateral:
         return Product([left, right], conditions)
     if isinstance(right, Extension) and right.inputs[0] is context.single_row:
-        return restrict(extend(left, right.results), conditions)  # as in `FROM t, unnest(t.tags)`
-    return restrict(DirectedJoin([left, right], how, []), conditions)
+        return restrict(replace(right, inputs=[left]), conditions)  # as in `FROM t, unnest(t.tags)`
+    return restrict(DirectedJoin([left, right], how, [], row_number), conditions)

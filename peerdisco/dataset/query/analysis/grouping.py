@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from functools import cached_property
 
-from peerdisco.dataset.query.aggregates import takes_input_order
+from peerdisco.dataset.query.analysis.aggregate_order import order_calls
 from peerdisco.dataset.query.analysis.computed import ComputedColumns
 from peerdisco.dataset.query.analysis.select_list import SelectList
 from peerdisco.dataset.query.grammar import refuse
@@ -16,8 +16,6 @@ from peerdisco.dataset.query.relations import (
     Relation,
     columns_in,
     extend,
-    inherited_order,
-    order_keeping_chain,
 )
 from peerdisco.dataset.query.trees import (
     column_name,
@@ -26,11 +24,9 @@ from peerdisco.dataset.query.trees import (
     is_aggregate,
     reference,
     template,
-    unnests,
 )
 from peerdisco.dataset.sql.expressions import (
     Tree,
-    function_names,
     is_random_tree,
     replace_nodes,
     walk_tree,
@@ -79,6 +75,8 @@ class Aggregation:
             return self._rows
         rows = extend(self._rows, self._computed_keys.definitions)
         keys = list(dict.fromkeys(self.keys))
+        common_keys = Columns(keys).intersection(*self._sets)
+        calls = order_calls(calls, rows, common_keys)
         if len(self._sets) > 1:
             return GroupingSets([rows], keys, calls, self._sets, self._set_column)
         return Grouping([rows], keys, calls)
@@ -94,18 +92,6 @@ class Aggregation:
                 "an aggregate of only outer columns in a subquery",
                 f"compute {function_of(call)} in a WITH query first",
             )
-        order = inherited_order(self._rows)
-        if order and takes_input_order(call):
-            if function_of(call) in function_names("macro"):
-                refuse(f"{function_of(call)} of sorted rows", "use to_json(list(x ORDER BY y))")
-            if any(any(map(unnests, step.expressions)) for step in order_keeping_chain(self._rows)):
-                refuse(
-                    f"{function_of(call)} of rows that are sorted and then unnested",
-                    f"write {function_of(call)}(x ORDER BY y, position), with a position from "
-                    "generate_subscripts",
-                )
-            terms = [key.to_syntax() for key in order]
-            call = call | {"order_bys": call["order_bys"] | {"orders": terms}}
         return self._calls.find_or_add(call, alias)
 
     def _grouping_bits(self, node: Tree) -> Tree:

@@ -10,12 +10,13 @@ from peerdisco.dataset.query.grammar import refuse
 from peerdisco.dataset.query.relations import (
     Deduplication,
     Ordering,
+    Origin,
     Relation,
     SortKey,
     columns_in,
-    inherited_order,
     subqueries_in,
 )
+from peerdisco.dataset.query.row_order import row_order
 from peerdisco.dataset.query.trees import template
 from peerdisco.dataset.sql.engine import planning_engine
 from peerdisco.dataset.sql.expressions import Tree, check_expression, direction
@@ -41,8 +42,9 @@ class Modifiers:
             orders = [orders[0] | {"expression": template(str(number))} for number in positions]
         self._directions = list(map(direction, orders))
         self.terms: list[Tree] = [term["expression"] for term in orders]
+        targets = by_type.get("DISTINCT_MODIFIER", {}).get("distinct_on_targets")
+        self._has_distinct_on = bool(targets)
         if "DISTINCT_MODIFIER" in by_type:
-            targets = by_type["DISTINCT_MODIFIER"]["distinct_on_targets"]
             self.terms += targets or [template(str(number)) for number in positions]
         bounds = by_type.get("LIMIT_MODIFIER", {})
         self._limit = _evaluate_count(bounds.get("limit"), context)
@@ -53,10 +55,16 @@ class Modifiers:
         order = list(map(SortKey, columns, self._directions))
         keys = list(dict.fromkeys(columns[len(order) :]))
         if keys:
-            preference = [key for key in order or inherited_order(rows) if key.column not in keys]
+            preference = [key for key in order if key.column not in keys]
+            if self._has_distinct_on and not preference:
+                inherited = row_order(rows)
+                needed = (
+                    inherited.keys if inherited.comes_from(Origin.SORT) else inherited.lost_keys
+                )
+                preference = [key for key in needed if key.column not in keys]
             rows = Deduplication([rows], keys, preference)
         if order or self._limit is not None or self._offset:
-            return Ordering([rows], order, self._limit, self._offset)
+            return Ordering([rows], order or row_order(rows).lost_keys, self._limit, self._offset)
         return rows
 
 

@@ -10,7 +10,8 @@ from peerdisco.dataset.query.analysis.scopes import Context, Field, Result
 from peerdisco.dataset.query.analysis.select import analyze_select
 from peerdisco.dataset.query.analysis.set_operations import analyze_set_operation
 from peerdisco.dataset.query.grammar import table_mentions
-from peerdisco.dataset.query.relations import View, inherited_order
+from peerdisco.dataset.query.relations import AMBIGUOUS, Columns, Extension, View
+from peerdisco.dataset.query.row_order import row_order
 from peerdisco.dataset.sql.expressions import Tree
 
 
@@ -44,10 +45,13 @@ class _CommonTable:
             column = self.context.names.allocate(field.name, alias)
             fields.append(Field(field.name, column))
             sources[column] = field.column
-        for key in inherited_order(self._shared.relation):
-            if key.column not in sources.values():
-                sources[self.context.names.allocate(key.column, alias)] = key.column
-        return Result(View([self._shared.relation], sources, is_shared=True), fields)
+        keys = (key.column for key in row_order(self._shared.relation).keys if key != AMBIGUOUS)
+        further = [name for name in dict.fromkeys(keys) if name not in sources.values()]
+        sources |= {self.context.names.allocate(name, alias): name for name in further}
+        view = View(
+            [self._shared.relation], sources, is_shared=True, order_columns=Columns(further)
+        )
+        return Result(view, fields)
 
     @cached_property
     def _shared(self) -> Result:
@@ -55,4 +59,7 @@ class _CommonTable:
 
     def _analyze(self) -> Result:
         result = analyze_query(self.definition["query_node"], self.context)
-        return Result(result.relation, rename_fields(result.fields, self.definition["aliases"]))
+        relation = result.relation
+        if self.definition["materialized"] == "CTE_MATERIALIZE_ALWAYS":
+            relation = Extension([relation], {})  # This keeps outer joins and conditions out.
+        return Result(relation, rename_fields(result.fields, self.definition["aliases"]))

@@ -13,7 +13,8 @@ from peerdisco.dataset.query.analysis.scopes import Context, Field, Result
 from peerdisco.dataset.query.analysis.select_list import SelectList
 from peerdisco.dataset.query.analysis.windows import WindowCalls
 from peerdisco.dataset.query.conditions import split_condition
-from peerdisco.dataset.query.relations import Columns, extend, restrict
+from peerdisco.dataset.query.relations import Columns, restrict
+from peerdisco.dataset.query.row_order import extend_or_unnest
 from peerdisco.dataset.query.trees import is_same, reference
 from peerdisco.dataset.sql.expressions import Tree, is_random_tree
 
@@ -61,7 +62,9 @@ def analyze_select(select: Tree, context: Context) -> Result:
     term_columns = [
         columns[term] if isinstance(term, int) else computed.find_or_add(term) for term in terms
     ]
-    rows = modifiers.apply(extend(rows, computed.definitions), term_columns)
+    rows = modifiers.apply(
+        extend_or_unnest(rows, computed.definitions, context.names), term_columns
+    )
 
     fields = [Field(item.name, column) for item, column in zip(outputs.items, columns, strict=True)]
     spellings = [[reference(item.name.lower()), item.syntax] for item in outputs.items]

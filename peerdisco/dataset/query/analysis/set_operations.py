@@ -21,6 +21,7 @@ from peerdisco.dataset.query.relations import (
     extend,
     restrict,
 )
+from peerdisco.dataset.query.row_order import concatenate
 from peerdisco.dataset.query.trees import column_name, is_same, reference, template
 from peerdisco.dataset.sql.expressions import Tree, tree_to_sql
 
@@ -71,8 +72,9 @@ def _combine(
 ) -> Relation:
     kind = query["setop_type"]
     if kind.startswith("UNION"):
-        rows = Concatenation(inputs, sources)
-        return rows if query["setop_all"] else Deduplication([rows], list(sources))
+        if query["setop_all"]:
+            return concatenate(inputs, sources, names)
+        return Deduplication([Concatenation(inputs, sources)], list(sources))
     if len(inputs) != 2:
         refuse(f"{kind} of {len(inputs)} queries at once", "put each pair into parentheses")
     is_left = names.allocate("is_left")

@@ -4,8 +4,15 @@ from __future__ import annotations
 
 from peerdisco.dataset.query.analysis.computed import ComputedColumns
 from peerdisco.dataset.query.names import Names
-from peerdisco.dataset.query.relations import Relation, Windowing, extend, subqueries_in
-from peerdisco.dataset.query.trees import reference
+from peerdisco.dataset.query.relations import (
+    Extension,
+    Relation,
+    columns_in,
+    extend,
+    subqueries_in,
+)
+from peerdisco.dataset.query.row_order import order_windows, row_order
+from peerdisco.dataset.query.trees import reference, template
 from peerdisco.dataset.sql.expressions import Tree, is_random_tree, replace_nodes
 
 
@@ -46,7 +53,14 @@ class WindowCalls:
                 for clause in ("orders", "arg_orders")
             }
             calls[name] = call | {"partitions": partitions} | orders
-        return Windowing([extend(rows, inputs.definitions)], calls) if calls else rows
+        if not calls:
+            return rows
+        rows = extend(rows, inputs.definitions)
+        trees = list(calls.values())
+        order = row_order(rows)
+        if subqueries_in(trees) or not columns_in(trees) <= rows.columns:
+            order = order.after_shuffle()
+        return order_windows(rows, order, calls)
 
 
 def _prepare_term(term: Tree, inputs: ComputedColumns) -> Tree:
@@ -57,6 +71,22 @@ def _prepare_term(term: Tree, inputs: ComputedColumns) -> Tree:
     tree = term["expression"]
     if is_random_tree(tree):
         return term | {"expression": reference(inputs.add(tree))}
+    if _is_constant_subquery(tree):  # The idiom for "in any order" keeps the order of the rows.
+        return term | {"expression": template("NULL")}
     if subqueries_in(tree):
         return term | {"expression": reference(inputs.find_or_add(tree))}
     return term
+
+
+def _is_constant_subquery(tree: Tree) -> bool:
+    """Return True for a subquery such as `(SELECT NULL)` or `(SELECT 1)`."""
+    if tree.get("subquery_type") != "SCALAR":
+        return False
+    relation = tree["subquery_plan"].relation
+    is_literal = all(value["class"] == "CONSTANT" for value in relation.expressions)
+    return (
+        type(relation) is Extension
+        and is_literal
+        and not relation.inputs[0].inputs
+        and not relation.input_columns
+    )

@@ -14,8 +14,9 @@ from pyarrow import types
 
 from peerdisco.dataset.plan.nodes import Node
 from peerdisco.dataset.query.aggregates import value_after_outer_join
-from peerdisco.dataset.query.conditions import partition
+from peerdisco.dataset.query.conditions import EQUAL, partition
 from peerdisco.dataset.query.grammar import refuse
+from peerdisco.dataset.query.guards import is_fragile, split_guarded
 from peerdisco.dataset.query.planning.nodes import arrow_type
 from peerdisco.dataset.query.planning.steps import StepBuilder
 from peerdisco.dataset.query.relations import (
@@ -34,10 +35,10 @@ from peerdisco.dataset.query.relations import (
     Windowing,
     columns_in,
     extend,
-    inherited_order,
     restrict,
     subqueries_in,
 )
+from peerdisco.dataset.query.row_order import order_windows, row_order
 from peerdisco.dataset.query.trees import call, reference, string_constant, template
 from peerdisco.dataset.sql.expressions import Tree, is_random_tree
 
@@ -63,6 +64,9 @@ def lift_conditions(relation: Relation) -> Decorrelated | None:
     lifted: list[Tree] = []
     if isinstance(relation, Product):
         kept, lifted = partition(relation.conditions, lambda tree: columns_in(tree) <= available)
+        if any(tree["type"] == EQUAL for tree in lifted) and is_fragile(kept, relation):
+            kept, guarded = split_guarded(kept, relation)
+            lifted += guarded
         relation = replace(relation, conditions=kept)
     elif not (isinstance(relation, Extension) and relation.used <= available):
         return None
@@ -72,7 +76,10 @@ def lift_conditions(relation: Relation) -> Decorrelated | None:
             return None
         inputs.append(child.relation)
         lifted += child.conditions
-    return None if subqueries_in(lifted) else Decorrelated(replace(relation, inputs=inputs), lifted)
+    # The lifted conditions may be all that protects a cast from the rows that it cannot convert.
+    if subqueries_in(lifted) or is_fragile(relation.expressions, relation):
+        return None
+    return Decorrelated(replace(relation, inputs=inputs), lifted)
 
 
 def _check_not_random(relation: Relation) -> None:
@@ -130,12 +137,10 @@ class Domain:
             case Deduplication():
                 return Deduplication(inputs, [*relation.keys, *self._columns], relation.order)
             case View():
-                if inherited_order(*relation.inputs):
-                    refuse("a repeated WITH query that is sorted and correlated", "use subqueries")
                 return View(inputs, {**relation.sources, **self._values.sources})
             case Concatenation():
                 passed = {name: [reference(name)] * len(inputs) for name in self._columns}
-                return Concatenation(inputs, {**relation.sources, **passed})
+                return replace(relation, inputs=inputs, sources={**relation.sources, **passed})
         return replace(relation, inputs=inputs)
 
     def _is_used_by(self, relation: Relation) -> bool:
@@ -178,18 +183,15 @@ class Domain:
         return extend(DirectedJoin([self._values, groups], "left", matches), results)
 
     def _window_each(self, windowing: Windowing, rows: Relation) -> Relation:
-        is_sorted = inherited_order(*windowing.inputs)
-        if is_sorted and not all(window["orders"] for window in windowing.expressions):
-            refuse(
-                "a window that takes its order from a correlated subquery", "add ORDER BY to OVER"
-            )
-        calls = {name: self._partition(window) for name, window in windowing.calls.items()}
-        return Windowing([rows], calls)
+        order = row_order(*windowing.inputs).after_shuffle()
+        ordered = order_windows(rows, order, windowing.calls)
+        calls = {name: self._partition(window) for name, window in ordered.calls.items()}
+        return replace(ordered, calls=calls)
 
     def _limit_each(self, ordering: Ordering, rows: Relation) -> Relation:
         if ordering.keeps_all_rows:
             return rows
-        order = [key.to_syntax() for key in inherited_order(ordering)]
+        order = [key.to_syntax() for key in ordering.order]
         window = template("row_number() OVER (ORDER BY $1)", self._columns[0])
         window |= {"orders": order or window["orders"]}
         position = self._names.allocate("row_number")

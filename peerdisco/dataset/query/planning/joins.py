@@ -9,10 +9,13 @@ from pyarrow import types
 
 from peerdisco.dataset.plan.join_step import Join
 from peerdisco.dataset.plan.nodes import Node, has_unsampled_column
-from peerdisco.dataset.query.conditions import NOT_DISTINCT, equated_sides
+from peerdisco.dataset.query.conditions import AND, NOT_DISTINCT, combine, equated_sides
 from peerdisco.dataset.query.grammar import refuse
+from peerdisco.dataset.query.guards import is_fragile
 from peerdisco.dataset.query.planning.nodes import add_step, arrow_type, columns_of, may_widen
 from peerdisco.dataset.query.planning.steps import StepBuilder, convert
+from peerdisco.dataset.query.relations import Product, Scan
+from peerdisco.dataset.query.strings import is_string
 from peerdisco.dataset.query.trees import call, reference, template
 from peerdisco.dataset.sql.engine import planning_engine
 from peerdisco.dataset.sql.expressions import Tree
@@ -36,6 +39,52 @@ def plan_join(
     steps: StepBuilder, left: Node, right: Node, how: str, conditions: Sequence[Tree]
 ) -> Node:
     """Join two nodes that have no column in common."""
+    left, right, conditions = _guard_by_keys(steps, left, right, how, conditions)
+    return _add_join(steps, left, right, how, conditions)
+
+
+def _guard_by_keys(
+    steps: StepBuilder, left: Node, right: Node, how: str, conditions: Sequence[Tree]
+) -> tuple[Node, Node, Sequence[Tree]]:
+    """Keep the fragile conditions of a join away from the rows that its other keys do not match.
+
+    A key is computed before the join, so a semi join drops those rows first where that is allowed.
+    """
+    sides = columns_of(left), columns_of(right)
+    rows = Product([_as_relation(left), _as_relation(right)], [])
+    keys = [tree for tree in conditions if equated_sides(tree, *sides)]
+    safe = [key for key in keys if not is_fragile(key, rows)]
+    if not safe:
+        return left, right, conditions
+
+    def can_fail_on(side: int) -> bool:
+        pairs = filter(None, (equated_sides(key, *sides) for key in keys if key not in safe))
+        return any(
+            is_fragile(pair[side], rows)
+            or (is_string(pair[side], rows.strings) and not is_string(pair[1 - side], rows.strings))
+            for pair in pairs
+        )
+
+    if how in ("inner", "semi") and can_fail_on(0):
+        left = _add_join(steps, left, right, "semi", safe)
+    if how != "full" and can_fail_on(1):
+        right = _add_join(steps, right, left, "semi", safe)
+    guarded = [
+        template("CASE WHEN $1 THEN $2 END", combine(AND, safe), tree)
+        if tree not in keys and is_fragile(tree, rows)
+        else tree
+        for tree in conditions
+    ]
+    return left, right, guarded
+
+
+def _as_relation(node: Node) -> Scan:
+    return Scan([], node, {name: name for name in columns_of(node)})
+
+
+def _add_join(
+    steps: StepBuilder, left: Node, right: Node, how: str, conditions: Sequence[Tree]
+) -> Node:
     ours, theirs, others = prepare_keys(steps, left, right, conditions)
     where = steps.condition(others, ours.node, theirs.node) if others else None
     step = Join((tuple(ours.keys), tuple(theirs.keys)), how, broadcast=None, where=where)

@@ -11,11 +11,14 @@ from peerdisco.dataset.plan.sql_steps import Distinct, Sort
 from peerdisco.dataset.query.aggregates import takes_input_order
 from peerdisco.dataset.query.conditions import can_move_to, partition
 from peerdisco.dataset.query.grammar import refuse
+from peerdisco.dataset.query.guards import is_fragile, postpone, split_guarded
 from peerdisco.dataset.query.names import is_usable_name
+from peerdisco.dataset.query.observers import Observers
 from peerdisco.dataset.query.planning.correlation import decorrelate
 from peerdisco.dataset.query.planning.grouping_sets import plan_grouping_sets
 from peerdisco.dataset.query.planning.joins import plan_join
 from peerdisco.dataset.query.planning.nodes import add_step, columns_of
+from peerdisco.dataset.query.planning.numbering import number_rows
 from peerdisco.dataset.query.planning.products import (
     distribute_conditions,
     join_all,
@@ -24,7 +27,9 @@ from peerdisco.dataset.query.planning.products import (
 from peerdisco.dataset.query.planning.steps import StepBuilder
 from peerdisco.dataset.query.planning.subqueries import OuterRows
 from peerdisco.dataset.query.planning.unions import plan_union
+from peerdisco.dataset.query.planning.unnesting import plan_unnesting
 from peerdisco.dataset.query.relations import (
+    AMBIGUOUS,
     Columns,
     Concatenation,
     Deduplication,
@@ -36,8 +41,10 @@ from peerdisco.dataset.query.relations import (
     Product,
     Relation,
     Scan,
+    Unnesting,
     View,
     Windowing,
+    check_unambiguous,
     columns_in,
     restrict,
     subqueries_in,
@@ -49,8 +56,9 @@ from peerdisco.dataset.sql.expressions import Tree, replace_nodes, walk_tree
 class Planner:
     """Builds the logical plan of one query."""
 
-    def __init__(self, steps: StepBuilder) -> None:
+    def __init__(self, steps: StepBuilder, observers: Observers) -> None:
         self._steps = steps
+        self._observers = observers
         self._shared: dict[Relation, Node] = {}
 
     def plan(self, relation: Relation, wanted: Columns) -> Node:
@@ -68,6 +76,8 @@ class Planner:
                 return self._plan_product(relation, wanted)
             case DirectedJoin():
                 return self._plan_directed_join(relation, wanted)
+            case Unnesting():
+                return self._plan_unnesting(relation, wanted)
             case Extension():
                 return self._plan_extension(relation, wanted)
             case Windowing():
@@ -114,7 +124,7 @@ class Planner:
         is_renamed = any(name != source for name, source in scan.sources.items())
         if not is_renamed and scan.columns == columns_of(scan.node):
             return self._steps.filter(scan.node, conditions)
-        early, late = partition(conditions, partial(_can_use_source_names, scan=scan))
+        early, late = postpone(conditions, scan, partial(_needs_unique_names, scan=scan))
         needed = wanted | columns_in(late)
         sources = {name: reference(source) for name, source in scan.sources.items()}
         steps = self._steps.for_table(scan)
@@ -128,7 +138,8 @@ class Planner:
         if not view.is_shared:
             return self._steps.select(self.plan(relation, columns_in([*results.values()])), results)
         if relation not in self._shared:
-            self._shared[relation] = self.plan(relation, Columns(view.sources.values()))
+            unread = view.order_columns - self._observers.read
+            self._shared[relation] = self.plan(relation, Columns(view.sources.values()) - unread)
         return self._steps.select(self._shared[relation], results)
 
     def _plan_product(self, product: Product, wanted: Columns) -> Node:
@@ -137,20 +148,27 @@ class Planner:
         if others:
             product = distribute_conditions(product)
         if isinstance(first, Scan) and not others:
-            remaining, plain = partition(product.conditions, subqueries_in)
+            plain, remaining = postpone(product.conditions, product, subqueries_in)
             node = self._plan_scan(first, wanted | columns_in(remaining), plain)
-        else:
-            nodes = [self.plan(child, wanted | product.used) for child in product.inputs]
-            node, remaining = join_all(self._steps, nodes, product.conditions)
-        return self._outer_rows(node).filter(remaining)
+            return self._outer_rows(node).filter(remaining)
+        nodes = [self.plan(child, wanted | product.used) for child in product.inputs]
+        apply_filter = partial(self._filter, product)
+        return apply_filter(*join_all(self._steps, nodes, product, apply_filter))
+
+    def _filter(self, product: Product, node: Node, conditions: Sequence[Tree]) -> Node:
+        plain, remaining = postpone(conditions, product, subqueries_in)
+        return self._outer_rows(self._steps.filter(node, plain)).filter(remaining)
 
     def _plan_directed_join(self, join: DirectedJoin, wanted: Columns) -> Node:
         left, right = join.inputs
         conditions = list(join.conditions)
         if join.how != "full":
             own, conditions = partition(conditions, partial(can_move_to, columns=right.columns))
-            right = restrict(right, own)
-        left_node = self.plan(left, wanted | join.used | right.outer)
+            fragile = [tree for tree in own if conditions and is_fragile(tree, right)]
+            early, late = split_guarded(fragile, right, conditions)
+            right = restrict(right, [*(tree for tree in own if tree not in fragile), *early])
+            conditions += late
+        left_node = self._plan_numbered(left, wanted | join.used | right.outer, join.row_number)
         right, matches = decorrelate(self._steps, left_node, right)
         conditions += matches
         right_node = self.plan(right, wanted | columns_in(conditions))
@@ -158,13 +176,26 @@ class Planner:
         conditions = replace_nodes(conditions, partial(_evaluate_on_one_side, sides=sides))
         return plan_join(self._steps, sides[0].node, sides[1].node, join.how, conditions)
 
+    def _plan_numbered(self, relation: Relation, wanted: Columns, row_number: str) -> Node:
+        """Plan a relation, and add the column `row_number` if it is wanted."""
+        node = self.plan(relation, wanted)
+        if row_number not in wanted:
+            return node
+        groups = self._observers.groups.get(row_number, Columns())
+        return number_rows(self._steps, self._steps.narrow(node, wanted), row_number, groups)
+
     def _plan_extension(self, extension: Extension, wanted: Columns) -> Node:
-        results = {
-            name: tree
-            for name, tree in extension.results.items()
-            if name in wanted or unnests(tree)
-        }
+        results = _needed_results(extension, wanted)
         return self._steps.extend(*self._plan_input(extension, wanted, results))
+
+    def _plan_unnesting(self, unnesting: Unnesting, wanted: Columns) -> Node:
+        results = _needed_results(unnesting, wanted)
+        needed = wanted | columns_in(list(results.values()))
+        rows = self._outer_rows(
+            self._plan_numbered(unnesting.inputs[0], needed, unnesting.row_number)
+        )
+        results = {name: rows.evaluate(tree) for name, tree in results.items()}
+        return plan_unnesting(self._steps, rows.node, unnesting, results, wanted)
 
     def _plan_windowing(self, windowing: Windowing, wanted: Columns) -> Node:
         calls = {name: call for name, call in windowing.calls.items() if name in wanted}
@@ -187,16 +218,19 @@ class Planner:
         keys = tuple(distinct.keys)
         if wanted.issubset(keys):
             return self._steps.aggregate(self._plan_only(rows, Columns(keys)), keys, {})
+        check_unambiguous(distinct.order)
         needed = wanted.union(keys, (key.column for key in distinct.order))
         node, ties = break_ties(self._plan_only(rows, needed), keys)
         order = self._steps.sort_terms(distinct.order)
         return add_step(Distinct(keys, order, is_final=True, ties=ties), node)
 
     def _plan_ordering(self, ordering: Ordering, wanted: Columns) -> Node:
-        needed = wanted.union(key.column for key in ordering.order)
-        node = self._plan_only(ordering.inputs[0], needed)
-        if ordering.order:
-            node = add_step(Sort(self._steps.sort_terms(ordering.order)), node)
+        # If only the number of rows is wanted, their order is not observed.
+        order = ordering.order if wanted or AMBIGUOUS not in ordering.order else ()
+        check_unambiguous(order)
+        node = self._plan_only(ordering.inputs[0], wanted.union(key.column for key in order))
+        if order:
+            node = add_step(Sort(self._steps.sort_terms(order)), node)
         if ordering.keeps_all_rows:
             return node
         count = ROWS_MAX if ordering.limit is None else ordering.limit
@@ -212,11 +246,17 @@ class Planner:
         return plan_union(self._steps, branches)
 
 
-def _can_use_source_names(condition: Tree, scan: Scan) -> bool:
-    """Return False if a table's own column names could mean something else in a condition."""
+def _needed_results(extension: Extension, wanted: Columns) -> dict[str, Tree]:
+    """Return the results that are wanted, and those that change the number of rows."""
+    results = extension.results.items()
+    return {name: tree for name, tree in results if name in wanted or unnests(tree)}
+
+
+def _needs_unique_names(condition: Tree, scan: Scan) -> bool:
+    """Return True if a table's own column names could mean something else in a condition."""
     has_lambda = any(node["class"] == "LAMBDA" for node in walk_tree(condition))
     sources = (scan.sources[name] for name in columns_in(condition))
-    return not has_lambda and all(map(is_usable_name, sources))
+    return has_lambda or not all(map(is_usable_name, sources))
 
 
 def _evaluate_on_one_side(node: Tree, sides: Sequence[OuterRows]) -> Tree | None:

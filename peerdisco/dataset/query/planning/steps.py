@@ -118,7 +118,7 @@ class StepBuilder:
     def sort_terms(self, keys: Sequence[SortKey]) -> list[Expression]:
         """Convert sort keys to the expressions of a step."""
         terms = []
-        for name, direction in keys:
+        for name, direction, *_ in keys:
             shown = f"{name} {direction.lower()}".removesuffix(" nulls last").removesuffix(" asc")
             terms.append(replace(self.expression(reference(name), direction), shown=shown))
         return terms

@@ -20,10 +20,10 @@ from peerdisco.dataset.query.conditions import (
     combine,
     equated_sides,
     is_null_with,
-    partition,
     strict_operands,
 )
 from peerdisco.dataset.query.grammar import refuse
+from peerdisco.dataset.query.guards import is_fragile
 from peerdisco.dataset.query.planning.correlation import Domain, decorrelate, lift_conditions
 from peerdisco.dataset.query.planning.joins import (
     Operand,
@@ -76,10 +76,8 @@ class OuterRows:
         self._plan = plan
 
     def filter(self, conditions: Sequence[Tree]) -> Node:
-        """Keep the rows that satisfy all conditions, and return the new plan."""
-        with_subqueries, plain = partition(conditions, subqueries_in)
-        self.node = self._steps.filter(self.node, plain)
-        for condition in with_subqueries:
+        """Keep the rows that satisfy all conditions, applied in order, and return the new plan."""
+        for condition in conditions:
             if not self._filter_by_join(condition):
                 value = self.evaluate(condition, required=strict_operands(condition))
                 self.node = self._steps.filter(self.node, [value])
@@ -224,7 +222,7 @@ class OuterRows:
         """Group a subquery by the expressions that it equates with outer columns, if possible."""
         lifted = lift_conditions(*whole.inputs)
         is_local = whole.used <= whole.input_columns and all(map(_can_inline, whole.expressions))
-        if lifted is None or not is_local:
+        if lifted is None or not is_local or is_fragile(whole.expressions, whole):
             return None
         relation, matches = lifted
         if not all(equated_sides(match, whole.outer, relation.columns) for match in matches):

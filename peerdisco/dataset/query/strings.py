@@ -1,0 +1,51 @@
+"""A guess, without binding, of which expressions are strings, since casts of strings can fail."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+
+import pyarrow as pa
+
+from peerdisco.dataset.query.trees import arguments_of, column_name, function_of
+from peerdisco.dataset.sql.expressions import Tree
+
+Strings = Mapping[str, bool | None]
+"""For each column, True for a string, False for any other scalar, and None if it is unknown."""
+
+STRING_FUNCTIONS = re.compile(
+    r"lower|upper|[lr]?trim|substr(ing)?|left|right|replace|reverse|split_part|concat(_ws)?|\|\|"
+    r"|regexp_(extract|replace)|strip_accents|strftime|md5|sha\d+|typeof"
+)
+"""Common functions that return a string, and that accept all values."""
+ARITHMETIC = re.compile(r"[-+*/%]|//|abs|round|sum|avg|count(_star)?|to_[a-z]+s")
+"""Common functions that return no string, and that fail only for extreme values."""
+
+_STRING_TYPES = re.compile(r"VARCHAR|TEXT|STRING|CHAR|BPCHAR", re.IGNORECASE)
+_LIKE_FIRST_ARGUMENT = ("min", "max", "first", "last", "any_value", "nullif")
+
+
+def is_string_type(stored: pa.DataType) -> bool | None:
+    """Return whether a column type is a string, or None for a type that could contain strings."""
+    is_container = pa.types.is_nested(stored) or isinstance(stored, pa.BaseExtensionType)
+    return None if is_container else bool(stored == pa.string())
+
+
+def is_string(tree: Tree, columns: Strings) -> bool | None:
+    """Return whether an expression is a string, or None if that is unknown."""
+    function = function_of(tree)
+    if name := column_name(tree):
+        return columns.get(name)
+    if tree["class"] == "CONSTANT":
+        return {"STRING": True, "NULL": None}.get(tree["literal"]["kind"], False)
+    if tree["class"] == "CAST":
+        return bool(_STRING_TYPES.fullmatch(tree["type_expr"]["type_name"]))
+    if tree["type"] == "OPERATOR_COALESCE":
+        return is_string(tree["children"][0], columns)
+    if function in _LIKE_FIRST_ARGUMENT:
+        return is_string(arguments_of(tree)[0], columns)
+    if function == "unnest" and function_of(items := arguments_of(tree)[0]) == "list_value":
+        return next((is_string(item, columns) for item in arguments_of(items)), None)
+    if STRING_FUNCTIONS.fullmatch(function):
+        return True
+    return False if ARITHMETIC.fullmatch(function) else None
