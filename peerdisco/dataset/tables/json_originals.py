@@ -92,7 +92,9 @@ def compare_with_original(value: Any, original: Original) -> ReturnedJson:
     """Find out whether a function has changed a value, and how to store the value exactly."""
     verbatim = original.verbatim
     is_changed = repr(value) != original.printed
-    (value,) = without_models([copied(value)])  # The function may reuse the object.
+    value = copied(value)  # The function may reuse the object.
+    if is_changed:
+        (value,) = without_models([value])
     is_text = isinstance(verbatim, JsonText)
     with_digits = _restore_digits(value, verbatim) if is_text else None
     if is_changed:
