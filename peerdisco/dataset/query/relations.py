@@ -13,8 +13,8 @@ from enum import Enum, auto
 from functools import cached_property
 from typing import Any, NamedTuple
 
+from peerdisco.client.warnings import warn
 from peerdisco.dataset.plan.nodes import Node
-from peerdisco.dataset.query.grammar import refuse
 from peerdisco.dataset.query.strings import Strings, is_string, is_string_type
 from peerdisco.dataset.query.trees import reference
 from peerdisco.dataset.sql.expressions import Tree, walk_tree
@@ -257,7 +257,6 @@ class SortKey(NamedTuple):
 
     def to_syntax(self) -> Tree:
         """Return the key as a term of an ORDER BY in a syntax tree."""
-        check_unambiguous([self])
         direction, null_order = self.direction.split(maxsplit=1)
         kind = "DESCENDING" if direction == "DESC" else "ASCENDING"
         return {"type": kind, "null_order": null_order, "expression": reference(self.column)}
@@ -267,13 +266,15 @@ AMBIGUOUS = SortKey(f"{HIDDEN}ambiguous order", ASCENDING, Origin.LIST)
 """Stands for the order after a join of two ordered sides. No plan can sort by it."""
 
 
-def check_unambiguous(keys: Sequence[SortKey]) -> None:
-    """Raise BadQuery if an operator would have to follow the orders of both sides of a join."""
+def drop_ambiguous(keys: Sequence[SortKey]) -> list[SortKey]:
+    """Return the keys by which a plan can sort, and warn if they lack a part of the order."""
     if AMBIGUOUS in keys:
-        refuse(
-            "relying on the order of rows after a join whose sides are both sorted or unnested",
-            "add an ORDER BY to the LIMIT, DISTINCT ON, window or aggregate that follows the join",
+        warn(
+            "the order of rows is undefined after a join whose sides are both sorted or unnested, "
+            "so the result can differ from DuckDB's: add an ORDER BY to the LIMIT, DISTINCT ON, "
+            "window or aggregate that follows the join"
         )
+    return [key for key in keys if key != AMBIGUOUS]
 
 
 @dataclass(frozen=True, eq=False)

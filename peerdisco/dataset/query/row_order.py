@@ -31,6 +31,7 @@ from peerdisco.dataset.query.relations import (
     View,
     Windowing,
     columns_in,
+    drop_ambiguous,
     extend,
     subqueries_in,
 )
@@ -109,11 +110,12 @@ def order_windows(rows: Relation, order: RowOrder, calls: Mapping[str, Tree]) ->
         for name, call in calls.items()
         if takes_order(call) or (call["orders"] and not _sorts(call) and sees_ties(call))
     }
-    if not (observers and order.lost_keys):
+    keys = drop_ambiguous(order.lost_keys) if observers else []
+    if not keys:
         return Windowing([rows], calls)
     if any(call["function_name"].lower() not in _FRAMELESS for call in observers.values()):
-        return Windowing([Ordering([rows], order.keys)], calls)
-    terms = [key.to_syntax() for key in order.keys]
+        return Windowing([Ordering([rows], keys)], calls)
+    terms = [key.to_syntax() for key in keys]
     ordered = {name: call | {"orders": terms} for name, call in observers.items()}
     return Windowing([rows], {**calls, **ordered})
 

@@ -260,8 +260,10 @@ class Engine:
                     cursor.register(name, _OpaqueStream(reader))
                 further = f" {_SCAN_OPTIMIZERS}" if query.has_scan else ""
                 self._enable_optimizers(_OPTIMIZERS + further)
-                for batch in cursor.sql(query.text).to_arrow_reader(rows):
-                    yield _restore_types(batch, query.schema)
+                result = cursor.sql(query.text)
+                sql_types = result.types
+                for batch in result.to_arrow_reader(rows):
+                    yield _restore_types(batch, query.schema, sql_types)
         except Exception:
             if not failures:
                 raise
@@ -340,9 +342,11 @@ def _reader(
     return pa.RecordBatchReader.from_batches(target, batches())
 
 
-def _restore_types(batch: pa.RecordBatch, schema: pa.Schema) -> pa.Table:
-    for field, array in zip(schema, batch.columns, strict=True):
-        check_range(field.name, array)
+def _restore_types(
+    batch: pa.RecordBatch, schema: pa.Schema, sql_types: Iterable[DuckDBPyType]
+) -> pa.Table:
+    for field, array, sql_type in zip(schema, batch.columns, sql_types, strict=True):
+        check_range(field.name, array, sql_type)
     if batch.schema.equals(schema, check_metadata=True):
         return pa.Table.from_batches([batch])
     arrays = []

@@ -16,7 +16,7 @@ from typing import Any
 
 import pyarrow as pa
 from duckdb.sqltypes import DuckDBPyType
-from pyarrow import types
+from pyarrow import compute, types
 
 from peerdisco.dataflow.columns.conversion import converted
 from peerdisco.dataflow.columns.json_types import JSON, object_of
@@ -147,16 +147,34 @@ def from_duckdb_array(array: Any, data_type: pa.DataType) -> Any:
     return with_inner_arrays(array, inner, data_type)
 
 
-def check_range(name: str, array: Any) -> None:
+def check_range(name: str, array: Any, sql_type: DuckDBPyType) -> None:
     """Raise BadQuery if a column from DuckDB has a value that its Arrow type does not allow."""
-    if _has_narrower_range(array.type):
-        try:
-            array.validate(full=True)
-        except pa.ArrowInvalid:
-            raise BadQuery(
-                f"the column {name!r} has a value that a dataset cannot store, such as the time "
-                "24:00:00 or an integer of 39 digits: cast it to varchar"
-            ) from None
+    if _has_narrower_range(array.type) and (not _is_valid(array) or _has_wrapped(array, sql_type)):
+        raise BadQuery(
+            f"the column {name!r} has a value that a dataset cannot store, such as the time "
+            "24:00:00 or an integer of 39 digits: cast it to varchar"
+        )
+
+
+def _is_valid(array: Any) -> bool:
+    try:
+        array.validate(full=True)
+    except pa.ArrowInvalid:
+        return False
+    return True
+
+
+def _has_wrapped(array: Any, sql_type: DuckDBPyType) -> bool:
+    """Return True if a UHUGEINT of 2^127 or more has arrived as a negative decimal."""
+    if str(sql_type) == "UHUGEINT":
+        return bool(compute.any(compute.less(array, pa.scalar(0, array.type))).as_py())
+    if "UHUGEINT" not in str(sql_type) or not inner_types(array.type):
+        return False
+    return any(map(_has_wrapped, inner_arrays(array), _inner_sql_types(sql_type)))
+
+
+def _inner_sql_types(sql_type: DuckDBPyType) -> list[DuckDBPyType]:
+    return [child for _, child in sql_type.children if isinstance(child, DuckDBPyType)]
 
 
 @lru_cache(TYPES_MAX)
@@ -193,7 +211,7 @@ def result_type(
             for original in input_types
             if is_hidden(original) and to_duckdb_type(original)[0].name == result[0].name
         )
-    children = [child for _, child in sql_type.children if isinstance(child, DuckDBPyType)]
+    children = _inner_sql_types(sql_type)
     result = with_inner_types(result, list(map(result_type, inner, children, repeat(input_types))))
     if types.is_struct(result):
         return pa.struct(field.with_name(from_duckdb_name(field.name)) for field in result)

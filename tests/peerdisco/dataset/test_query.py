@@ -128,7 +128,6 @@ def test_a_semi_join_on_a_range_and_another_condition_keeps_nulls(tables):
     assert expected == run(query(f"from t semi join u on {condition} order by id", **tables))
 
 
-BOTH_ORDERED = "(from t order by id) join (select a, unnest([id]) x from u) using (a)"
 ERRORS = {
     "selec 1": "syntax error",
     "": "but the text has 0",
@@ -166,11 +165,7 @@ ERRORS = {
     "select (select sum(t.a)) from t": "an aggregate of only outer columns",
     "select (select id from u where u.a = t.a order by random() limit 1) from t": "random",
     "from t where exists (select 1 from u where u.a = t.a group by rollup (b))": "ROLLUP",
-    f"from {BOTH_ORDERED} limit 3": "both sorted or unnested: add an ORDER BY",
-    f"select list(x) from {BOTH_ORDERED}": "both sorted or unnested",
-    f"select distinct on (a) x from {BOTH_ORDERED}": "both sorted or unnested",
-    f"select lag(x) over () from {BOTH_ORDERED}": "both sorted or unnested",
-    "select json_group_array(x) from t, unnest([a]) l(x) where a in (from range(3))": "to_json",
+    "select json_group_array(a) from (from t order by id)": "to_json",
     "select map()": "an empty map has no key type",
 }
 
@@ -290,6 +285,32 @@ def test_conditions_reach_the_scans_of_their_tables(tables):
     assert ["((a = 1) OR (a = 3))", "((b = 2) OR (b = 4))", "(s = 'x')"] == on_scans
 
 
+UNNESTED = "(select unnest([1, 2]) a from t limit 2)"
+BOTH_SORTED = (
+    "(select distinct 1 a, 7 x order by x) join (select distinct 1 a from t order by a) using (a)"
+)
+BOTH_UNNESTED = f"{UNNESTED} join (select unnest([a, 9]) a, 7 x from (select 1 a)) using (a)"
+
+
+@pytest.mark.parametrize(
+    ("text", "expected"),
+    [
+        (f"select first(x) from {BOTH_SORTED}", 7),
+        (f"select distinct on (a) x from {BOTH_SORTED}", 7),
+        (f"select x from {BOTH_UNNESTED} limit 3", 7),
+        (f"select list(x) from {BOTH_UNNESTED}", [7]),
+        (f"select list(x) over (partition by a) from {BOTH_UNNESTED}", [7]),
+        (f"select y from {BOTH_UNNESTED}, unnest([x, 8]) l(y) limit 1", 7),
+        (f"select (select x from {BOTH_UNNESTED} where x > n limit 1) from range(1) r(n)", 7),
+        (f"select json_group_array(a) from {UNNESTED} where a in (from range(2))", "[1]"),
+    ],
+)
+def test_an_order_that_cannot_be_followed_causes_a_warning(tables, text, expected):
+    with pytest.warns(UserWarning, match="order of rows .*after a join"):
+        result = query(text, **tables)
+    assert [(expected,)] == run(result)
+
+
 NUMBERS = "(from facts join measures using (attribute))"
 GUARDED = [
     f"with n as materialized {NUMBERS} select text from n where text::int > 5",
@@ -366,11 +387,28 @@ def test_rows_are_numbered_only_as_far_as_their_order_is_observed(tables, text, 
 
 
 @pytest.mark.parametrize(
-    "value", ["time '24:00:00'", "{a: [time '24:00:00']}", f"[{(1 << 127) - 1}::hugeint]"]
+    "value",
+    [
+        "time '24:00:00'",
+        "{a: [time '24:00:00']}",
+        f"[{(1 << 127) - 1}::hugeint]",
+        f"[{{a: {(1 << 128) - 1}::uhugeint}}]",
+    ],
 )
 def test_a_value_beyond_the_range_of_arrow_is_refused(value):
     with pytest.raises(BadQuery, match="the column 'x' has a value that a dataset cannot store"):
         run(query(f"select {value} x"))
+
+
+def test_nested_integers_within_the_range_of_arrow_are_kept():
+    assert [({"a": [1, None], "b": -1},)] == run(
+        query("select {a: [1::uhugeint, null], b: -1::hugeint}")
+    )
+
+
+def test_an_infinite_timestamp_in_nanoseconds_causes_a_warning():
+    with pytest.warns(UserWarning, match="the column 'x' .* the year 2262"):
+        query("select 'infinity'::timestamp_ns x")
 
 
 def test_an_infinite_date_within_a_shuffle_key_is_refused():

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
+from peerdisco.client.warnings import warn
 from peerdisco.dataset.query.aggregates import takes_input_order
 from peerdisco.dataset.query.grammar import refuse
 from peerdisco.dataset.query.relations import (
@@ -14,11 +15,14 @@ from peerdisco.dataset.query.relations import (
     Relation,
     SortKey,
     columns_in,
+    drop_ambiguous,
     is_stored,
 )
 from peerdisco.dataset.query.row_order import RowOrder, row_order
 from peerdisco.dataset.query.trees import function_of
 from peerdisco.dataset.sql.expressions import Tree, function_names
+
+_MACRO_ADVICE = "use to_json(list(x ORDER BY y))"
 
 
 def order_calls(calls: Mapping[str, Tree], rows: Relation, groups: Columns) -> dict[str, Tree]:
@@ -27,19 +31,22 @@ def order_calls(calls: Mapping[str, Tree], rows: Relation, groups: Columns) -> d
     if not _is_lost_in_groups(order, groups):
         return dict(calls)
     observers = {name: call for name, call in calls.items() if _observes(call, rows, order)}
-    keys = list(order.keys)
+    keys = drop_ambiguous(order.keys) if observers else []
+    if not keys:
+        return dict(calls)
     if not order.is_kept:  # All calls break ties alike, so that their lists correspond.
         ties = columns_in(list(observers.values())) & rows.columns
         keys += (SortKey(name, ASCENDING) for name in sorted(ties))
     ordered = dict(calls)
     for name, call in observers.items():
-        if function_of(call) in function_names("macro"):  # A macro accepts no ORDER BY.
-            refuse(
-                f"{function_of(call)} of sorted rows, or of list elements after a join",
-                "use to_json(list(x ORDER BY y))",
-            )
-        terms = [key.to_syntax() for key in keys]
-        ordered[name] = call | {"order_bys": call["order_bys"] | {"orders": terms}}
+        function = function_of(call)
+        if function not in function_names("macro"):  # A macro accepts no ORDER BY.
+            terms = [key.to_syntax() for key in keys]
+            ordered[name] = call | {"order_bys": call["order_bys"] | {"orders": terms}}
+        elif order.is_kept:
+            refuse(f"{function} of sorted rows", _MACRO_ADVICE)
+        else:
+            warn(f"{function} does not follow the order of rows after a join: {_MACRO_ADVICE}")
     return ordered
 
 

@@ -34,6 +34,7 @@ from peerdisco.dataset.query.relations import (
     View,
     Windowing,
     columns_in,
+    drop_ambiguous,
     extend,
     restrict,
     subqueries_in,
@@ -191,7 +192,7 @@ class Domain:
     def _limit_each(self, ordering: Ordering, rows: Relation) -> Relation:
         if ordering.keeps_all_rows:
             return rows
-        order = [key.to_syntax() for key in ordering.order]
+        order = [key.to_syntax() for key in drop_ambiguous(ordering.order)]
         window = template("row_number() OVER (ORDER BY $1)", self._columns[0])
         window |= {"orders": order or window["orders"]}
         position = self._names.allocate("row_number")

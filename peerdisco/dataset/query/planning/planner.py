@@ -44,8 +44,8 @@ from peerdisco.dataset.query.relations import (
     Unnesting,
     View,
     Windowing,
-    check_unambiguous,
     columns_in,
+    drop_ambiguous,
     restrict,
     subqueries_in,
 )
@@ -218,16 +218,15 @@ class Planner:
         keys = tuple(distinct.keys)
         if wanted.issubset(keys):
             return self._steps.aggregate(self._plan_only(rows, Columns(keys)), keys, {})
-        check_unambiguous(distinct.order)
-        needed = wanted.union(keys, (key.column for key in distinct.order))
+        preference = drop_ambiguous(distinct.order)
+        needed = wanted.union(keys, (key.column for key in preference))
         node, ties = break_ties(self._plan_only(rows, needed), keys)
-        order = self._steps.sort_terms(distinct.order)
+        order = self._steps.sort_terms(preference)
         return add_step(Distinct(keys, order, is_final=True, ties=ties), node)
 
     def _plan_ordering(self, ordering: Ordering, wanted: Columns) -> Node:
         # If only the number of rows is wanted, their order is not observed.
-        order = ordering.order if wanted or AMBIGUOUS not in ordering.order else ()
-        check_unambiguous(order)
+        order = drop_ambiguous(ordering.order) if wanted or AMBIGUOUS not in ordering.order else []
         node = self._plan_only(ordering.inputs[0], wanted.union(key.column for key in order))
         if order:
             node = add_step(Sort(self._steps.sort_terms(order)), node)
