@@ -249,7 +249,8 @@ class Evaluation:
             may_keep_json = step.is_irregular or step.schema is not None
             read = map(compare_row if may_keep_json else attrgetter("row"), read)
         if isinstance(step, TabulateDocuments):
-            read = (encode_row(row, step.documents) for row in read)
+            input_fields = self._input_fields(child)
+            read = (encode_row(row, step.documents, input_fields) for row in read)
         if step.is_irregular:
             return infer_json_types(node, read)
         reject = partial(self._reject, node)

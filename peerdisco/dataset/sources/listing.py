@@ -47,7 +47,7 @@ class Listing:
         changed_columns: A description of any column changes since the query was built.
         has_filtered: Whether the table may already have excluded rows from a source that is the
             stored result of an earlier query.
-        known: For the result of `persist`, what its own writes have made of `paths` since then.
+        known: For the result of `persist`, the paths as updated by the dataset's own writes.
     """
 
     table: str

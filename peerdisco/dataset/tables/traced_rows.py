@@ -10,6 +10,7 @@ from typing import Any, NamedTuple
 import pyarrow as pa
 
 from peerdisco.dataflow.columns.json_types import verbatim_values
+from peerdisco.dataflow.columns.nesting import types_within
 from peerdisco.dataset.tables.json_originals import (
     Original,
     ReturnedJson,
@@ -80,13 +81,22 @@ def compare_row(traced: TracedRow) -> Any:
     return {**row, **compared} if compared else traced.row
 
 
-def encode_row(row: Any, documents: Collection[str]) -> Any:
-    """Encode the dictionaries and lists in the columns `documents`, whose names are lowercase."""
+def encode_row(row: Any, documents: Collection[str], input_fields: Iterable[pa.Field]) -> Any:
+    """Encode the dictionaries and lists in the columns `documents`, whose names are lowercase.
+
+    A column of `input_fields` that contains maps is left to type inference. A function receives a
+    map as a list of pairs, which would be encoded as an array instead of an object.
+    """
+    map_columns = [
+        field.name
+        for field in input_fields
+        if field.name.lower() in documents and any(map(pa.types.is_map, types_within(field.type)))
+    ]
     columns = as_mapping(row)
     encoded = {
         name: encode_document(value)
         for name, value in columns.items()
-        if isinstance(name, str) and name.lower() in documents
+        if isinstance(name, str) and name.lower() in documents and name not in map_columns
     }
     return {**columns, **encoded} if encoded else row
 

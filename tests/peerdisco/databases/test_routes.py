@@ -165,3 +165,17 @@ def test_a_missing_time_of_pandas_becomes_null(database):
     database.run("create table t (document jsonb)")
     write([{"document": {"at": pd.NaT}}, {"document": {"at": pd.Timestamp("2026-01-02")}}])
     assert database.run("table t") == [({"at": None},), ({"at": "2026-01-02T00:00:00"},)]
+
+
+@pytest.mark.parametrize("has_batches", [False, True])
+def test_a_map_that_passes_through_a_function_becomes_an_object(database, has_batches):
+    database.run("create table t (id int, plain jsonb, nested jsonb)")
+    rows = peerdisco.from_items([0, 1]).map(lambda number: {"id": number})
+    rows = rows.with_columns(plain="map(['a'][:id], [7][:id])", nested="{inner: plain}")
+    if has_batches:
+        rows = rows.map_batches(lambda table: table)
+    write(rows.map(dict))
+    assert database.run("table t order by id") == [
+        (0, {}, {"inner": {}}),
+        (1, {"a": 7}, {"inner": {"a": 7}}),
+    ]
