@@ -171,11 +171,11 @@ def test_a_missing_time_of_pandas_becomes_null(database):
 def test_a_map_that_passes_through_a_function_becomes_an_object(database, has_batches):
     database.run("create table t (id int, plain jsonb, nested jsonb)")
     rows = peerdisco.from_items([0, 1]).map(lambda number: {"id": number})
-    rows = rows.with_columns(plain="map(['a'][:id], [7][:id])", nested="{inner: plain}")
+    rows = rows.with_columns(plain="map(['a'][:id], [7][:id])", nested="{counts: plain}")
     if has_batches:
         rows = rows.map_batches(lambda table: table)
     write(rows.map(dict))
     assert database.run("table t order by id") == [
-        (0, {}, {"inner": {}}),
-        (1, {"a": 7}, {"inner": {"a": 7}}),
+        (0, {}, {"counts": {}}),
+        (1, {"a": 7}, {"counts": {"a": 7}}),
     ]
