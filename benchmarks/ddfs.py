@@ -4,13 +4,13 @@
     make bench NAME=ddfs ARGS="--only put,get --megabytes 10240 --repeat 1"
     make bench NAME=ddfs ARGS="--root /fast/disk"        where the daemons keep their data
 
-Parts: put, get, tls, append, tags, placement, lookup, endurance (needs root), rebuild. A line for
-each measurement, medians of what was repeated; the last line is one JSON object, with null for what
-was not measured. The client and all daemons share this machine, so CPU seconds say more than wall
-times do, and a busy machine shows in both: the load is printed at the beginning and at the end,
-with the CPU seconds of a fixed Python workload. A virtual machine pays once for every page of
-memory that it never used before (2 CPU seconds per GiB were seen), so the page cache that the blob
-will need is filled and released beforehand.
+Parts: put, get, tls, append, tags, placement, lookup, displaced, endurance (needs root), rebuild. A
+line for each measurement, medians of what was repeated; the last line is one JSON object, with null
+for what was not measured. The client and all daemons share this machine, so CPU seconds say more
+than wall times do, and a busy machine shows in both: the load is printed at the beginning and at
+the end, with the CPU seconds of a fixed Python workload. A virtual machine pays once for every page
+of memory that it never used before (2 CPU seconds per GiB were seen), so the page cache that the
+blob will need is filled and released beforehand.
 """
 
 from __future__ import annotations
@@ -31,6 +31,7 @@ from typing import Any
 
 from common_parts.process_tree import tree_cpu_s
 from common_parts.reference import reference_s
+from common_parts.trial import usually
 from ddfs_parts.appends import measure_appends, measure_tags
 from ddfs_parts.common import Figures, connect, listed, say, wait_until
 from ddfs_parts.endurance import endure
@@ -45,9 +46,11 @@ from peerdisco.host.free_ports import free_ports
 from peerdisco.host.own_client import CLIENT_PATH
 from peerdisco_dht.layout.movement import shares_of
 from peerdisco_dht.layout.placement import Candidate, place
+from peerdisco_sim.measure import displaced
 
 PARTS = (
-    "put", "get", "tls", "append", "tags", "placement", "lookup", "endurance", "rebuild",
+    "put", "get", "tls", "append", "tags", "placement", "lookup", "displaced",
+    "endurance", "rebuild",
 )  # fmt: skip
 KEYS = (
     "fsync_ms_p50",
@@ -69,6 +72,7 @@ KEYS = (
     "fullest_over_mean",
     "lookup_true_pct",
     "lookup_p95_ms",
+    "displaced_messages_share",
     "unlinearizable",
     "rebuild_mb_s",
     "rebuild_peers",
@@ -80,6 +84,7 @@ MIB, GIB = 1 << 20, 1 << 30
 REPLICAS = 3
 READ_BYTES = 1 << 20
 LOOKUP_NODES, LOOKUPS = 1000, 150
+DISPLACED_NODES = usually(200, trial=12)
 REBUILD_BLOB_BYTES = 16 << 20
 
 
@@ -210,6 +215,16 @@ def measure_lookups() -> Figures:
     return {"lookup_true_pct": share, "lookup_p95_ms": 1000 * p95_s}
 
 
+def measure_displaced_reads() -> Figures:
+    """Count the messages of reads that miss their replica sets, in a simulated cluster."""
+    shares = []
+    for cause, costs in displaced.measure(DISPLACED_NODES).items():
+        say(f"{costs.blobs} blobs displaced ({cause}), {DISPLACED_NODES} nodes: "
+            f"{costs.with_lookup} messages a read, {costs.asking_all} when asking all")  # fmt: skip
+        shares.append(costs.with_lookup / costs.asking_all)
+    return {"displaced_messages_share": max(shares)}
+
+
 def measure_endurance(appends: int, seed: int) -> Figures:
     """Appends under partitions, crashes and epoch changes."""
     endured = endure(appends, seed, say)
@@ -285,6 +300,8 @@ def measure(parts: list[str], options: argparse.Namespace) -> Figures:
         merge(figures, measure_placement())
     if "lookup" in parts:
         merge(figures, measure_lookups())
+    if "displaced" in parts:
+        merge(figures, measure_displaced_reads())
     if any(part in parts for part in ("put", "get", "tls", "append", "tags")):
         if "get" in parts or "tls" in parts:
             parts.append("put")

@@ -116,6 +116,11 @@ class Storage:
         self._owner_of = owner_of
         self._is_over = is_over
         router = self._make_registers(context)
+        self.kademlia = (
+            Kademlia(context.me, datagrams, context.members, context.layouts, context.rng)
+            if datagrams is not None
+            else None
+        )
 
         # Blobs. Components that are not assigned to a name register their own RPC handlers.
         leases = Leases(context.wall_time, config.lease_s)
@@ -135,7 +140,9 @@ class Storage:
             traffic,
             throttle(),
         )
-        self._repair = Repair(context, self._blob_store, sender, throttle(), replica_sets)
+        self._repair = Repair(
+            context, self._blob_store, sender, throttle(), replica_sets, self.kademlia
+        )
         writable = WritableMembers(context.me, context.members, disk_space)
         putter = Putter(context, self._blob_store, sender, writable, self._repair.check_soon)
         pinner = Pinner(context, self._blob_store, verifier, self._repair.check_soon)
@@ -150,6 +157,7 @@ class Storage:
             pin_releaser,
             traffic,
             disk_space.check_put,
+            self.kademlia,
         )
         self._make_tags(context, router, pinner, replica_sets)
 
@@ -165,11 +173,6 @@ class Storage:
         self.tombstone_collector = TombstoneCollector(context, router, self.collector)
         self.on_forgetting(pin_releaser.forget)
         self.lost_blobs = LostBlobs(context, self.tags, self.registers, self.collector.is_first)
-        self.kademlia = (
-            Kademlia(context.me, datagrams, context.members, context.layouts, context.rng)
-            if datagrams is not None
-            else None
-        )
 
     def _make_registers(self, context: StorageContext) -> Router:
         """Create this node's acceptor and proposer, and return a router that uses them."""

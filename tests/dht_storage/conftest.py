@@ -39,6 +39,7 @@ from tests.virtual_time import VirtualLoop
 
 T = TypeVar("T")
 Handler = Callable[..., Any]
+DATAGRAM_S = 0.00025
 CONFIG = StorageConfig(
     call_timeout_s=0.5,
     transfer_timeout_s=1.0,
@@ -242,6 +243,37 @@ class Network:
         return self.up[receiver]
 
 
+class Bus:
+    """Datagrams between the nodes of one loop."""
+
+    def __init__(self):
+        self.handlers: dict[tuple[str, int], tuple[str, Callable[..., None]]] = {}
+        self.sent = 0
+
+    def port(self, node, address):
+        return Port(self, node, address)
+
+
+class Port:
+    def __init__(self, bus, node, address):
+        self.bus, self.node, self.local_address = bus, node, address
+
+    def send(self, address, channel, payload):
+        self.bus.sent += 1
+        loop = asyncio.get_running_loop()
+        loop.call_later(DATAGRAM_S, self._deliver, address, channel, payload)
+        return True
+
+    def _deliver(self, address, channel, payload):
+        assert channel == 1
+        if address in self.bus.handlers:
+            self.bus.handlers[address][1](self.node, self.local_address, payload)
+
+    def subscribe(self, channel, handler):
+        assert channel == 1
+        self.bus.handlers[self.local_address] = (self.node, handler)
+
+
 class MemoryRpc:
     """The Rpc of one incarnation of a node."""
 
@@ -371,7 +403,7 @@ class Node:
         )
         self.storage = Storage(
             context,
-            datagrams=None,
+            datagrams=cluster.bus and cluster.bus.port(self.id, self.address_of(self.id)),
             owner_of=lambda key, value: key.removeprefix("alive/") if value == b"yes" else None,
         )
         self.task: asyncio.Task[None] | None = None
@@ -384,7 +416,7 @@ class Node:
         return sorted(i for i in network.up if network.reaches(self.id, i))
 
     def address_of(self, node):
-        return None
+        return (node, 8990)
 
     def holds(self, blob):
         return self.storage._blob_store.holds(blob)
@@ -402,6 +434,8 @@ class Cluster:
             str, tuple[dict[bytes, bytes], dict[bytes, bytes], dict[str, bytes]]
         ] = {}
         self.nodes: dict[str, Node] = {}
+        self.bus: Bus | None = None
+        """Carries the datagrams of Kademlia, for nodes that are started while it is set."""
         self.machine = LayoutMachine(lambda layout: None)
         self.wall_time: Callable[[], float] = lambda: 1.5e9
 

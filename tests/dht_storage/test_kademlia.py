@@ -6,7 +6,6 @@ import asyncio
 import heapq
 import itertools
 import random
-from collections.abc import Callable
 
 import pytest
 
@@ -26,7 +25,7 @@ from peerdisco_dht.kademlia.table import BUCKET_SIZE, RoutingTable
 from peerdisco_dht.keys import key_of_node, node_of_key
 from peerdisco_dht.layout.cache import LayoutCache
 from peerdisco_dht.layout.layout import Layout, change
-from tests.dht_storage.conftest import in_cluster
+from tests.dht_storage.conftest import Bus, in_cluster
 
 RTT_S = 0.0005
 
@@ -179,37 +178,6 @@ def test_answers_fit_into_a_datagram():
     assert len(encode_nodes(2**62, contacts)) <= NODES_BYTES_MAX
     for i in range(3):
         assert len(encode_nodes(i, [])) < 20
-
-
-class Bus:
-    """Datagrams between the nodes of one loop."""
-
-    def __init__(self):
-        self.handlers: dict[tuple[str, int], tuple[str, Callable[..., None]]] = {}
-        self.sent = 0
-
-    def port(self, node, address):
-        return Port(self, node, address)
-
-
-class Port:
-    def __init__(self, bus, node, address):
-        self.bus, self.node, self.local_address = bus, node, address
-
-    def send(self, address, channel, payload):
-        self.bus.sent += 1
-        loop = asyncio.get_running_loop()
-        loop.call_later(RTT_S / 2, self._deliver, address, channel, payload)
-        return True
-
-    def _deliver(self, address, channel, payload):
-        assert channel == 1
-        if address in self.bus.handlers:
-            self.bus.handlers[address][1](self.node, self.local_address, payload)
-
-    def subscribe(self, channel, handler):
-        assert channel == 1
-        self.bus.handlers[self.local_address] = (self.node, handler)
 
 
 class Alone:

@@ -1,7 +1,8 @@
 """`Blobs`: the interface for storing, reading and deleting blobs from any node.
 
 A blob belongs on the replica set that is computed from its ID. Other nodes may have copies too. The
-node that received the upload keeps a cached copy, and other nodes stand in for dead replicas.
+node that received the upload keeps a cached copy, and other nodes stand in for dead replicas. A
+read that misses the replica set finds these copies with a Kademlia lookup (`kademlia/`).
 
 `putting.py` implements uploads, `reading.py` reads, and `blob_store.py` this node's copies.
 """
@@ -14,7 +15,13 @@ from contextlib import aclosing, asynccontextmanager
 
 from peerdisco_dht.blobs.acknowledgement import Durability
 from peerdisco_dht.blobs.blob_store import BlobStore, CorruptCopy
-from peerdisco_dht.blobs.identity import CHUNK_BYTES, check_id, chunk_list_of, partition_of_blob
+from peerdisco_dht.blobs.identity import (
+    CHUNK_BYTES,
+    check_id,
+    chunk_list_of,
+    key_of_blob,
+    partition_of_blob,
+)
 from peerdisco_dht.blobs.messages import Held, Ids, Release
 from peerdisco_dht.blobs.moving import Piece
 from peerdisco_dht.blobs.pin_releaser import PinReleaser
@@ -26,6 +33,7 @@ from peerdisco_dht.blobs.verification import Verifier
 from peerdisco_dht.context import StorageContext
 from peerdisco_dht.errors import Limit, Unavailable
 from peerdisco_dht.fanout import ask_all
+from peerdisco_dht.kademlia.service import Kademlia
 from peerdisco_dht.pacing import Traffic
 from peerdisco_dht.ports import NodeId
 
@@ -46,7 +54,9 @@ class Blobs:
         pin_releaser: PinReleaser,
         traffic: Traffic,
         admit: Callable[[], Awaitable[None]],
+        kademlia: Kademlia | None,
     ) -> None:
+        self._kademlia = kademlia
         self._context = context
         self._blob_store = blob_store
         self._verifier = verifier
@@ -297,10 +307,22 @@ class Blobs:
         return [(blob, row.size) for blob, row in rows if self._blob_store.holds(blob)]
 
     def _make_reader(self, blob: str) -> BlobReader:
-        sources = self._list_sources(blob)
         return BlobReader(
-            self._context, blob, self._blob_store, sources, lambda: self._find_holders(blob)
+            self._context,
+            blob,
+            self._blob_store,
+            sources=self._list_sources(blob),
+            look_up_holders=lambda: self._look_up_holders(blob),
+            find_holders=lambda: self._find_holders(blob),
         )
+
+    async def _look_up_holders(self, blob: str) -> list[NodeId]:
+        """Return the live nodes that have announced a blob in the Kademlia network."""
+        if self._kademlia is None:
+            return []
+        announced = await self._kademlia.find_holders(key_of_blob(blob))
+        alive = self._context.members.alive()
+        return [node for node in announced if node in alive]
 
     def _list_sources(self, blob: str) -> list[NodeId]:
         """Return the nodes to read a blob from, in order of preference.

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import aclosing
 
 from peerdisco_common.codec import BadMessage, decode, encode
@@ -31,6 +31,8 @@ HEADER_BYTES_MAX = 64 << 20
 PASSES_MAX = 3
 """Maximum number of tries of one source in one read."""
 
+LookUpHolders = Callable[[], Awaitable[Sequence[NodeId]]]
+"""Runs a Kademlia lookup, and returns the nodes that have announced the blob."""
 FindHolders = Callable[[], Awaitable[tuple[list[NodeId], bool]]]
 """Asks all live nodes which of them have the blob; also returns whether all responded."""
 
@@ -61,7 +63,8 @@ class BlobReader:
 
     Args:
         sources: The nodes to read from, in order of preference.
-        find_holders: Searches the whole cluster for copies, if all of `sources` fail.
+        look_up_holders: Finds more sources with a few messages, if all of `sources` fail.
+        find_holders: Searches the whole cluster for copies, if the lookup finds no usable copy.
 
     Attributes:
         size: The blob's size in bytes, once `open` has returned.
@@ -74,6 +77,7 @@ class BlobReader:
         blob: str,
         blob_store: BlobStore,
         sources: list[NodeId],
+        look_up_holders: LookUpHolders,
         find_holders: FindHolders,
     ) -> None:
         self._context = context
@@ -82,6 +86,8 @@ class BlobReader:
         self._sources = deque(sources)
         self._tried: dict[NodeId, int] = {}
         self._retry_later: list[NodeId] = []
+        self._look_up_holders = look_up_holders
+        self._has_looked_up = False
         self._find_holders = find_holders
         self._all_asked = False
         self._all_responded = False
@@ -195,7 +201,13 @@ class BlobReader:
             self._retry_later.append(download.node)
 
     async def _find_more_sources(self) -> None:
-        if not self._all_asked:
+        """Add nodes to `_sources`, or raise NoSuchBlob or Unavailable if none is left to try."""
+        if not self._has_looked_up:
+            self._has_looked_up = True
+            announced = await self._look_up_holders()
+            self._sources.extend(node for node in announced if node not in self._tried)
+        # Announcements can be lost, so only the responses of all nodes prove that a blob is absent.
+        if not self._sources and not self._all_asked:
             self._all_asked = True
             holders, self._all_responded = await self._find_holders()
             self._found = bool(holders)

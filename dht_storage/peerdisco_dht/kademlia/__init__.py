@@ -1,1 +1,1 @@
-"""Kademlia lookups, which locate a key without the layout, as in `peerdisco dht find`."""
+"""Kademlia lookups, which find the blobs that are not on their replica sets."""

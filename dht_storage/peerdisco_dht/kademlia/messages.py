@@ -13,6 +13,8 @@ from peerdisco_dht.keys import KEY_BYTES
 
 NODES_BYTES_MAX = 1100
 """Size of an encoded Nodes message; farther contacts are left out to stay below it."""
+STORE_KEYS_MAX = 50
+"""This many keys fit into a Store message of about the same size."""
 
 
 class Contact(NamedTuple):
@@ -64,7 +66,27 @@ class Replicas(Message, frozen=True, array_like=True, tag="home"):
     nodes: tuple[str, ...]
 
 
-Datagram = Ping | Pong | FindNode | Nodes | FindReplicas | Replicas
+class Store(Message, frozen=True, array_like=True, tag="store"):
+    """Asks a node to remember that the sender has the blobs with these keys. It has no response."""
+
+    keys: tuple[bytes, ...]
+
+
+class FindValue(Message, frozen=True, array_like=True, tag="find_value"):
+    """Asks a node who has the blob with the key `target`. The response is Holders or Nodes."""
+
+    request: int
+    target: bytes
+
+
+class Holders(Message, frozen=True, array_like=True, tag="holders"):
+    """The nodes that have announced a blob, most recent first, in response to FindValue."""
+
+    request: int
+    nodes: tuple[str, ...]
+
+
+Datagram = Ping | Pong | FindNode | Nodes | FindReplicas | Replicas | Store | FindValue | Holders
 
 
 def encode_nodes(request: int, contacts: Sequence[Contact]) -> bytes:

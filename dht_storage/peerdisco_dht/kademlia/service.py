@@ -1,8 +1,10 @@
 """`Kademlia`: answers peers' queries, maintains the routing table, and looks up keys.
 
-A node that has the layout computes replica sets itself, and needs none of this. A lookup needs only
-one known address. It finds the nearest responding node that has the layout, and returns the replica
-set that this node computes. `peerdisco dht find` shows both results.
+A read tries a blob's computed replica set first. If the blob is not there, `find_holders` runs a
+value lookup, which ends at the first node to which the blob was announced (`locations.py`).
+
+`find` serves `peerdisco dht find`. It finds the nearest responding node that has the layout, and
+returns the replica set that this node computes.
 
 This module does the I/O for `table.py` and `crawl.py`.
 """
@@ -19,16 +21,21 @@ from peerdisco_common.backoff import Backoff
 from peerdisco_common.bounded import BoundedDict
 from peerdisco_common.codec import BadMessage, decode, encode
 from peerdisco_dht.errors import Unavailable
-from peerdisco_dht.kademlia.crawl import Crawl, Query
+from peerdisco_dht.kademlia.crawl import Crawl
+from peerdisco_dht.kademlia.locations import Locations, assign_to_nearest
 from peerdisco_dht.kademlia.messages import (
+    STORE_KEYS_MAX,
     Contact,
     Datagram,
     FindNode,
     FindReplicas,
+    FindValue,
+    Holders,
     Nodes,
     Ping,
     Pong,
     Replicas,
+    Store,
     check_key,
     encode_nodes,
 )
@@ -87,6 +94,7 @@ class Kademlia:
         self._layouts = layouts
         self._rng = rng
         self._table = RoutingTable(self._me)
+        self._locations = Locations()
         self._waiting: BoundedDict[int, asyncio.Queue[_Response]] = BoundedDict(WAITING_MAX)
         self._pings: asyncio.Queue[Contact] = asyncio.Queue(PINGS_MAX)
         self.malformed = 0
@@ -105,17 +113,37 @@ class Kademlia:
     async def lookup(self, key: bytes, count: int = BUCKET_SIZE) -> list[Contact]:
         """Return up to `count` other live nodes that are nearest to `key`, nearest first."""
         crawl = Crawl(self._me, key, self._choose_seeds(key))
-        responses: asyncio.Queue[_Response] = asyncio.Queue()
-        request = self._make_request_id()
-        self._waiting[request] = responses
-        try:
-            async with asyncio.timeout(LOOKUP_S_MAX):
-                await self._drive(crawl, request, responses)
-        except TimeoutError:
-            logger.debug("event=lookup_aborted reason=too_long")
-        finally:
-            self._waiting.pop(request, None)
+        await self._run(crawl, FindNode)
         return crawl.result(count)
+
+    def announce(self, keys: Sequence[bytes]) -> None:
+        """Tell the nodes nearest to each key that this node has the blob with that key.
+
+        The nearest nodes are known from gossip. A lookup for each key would make it too expensive
+        to announce the millions of blobs that a new layout can displace.
+        """
+        if not keys:
+            return
+        me = node_of_key(self._me)
+        for node, assigned in assign_to_nearest(keys, self._members.alive()).items():
+            address = self._members.address_of(node)
+            if node == me:
+                for key in assigned:
+                    self._locations.add(key, me)
+            elif address is not None:
+                for start in range(0, len(assigned), STORE_KEYS_MAX):
+                    batch = tuple(assigned[start : start + STORE_KEYS_MAX])
+                    self._send(address, encode(Store(batch)))
+
+    async def find_holders(self, key: bytes) -> tuple[NodeId, ...]:
+        """Return the nodes that have announced the blob with this key.
+
+        An empty result does not prove that the blob is absent, and a listed node may have deleted
+        its copy.
+        """
+        if holders := self._locations.get(key):
+            return holders
+        return await self._run(Crawl(self._me, key, self._choose_seeds(key)), FindValue)
 
     async def find(self, key: bytes) -> LookupResult:
         """Ask the nodes nearest to `key` which nodes store it.
@@ -130,13 +158,30 @@ class Kademlia:
                 return LookupResult(replicas.epoch, replicas.nodes, node_of_key(contact.key), names)
         raise Unavailable("no reachable node has a storage layout")
 
-    async def _drive(self, crawl: Crawl, request: int, responses: asyncio.Queue[_Response]) -> None:
+    async def _run(self, crawl: Crawl, question: type[FindNode | FindValue]) -> tuple[NodeId, ...]:
+        """Run a lookup to its end, and return the holders that it has found, if any."""
+        responses: asyncio.Queue[_Response] = asyncio.Queue()
+        request = self._make_request_id()
+        self._waiting[request] = responses
+        try:
+            async with asyncio.timeout(LOOKUP_S_MAX):
+                return await self._drive(crawl, encode(question(request, crawl.target)), responses)
+        except TimeoutError:
+            logger.debug("event=lookup_aborted reason=too_long")
+            return ()
+        finally:
+            self._waiting.pop(request, None)
+
+    async def _drive(
+        self, crawl: Crawl, question: bytes, responses: asyncio.Queue[_Response]
+    ) -> tuple[NodeId, ...]:
         loop = asyncio.get_running_loop()
         queries = crawl.start(loop.time())
         while True:
-            self._send_queries(queries, request, crawl.target)
+            for query in queries:
+                self._send((query.contact.host, query.contact.port), question)
             if crawl.done:
-                return
+                return ()
             deadline = crawl.deadline
             if deadline is not None and loop.time() >= deadline:
                 queries = crawl.tick(loop.time())
@@ -147,14 +192,11 @@ class Kademlia:
             except TimeoutError:
                 queries = crawl.tick(loop.time())
                 continue
+            if isinstance(response, Holders):
+                return response.nodes
             queries = []
             if isinstance(response, Nodes):
                 queries = crawl.on_response(key, response.contacts, loop.time())
-
-    def _send_queries(self, queries: Sequence[Query], request: int, target: bytes) -> None:
-        data = encode(FindNode(request, target))
-        for query in queries:
-            self._send((query.contact.host, query.contact.port), data)
 
     async def _ask_replicas(self, contact: Contact, key: bytes) -> Replicas | None:
         responses: asyncio.Queue[_Response] = asyncio.Queue()
@@ -203,7 +245,13 @@ class Kademlia:
         match message:
             case Ping(request):
                 self._send(address, encode(Pong(request)))
-            case FindNode(request, target):
+            case Store(keys):
+                holder = node_of_key(sender)
+                for key in keys:
+                    self._locations.add(check_key(key), holder)
+            case FindValue(request, target) if self._locations.get(target):
+                self._send(address, encode(Holders(request, self._locations.get(target))))
+            case FindNode(request, target) | FindValue(request, target):
                 nearest = self._table.nearest(check_key(target), BUCKET_SIZE, exclude=sender)
                 self._send(address, encode_nodes(request, nearest))
             case FindReplicas(request, target):
@@ -213,7 +261,7 @@ class Kademlia:
                 for contact in contacts:
                     check_key(contact.key)
                 self._deliver(request, sender, message)
-            case Pong(request) | Replicas(request):
+            case Pong(request) | Replicas(request) | Holders(request):
                 self._deliver(request, sender, message)
 
     def _deliver(self, request: int, sender: bytes, message: Datagram) -> None:

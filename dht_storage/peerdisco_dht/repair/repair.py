@@ -21,6 +21,9 @@ outside its replica set, without waiting for the layout to drop the dead replica
 A node outside the replica set gives up its copy once all replicas have theirs (`excess.py`). A
 copy whose pins were all released elsewhere is deleted, and so is a misplaced copy of a blob that
 the replicas have trashed. Blobs in the trash are not repaired.
+
+Until a node of the replica set has a blob, each check announces the local copy through Kademlia, so
+that readers can find it.
 """
 
 from __future__ import annotations
@@ -36,7 +39,7 @@ from peerdisco_common.backoff import Backoff
 from peerdisco_common.codec import BadMessage
 from peerdisco_dht.blobs.acknowledgement import rank
 from peerdisco_dht.blobs.blob_store import BlobStore
-from peerdisco_dht.blobs.identity import partition_of_blob
+from peerdisco_dht.blobs.identity import key_of_blob, partition_of_blob
 from peerdisco_dht.blobs.messages import (
     BATCH_MAX,
     BlobRow,
@@ -53,6 +56,7 @@ from peerdisco_dht.blobs.replica_sets import ReplicaSets
 from peerdisco_dht.blobs.sending import Sender
 from peerdisco_dht.context import StorageContext
 from peerdisco_dht.fanout import ask_all
+from peerdisco_dht.kademlia.service import Kademlia
 from peerdisco_dht.layout.layout import Layout
 from peerdisco_dht.pacing import Throttle
 from peerdisco_dht.ports import NodeId
@@ -87,7 +91,9 @@ class Repair:
         sender: Sender,
         throttle: Throttle,
         replica_sets: ReplicaSets,
+        kademlia: Kademlia | None,
     ) -> None:
+        self._kademlia = kademlia
         self._context = context
         self._blob_store = blob_store
         self._sender = sender
@@ -308,6 +314,7 @@ class Repair:
         }
         asked = asyncio.get_running_loop().time()
         responses = await self._ask_replicas(repairable)
+        self._announce_displaced(repairable, responses)
         stranded = self._find_stranded(repairable)
         stand_ins = await self._find_stand_in_copies(repairable, responses, stranded)
         others: dict[NodeId, list[str]] = {}
@@ -341,6 +348,24 @@ class Repair:
             list(others),
             lambda node: self._context.call(node, CHECK, CheckRequest(tuple(others[node]))),
         )
+
+    def _announce_displaced(
+        self, blobs: Iterable[str], responses: Mapping[NodeId, Mapping[str, Stored]]
+    ) -> None:
+        """Announce the local blobs that no node of their replica set is known to have."""
+
+        def has_copy(node: NodeId, blob: str) -> bool:
+            stored = responses.get(node, {}).get(blob)
+            return node == self._context.me or (stored is not None and stored.copy is Copy.HELD)
+
+        if self._kademlia is None:
+            return
+        keys = []
+        for blob in blobs:
+            replica_set = self._context.layouts.replica_set(partition_of_blob(blob))
+            if not any(has_copy(node, blob) for node in replica_set):
+                keys.append(key_of_blob(blob))
+        self._kademlia.announce(keys)
 
     def _record_holders(self, blob: str, row: BlobRow, holders: Sequence[NodeId]) -> None:
         """Record how many nodes and zones have a blob, given the other nodes that hold it."""

@@ -208,7 +208,7 @@ def started(
         sim = cluster.start(f"n{number}", seeds)
         if number <= SEEDS:
             seeds = (*seeds, (sim.ip, PEER_PORT))
-    _until(world, lambda: _agree(ready, plan.nodes))
+    run_until(world, lambda: _agree(ready, plan.nodes))
     return cluster, ready
 
 
@@ -222,7 +222,8 @@ def _agree(ready: ReadyNodes, nodes: int) -> bool:
     return len(known) == nodes and all(len(node.storage.layout.nodes) == nodes for node in known)
 
 
-def _until(world: World, holds: Callable[[], bool]) -> None:
+def run_until(world: World, holds: Callable[[], bool]) -> None:
+    """Advance a starting cluster until a condition holds."""
     end = world.now + START_S_MAX
     while not holds():
         assert not world.failures, world.failures[0].line()
