@@ -148,6 +148,11 @@ class JobGroups:
             if hosted.coordinator and not hosted.has_ended
         ]
 
+    def count_waiting_tasks(self) -> int:
+        """Return how many tasks wait for a slot, in all jobs that this node coordinates."""
+        coordinators = filter(None, (hosted.coordinator for hosted in self._hosted.values()))
+        return sum(coordinator.count_waiting_tasks() for coordinator in coordinators)
+
     # Joining and leaving groups.
 
     async def form(self, request: Form) -> Response:

@@ -34,6 +34,7 @@ class Usage(Message, frozen=True, array_like=True):
         corrupt_blobs: How many corrupt replicas the node has set aside and not replaced yet.
         node_cpu_s: The daemon's CPU time. `MachineUsage` defines the fields up to `loop_lag_s`.
         slots_busy_s: Counts the seconds for which slots were in use, summed over all slots.
+        tasks_waiting: The number of tasks that wait for a slot, in the jobs of `jobs_active`.
     """
 
     at: float = 0.0
@@ -68,6 +69,7 @@ class Usage(Message, frozen=True, array_like=True):
     memory_available_bytes: int = 0
     loop_lag_s: float = 0.0
     slots_busy_s: float = 0.0
+    tasks_waiting: int = 0
 
 
 class CoordinatedJobs(Protocol):
@@ -78,6 +80,9 @@ class CoordinatedJobs(Protocol):
 
     def active(self) -> list[str]:
         """Return the names of the unfinished jobs."""
+
+    def count_waiting_tasks(self) -> int:
+        """Return how many tasks of these jobs wait for a slot."""
 
 
 class UsageReader:
@@ -115,6 +120,7 @@ class UsageReader:
             attempts_failed_permanently=permanent,
             stored_bytes=self._health.stored_bytes,
             jobs_active=len(self._jobs.active()),
+            tasks_waiting=self._jobs.count_waiting_tasks(),
             jobs_ready=ended["ready"],
             jobs_dead=ended["dead"],
             jobs_killed=ended["killed"],

@@ -1,6 +1,7 @@
 """`/metrics`, the verdict as a status code, and settings; `test_monitoring.py` has Prometheus."""
 
 import re
+import time
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -8,8 +9,11 @@ import msgspec
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
+import peerdisco
+from peerdisco import Job
 from peerdisco.node.api.cluster import metrics
 from peerdisco.node.api.cluster.cluster import ClusterApi
+from tests.peerdisco.end_to_end.conftest import wait_until
 
 MANUAL = Path(__file__).parents[3] / "docs" / "reference" / "metrics.md"
 RULES = Path(__file__).parents[3] / "deploy" / "prometheus" / "alerts.yml"
@@ -81,3 +85,28 @@ async def test_settings_have_the_values_and_defaults_of_this_node(web):
     joining = settings["set.layout.join_after_s"]
     assert (joining["value"], joining["default"]) == (0, 2)
     assert all(one["meaning"] for one in settings.values())
+
+
+def test_waiting_tasks_are_counted_for_jobs_and_for_the_calls_of_maps(whole_node, tmp_path):
+    gate = tmp_path / "gate"
+
+    def wait_for_gate(*_):
+        while not gate.exists():
+            time.sleep(0.02)
+        return []
+
+    def count_waiting():
+        return whole_node.do(whole_node.node.usage.snapshot).tasks_waiting
+
+    # The node has two slots.
+    inputs = [f"raw://{number}" for number in range(7)]
+    job = Job("waits", whole_node.address).run(input=inputs, map=wait_for_gate)
+    try:
+        wait_until(lambda: count_waiting() == 5, "five tasks wait")
+        results = peerdisco.map(wait_for_gate, range(30), peer=whole_node.address)
+        wait_until(lambda: count_waiting() == 35, "thirty calls wait too")
+    finally:
+        gate.touch()
+    job.wait()
+    assert len(list(results)) == 30
+    assert count_waiting() == 0

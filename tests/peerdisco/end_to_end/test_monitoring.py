@@ -140,7 +140,7 @@ def watched(tmp_path_factory):
         'peerdisco_node_info{node="bob"}',
         'sum(peerdisco_jobs_ended_total{outcome="succeeded"}) == 1',
         'sum(peerdisco_jobs_ended_total{outcome="failed"}) == 1',
-        "sum(peerdisco_jobs_active + peerdisco_slots_busy) == 0",
+        "sum(peerdisco_jobs_active + peerdisco_slots_busy + peerdisco_tasks_waiting) == 0",
         'sum(peerdisco_task_attempts_total{outcome="succeeded"}) >= 2',
         'sum(peerdisco_task_attempts_total{outcome="failed_permanently"}) >= 1',
         "sum(peerdisco_task_read_bytes_total) > 0",

@@ -202,6 +202,11 @@ def _collect_work(usage: Usage) -> Iterator[Metric]:
     yield _build_metric(
         "jobs_active", "Unfinished jobs that this node coordinates.", usage.jobs_active
     )
+    yield _build_metric(
+        "tasks_waiting",
+        "Tasks that wait for a slot, in the jobs that this node coordinates.",
+        usage.tasks_waiting,
+    )
     yield _build_labelled_metric(
         "outcome",
         "jobs_ended_total",

@@ -424,6 +424,10 @@ class Coordinator:
         """True once this node has caught up with the log and can make decisions for the job."""
         return self._core is not None
 
+    def count_waiting_tasks(self) -> int:
+        """Return how many of the job's tasks could start now if there were free slots."""
+        return 0 if self._core is None else self._core.count_waiting_tasks()
+
     def may_concern(self, node: str) -> bool:
         """Return False if it is certain that `node` has never heard of the job, or else True.
 

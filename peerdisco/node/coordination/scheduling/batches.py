@@ -150,6 +150,13 @@ class BatchCutter:
         """Return how many items of a range must be computed, or 0 if its results are reused."""
         return 0 if self._items.is_reused(gap.first) else gap.items
 
+    def estimate_uncut_batches(self) -> int:
+        """Estimate how many more tasks the items that are in no batch yet will become."""
+        if self._seconds_per_item is None:
+            return self._unbatched_items
+        batches = math.ceil(self._unbatched_items * self._seconds_per_item / BATCH_S)
+        return min(batches, self._unbatched_items)
+
     def on_heartbeat(self, node: str, heartbeat: Heartbeat) -> None:
         """Learn from a heartbeat how many of the job's tasks the node can run at once.
 

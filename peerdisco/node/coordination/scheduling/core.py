@@ -78,6 +78,7 @@ from peerdisco.node.coordination.state.log_events import (
 )
 from peerdisco.node.coordination.state.messages import Heartbeat
 from peerdisco.node.coordination.state.state import JobState
+from peerdisco.node.coordination.state.view import count_waiting
 from peerdisco.spec.call_limits import CallCounts
 
 
@@ -135,6 +136,18 @@ class CoordinatorCore:
     def has_ended(self) -> bool:
         """True if the job has ended. The end may not be committed yet."""
         return self.draft.ended
+
+    def count_waiting_tasks(self) -> int:
+        """Return how many tasks could start now if there were free slots.
+
+        A map creates its tasks only just before they are needed, so its number is an estimate.
+        """
+        if self.has_ended:
+            return 0
+        stages = range(len(self.draft.stages))
+        waiting = sum(count_waiting(self.draft, stage) for stage in stages)
+        cutter = self._context.cutter
+        return waiting + (0 if cutter is None else cutter.estimate_uncut_batches())
 
     def turn(
         self,

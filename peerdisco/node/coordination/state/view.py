@@ -210,7 +210,7 @@ def _describe_stage(state: JobState, number: int) -> StageStatus:
     stage = state.stages[number]
     idle = state.idle[number]
     totals = state.totals(number)
-    waiting = _count_waiting(state, number)
+    waiting = count_waiting(state, number)
     tried = (*idle.retries, *idle.delayed) if state.ended else ()
     return StageStatus(
         name=state.stage_name(number),
@@ -237,7 +237,7 @@ def _describe_stage(state: JobState, number: int) -> StageStatus:
     )
 
 
-def _count_waiting(state: JobState, stage: int) -> int:
+def count_waiting(state: JobState, stage: int) -> int:
     """Return how many of a stage's tasks are ready to run, and wait only for a free slot."""
     if state.ended or is_stage_blocked(state, stage):
         return 0
