@@ -9,6 +9,9 @@ from peerdisco.security.tokens import DEFAULT_HTTP_PORT, DEFAULT_PEER_PORT
 from peerdisco_common.addresses import Address
 
 LOOPBACK = "127.0.0.1"
+ALL_INTERFACES = ("0.0.0.0", "::")  # noqa: S104 - what users write
+VIA = "via="
+"""A prefix for the host of `--http`, which `node/startup/client_port.py` explains."""
 TASK_MEMORY_BYTES = 256 << 20
 
 
@@ -73,6 +76,7 @@ class NodeConfig:
         exit_after_s: If set, the node exits this long after it started.
         may_found: True if there may be no cluster yet, so that one of the seed nodes must create
             it; see `joining/bootstrap.py`.
+        checks_address: True if a new node must prove that the seeds reach it at `advertise`.
     """
 
     name: str
@@ -103,6 +107,7 @@ class NodeConfig:
     exit_when_idle_s: float | None = None
     exit_after_s: float | None = None
     may_found: bool = False
+    checks_address: bool = False
 
     @property
     def udp_host(self) -> str:

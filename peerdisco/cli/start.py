@@ -151,7 +151,8 @@ def _above_zero(_ctx: click.Context, _option: click.Parameter, value: float | No
 @click.option(
     "--http",
     metavar="HOST[:PORT]",
-    help="The address of the REST API and the web UI.  [default: 127.0.0.1:8989]",
+    help="The address of the REST API and the web UI. With via=HOST, the node uses its own address "
+    "in the network of that host.  [default: 127.0.0.1:8989]",
 )
 @click.option("--data", metavar="DIRECTORY", help="Data directory of the node.")
 @click.option(
@@ -186,6 +187,12 @@ def _above_zero(_ctx: click.Context, _option: click.Parameter, value: float | No
     show_default=True,
     help="The scheduling policy, which decides which job receives a free slot. Use the same "
     "policy on all nodes.",
+)
+@click.option(
+    "--capacity",
+    type=click.IntRange(1, 64),
+    help="This node's share of the stored data, relative to the other nodes. Use the size of each "
+    "disk in one unit, such as terabytes.  [default: the previous capacity, or 1]",
 )
 @click.option("--no-storage", is_flag=True, help="Run tasks, but store no data for the cluster.")
 @click.option(

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 import sys
 import time
 from collections.abc import Iterable
@@ -65,9 +66,13 @@ def create(
 @_name
 @client_command
 def join(cluster: Cluster, output: Printer, ttl: float | None, name: str) -> None:
-    """Create a command that joins any number of machines. Keep it secret."""
+    """Create a command that joins any number of machines. Keep it secret.
+
+    If this node's client port is open, the command also opens the client port of each new node.
+    """
     made = cluster.tokens.join(name=name, ttl_s=ttl)
-    output.value({"join": made.command, **_id(made.id, is_strict=bool(name or ttl))}, made.command)
+    command = " ".join((made.command, *map(shlex.quote, made.options)))
+    output.value({"join": command, **_id(made.id, is_strict=bool(name or ttl))}, command)
     _warn(made.notices)
 
 

@@ -23,7 +23,7 @@ from collections.abc import Callable, Iterable
 from functools import partial
 
 from peerdisco import __version__
-from peerdisco.config import DiscoClients, NodeConfig, UdpLibrary
+from peerdisco.config import ALL_INTERFACES, VIA, DiscoClients, NodeConfig, UdpLibrary
 from peerdisco.errors import PeerdiscoError, StoreFailed
 from peerdisco.jobpack import PYTHON, read_spec
 from peerdisco.machine import C, Machine, MetadataStore, with_overrides
@@ -38,6 +38,7 @@ from peerdisco.node.coordination import Coordination, CoordinationConfig, Policy
 from peerdisco.node.coordination.catalog.job_records import is_over, owner_of
 from peerdisco.node.coordination.limits.tag_memo_store import TagMemoStore
 from peerdisco.node.coordination.retention import Retention, RetentionConfig
+from peerdisco.node.joining.address_check import AddressCheck
 from peerdisco.node.joining.address_watch import follow_address, stop_if_duplicate
 from peerdisco.node.joining.bootstrap import Bootstrap
 from peerdisco.node.joining.clocks import ClockCheck, warn_of_wrong_clocks
@@ -48,7 +49,7 @@ from peerdisco.node.joining.joining import GRANT_LIFE_S, join_routes, with_addre
 from peerdisco.node.joining.layout_group import LayoutGroup
 from peerdisco.node.joining.members import ClusterMembers, PermanentMembers
 from peerdisco.node.joining.reachability import Reachability
-from peerdisco.node.joining.seed_joiner import SeedJoiner, keep_saving_members
+from peerdisco.node.joining.seed_joiner import SeedJoiner, keep_saving_members, known_addresses
 from peerdisco.node.notifications.core import NotificationsConfig
 from peerdisco.node.notifications.notifier import Notifier
 from peerdisco.node.notifications.sender import Sender
@@ -227,6 +228,7 @@ class Node:
         self._name_of = self._names.of
         self._members = ClusterMembers(self.membership, lambda: self.storage.layout, self._name_of)
         self.reachability = Reachability(datagrams)
+        self._address_check = AddressCheck(self.peers, self.reachability)
         self._bootstrap = Bootstrap(me, self.peers, self.reachability, lambda: self.storage.layout)
 
         self.groups = self._make_groups(log, datagrams)
@@ -584,6 +586,10 @@ class Node:
         while_slow = self._machine.while_slow
         if may_found and await while_slow(seeds, lambda _: self._bootstrap.must_found(seeds)):
             await self.layout_group.found()
+        # A node that has received a layout was admitted before, and must start in any case.
+        if self.config.checks_address and not reopened and self.storage.layout.epoch == 0:
+            nodes = seeds or await known_addresses(self._machine.disk)
+            await self._address_check.verify(self.config.advertise, self.config.peer_port, nodes)
         await while_slow(seeds, lambda _: self.seed_joiner.enter(seeds))
         # A node without seeds and without a past is the first node of a new cluster.
         if not reopened and not self.seed_joiner.knows_others and self.storage.layout.epoch == 0:
@@ -641,7 +647,7 @@ class Node:
     @property
     def http_address(self) -> Address:
         host = self.config.http_host
-        if host in ("0.0.0.0", "::"):  # noqa: S104 - a comparison
+        if host in ALL_INTERFACES:
             host = self._address[0]
         return host, self.config.http_port
 
@@ -657,6 +663,14 @@ class Node:
         addresses = self._seed_addresses()
         grant = grant or self.access.issue(TokenKind.JOIN, GRANT_LIFE_S)[0]
         return f"peerdisco --join {with_addresses(self.identity.secret, grant, addresses[:3])}"
+
+    def join_options(self) -> tuple[str, ...]:
+        """Return the options with which a joining node opens its client port as this node does."""
+        host = self.config.http_host
+        if is_loopback(host):
+            return ()
+        prefix = "" if host in ALL_INTERFACES else VIA
+        return ("--http", prefix + format_address((host, self.config.http_port)))
 
     def client_string(self, grant: str = "") -> str:
         """Return a connection string for a client's `PEERDISCO` environment variable.

@@ -32,6 +32,7 @@ _MAC_BYTES = 16
 _ID_DIGITS = 12
 STRICT_MARK = b"\xd1\x5c\x0a\x01"
 _TOKEN = re.compile(r"(pdc?1)\.([a-z2-7]{24})\.([A-Za-z0-9_-]+)@(.+)")
+_HTTP_OPTION = re.compile(r" --http \S+$")
 _GRANT_IN_TOKEN = re.compile(r"(?:pdc?1\.[a-z2-7]{24}\.|http://:)([A-Za-z0-9_-]+)@")
 
 
@@ -83,9 +84,11 @@ def grant_in(text: str) -> str:
 def parse_token(text: str, prefix: str) -> Token:
     """The token in a string, which may be the whole command that a node printed.
 
+    That command's `--http` option is ignored, because only a node's own options may open a port.
     Raises BadToken, which never repeats the grant.
     """
-    match = _TOKEN.fullmatch(text.strip().removeprefix("peerdisco --join "))
+    command = text.strip().removeprefix("peerdisco --join ")
+    match = _TOKEN.fullmatch(_HTTP_OPTION.sub("", command))
     if match is not None and match[1] == CLIENT_PREFIX != prefix:
         raise BadToken(
             "invalid token: this is a client string, for PEERDISCO; `peerdisco token join` prints "

@@ -288,9 +288,15 @@ class MemberList(View, frozen=True, kw_only=True):
 
 
 class JoinCommand(View, frozen=True, kw_only=True):
-    """The response to `POST /api/v1/join-command`: the command that joins another machine."""
+    """The response to `POST /api/v1/join-command`: the command that joins another machine.
+
+    Attributes:
+        command: The command, which ends with the join token.
+        options: Further arguments for the command, which open the new node's client port.
+    """
 
     command: str
+    options: tuple[str, ...] = ()
     id: str = ""
     notices: tuple[str, ...] = ()
 

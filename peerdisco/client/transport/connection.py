@@ -276,11 +276,13 @@ def unchecked_context() -> ssl.SSLContext:
     return context
 
 
-def pinned_context(address: Address, fingerprint: str) -> ssl.SSLContext:
+def pinned_context(
+    address: Address, fingerprint: str, timeout_s: float = CONNECT_TIMEOUT_S
+) -> ssl.SSLContext:
     """A context that accepts the nodes of that cluster only. Raises WrongCluster or OSError."""
     connection = Connection(address, unchecked_context())
     try:
-        response = connection.exchange("GET", "/ca.pem", b"", {}, CONNECT_TIMEOUT_S)
+        response = connection.exchange("GET", "/ca.pem", b"", {}, timeout_s)
         pem = response.read(PEM_BYTES_MAX).decode("ascii", "replace")
     finally:
         connection.close()

@@ -1,9 +1,12 @@
 """Requests to a cluster through any of its nodes, with failover to the next.
 
-The session starts with the given addresses and learns the others from the cluster. Every request
-can be repeated at another node, since all are idempotent: reads, blobs named by their content, and
-changes with an operation id. Nodes of another cluster, which may have taken over a port, are
-skipped, and a node that disappeared from the network is abandoned within seconds (`liveness.py`).
+The session starts with the given addresses and learns the others from the cluster. With a client
+string, it also starts with the addresses that earlier programs have learned (`known_nodes.py`).
+
+Every request can be repeated at another node, since all are idempotent: reads, blobs named by their
+content, and changes with an operation id. Nodes of another cluster, which may have taken over a
+port, are skipped, and a node that disappeared from the network is abandoned within seconds
+(`liveness.py`).
 """
 
 from __future__ import annotations
@@ -35,7 +38,7 @@ from peerdisco.client.errors import (
 )
 from peerdisco.client.runs.current import current_attempt
 from peerdisco.client.target import Target, parse_http
-from peerdisco.client.transport import uploads
+from peerdisco.client.transport import known_nodes, uploads
 from peerdisco.client.transport.connection import (
     NETWORK_ERRORS,
     Body,
@@ -72,7 +75,12 @@ RETRY_TIMEOUT_S = 30.0
 PAUSE_FIRST_S, PAUSE_MAX_S = 0.05, 1.0
 TIMEOUT_MIN_S = 0.1
 """Minimum timeout of an attempt, however near the request's deadline is."""
+QUICK_CONTACT_TIMEOUT_S = 1.0
+"""How long each address of a client string is given at first, because some may be outdated."""
 DISCOVERY_INTERVAL_S = 30.0
+FEW_NODES = 5
+FEW_NODES_DISCOVERY_INTERVAL_S = 5.0
+"""A remote client that knows only `FEW_NODES` asks more often, as all may soon be replaced."""
 DISCOVERY_TIMEOUT_S = 5.0
 PEERS_MAX = 64
 IDLE_CONNECTIONS_MAX = 8
@@ -103,13 +111,15 @@ class Session:
     def __init__(self, target: Target, *, retry_timeout_s: float = RETRY_TIMEOUT_S) -> None:
         self.target = target
         self._retry_timeout_s = retry_timeout_s
-        self._addresses = list(target.addresses)
+        remembered = known_nodes.load(target.fingerprint) if target.fingerprint else ()
+        self._addresses = list(dict.fromkeys((*target.addresses, *remembered)))
         self._idle: list[Connection] = []
         self._context: ssl.SSLContext | None = None
         self._cluster = ""
         self.is_replaced = False
         self._has_warned = False
         self._discovered_at = float("-inf")
+        self._live_count = 0
         self.renew()
         weakref.finalize(self, _close_all, self._idle)
         renew_in_children(self)
@@ -241,8 +251,9 @@ class Session:
 
     def _send(self, request: NodeRequest) -> tuple[Connection, HTTPResponse]:
         """Try each node in turn, and repeat with backoff until the timeout."""
+        deadline = time.monotonic() + request.total_timeout_s
+        self._prefer_responsive_node(deadline)
         started = time.monotonic()
-        deadline = started + request.total_timeout_s
         backoff = Backoff(PAUSE_FIRST_S, PAUSE_MAX_S)
         last: Refused | None = None
         while True:
@@ -307,6 +318,26 @@ class Session:
                 # Other threads may return more dead connections to the pool.
                 request = replace(request, fresh=True)
             self._interrupt.wait(min(backoff.next(), deadline - now))
+
+    def _prefer_responsive_node(self, deadline: float) -> None:
+        """Before a client string's first request, move a node that responds quickly to the front.
+
+        Otherwise every program would wait a whole connection timeout for each replaced machine.
+        """
+        addresses = self.addresses
+        if not self.target.fingerprint or self._context is not None or len(addresses) == 1:
+            return
+        for address in addresses:
+            if time.monotonic() + QUICK_CONTACT_TIMEOUT_S > deadline:
+                return
+            try:
+                context = pinned_context(address, self.target.fingerprint, QUICK_CONTACT_TIMEOUT_S)
+            except (WrongCluster, *NETWORK_ERRORS):
+                continue
+            with self._lock:
+                self._context = context
+                self._addresses = [address, *self._others(address)]
+            return
 
     def _describe(self, address: Address, error: Exception) -> str:
         # `strerror` omits the error number.
@@ -420,7 +451,9 @@ class Session:
             moved = self._addresses[0] != address
             if moved:
                 self._addresses = [address, *self._others(address)]
-            if not moved and now < self._discovered_at + DISCOVERY_INTERVAL_S:
+            knows_few = self.target.fingerprint and self._live_count <= FEW_NODES
+            interval_s = FEW_NODES_DISCOVERY_INTERVAL_S if knows_few else DISCOVERY_INTERVAL_S
+            if not moved and now < self._discovered_at + interval_s:
                 return
             self._discovered_at = now
         self._discover(address)
@@ -458,10 +491,26 @@ class Session:
         }
         named = self.target.addresses
         with self._lock:
+            self._live_count = len(live)
             known = (address, *self._addresses)
             others = [*self._others(address), *(each for each in live if each not in known)]
             others.sort(key=lambda each: 0 if each in live else 1 + (each not in named))
             self._addresses = [address, *others][:PEERS_MAX]
+        if self.target.fingerprint:
+            self._remember(member_list)
+
+    def _remember(self, member_list: MemberList) -> None:
+        """Save the members' client addresses for later programs, with the live members first.
+
+        Members that are down are kept too, because they may be the ones that return.
+        """
+        members = [member for member in member_list.members if not member.ephemeral]
+        members.sort(key=lambda member: member.state is not MemberState.ALIVE)
+        addresses = filter(None, (parse_http(member.http) for member in members))
+        usable = [address for address in addresses if not is_loopback(address[0])]
+        if not all(member.http for member in members):  # The node has just restarted.
+            usable = list(dict.fromkeys((*usable, *known_nodes.load(self.target.fingerprint))))
+        known_nodes.save(self.target.fingerprint, usable)
 
     def _others(self, address: Address) -> list[Address]:
         return [other for other in self._addresses if other != address]

@@ -14,14 +14,17 @@ import socket
 import sys
 from collections.abc import Iterable, Sequence
 
-from peerdisco.config import LOOPBACK
+from peerdisco.config import ALL_INTERFACES, LOOPBACK
 from peerdisco.errors import ConfigurationError
 from peerdisco.security.tokens import parse_address
 from peerdisco_common.addresses import Address, is_loopback
 
 logger = logging.getLogger(__name__)
 
-ALL_INTERFACES = ("0.0.0.0", "::")  # noqa: S104 - what users write
+DEFAULT_ROUTE_TARGETS = ("192.0.2.1", "2001:db8::1")
+"""These addresses are reserved for documentation, so they take the default route."""
+TARGETS_MAX = 16
+"""How many nodes' routes are examined, since each may need a DNS query."""
 ROUTE_INTERVAL_S = 1.0
 """How often a node that starts before the network checks for a route."""
 
@@ -31,9 +34,10 @@ def advertised_address(
 ) -> Address:
     """Return the IP address and port at which other nodes can reach this node.
 
-    In order of precedence, this is the `--advertise` option, `listen_host`, or the interface with
-    the default route or a route to `others`. Host names are resolved, because members exchange IP
-    addresses. Raises ConfigurationError if that fails, and BadToken if the option is malformed.
+    In order of precedence, this is the `--advertise` option, `listen_host`, or the result of
+    `outward_host`. Host names are resolved, because members exchange IP addresses.
+
+    Raises ConfigurationError if a name cannot be resolved, and BadToken if the option is malformed.
     """
     if option:
         host, port = parse_address(option, port)
@@ -129,19 +133,34 @@ def own_host(previous: str) -> str:
 
 
 def outward_host(others: Iterable[Address] = ()) -> str:
-    """Return the address of the interface with the default route, or a route to one of `others`.
+    """Return the address of the interface through which this machine reaches most of `others`.
 
-    Returns the loopback address if there is no such route.
+    If none of `others` is on another machine, the interface with the default route is used. Returns
+    the loopback address if there is no route at all.
     """
-    # The first two addresses are reserved for documentation, so they take the default route.
-    for target in ("192.0.2.1", "2001:db8::1", *(host for host, _ in others)):
-        family = socket.AF_INET6 if ":" in target else socket.AF_INET
-        with contextlib.suppress(OSError), socket.socket(family, socket.SOCK_DGRAM) as probe:
-            probe.connect((target, 9))  # chooses a route; a datagram socket sends nothing here
+    targets = list(dict.fromkeys(host for host, _ in others))[:TARGETS_MAX]
+    sources = list(filter(None, map(find_source_host, targets)))
+    return max(sources or list_default_hosts(), key=sources.count, default=LOOPBACK)
+
+
+def list_default_hosts() -> list[str]:
+    """Return the addresses of the interfaces that have the default routes for IPv4 and IPv6."""
+    return list(filter(None, map(find_source_host, DEFAULT_ROUTE_TARGETS)))
+
+
+def find_source_host(target: str) -> str | None:
+    """Return the address from which this machine would send to `target`, without sending anything.
+
+    Returns None if there is no route, or if the route is through loopback.
+    """
+    family = socket.AF_INET6 if ":" in target else socket.AF_INET
+    try:
+        with socket.socket(family, socket.SOCK_DGRAM) as probe:
+            probe.connect((target, 9))
             host = str(probe.getsockname()[0])
-            if not is_loopback(host):
-                return host
-    return LOOPBACK
+    except OSError:
+        return None
+    return None if is_loopback(host) else host
 
 
 def interface_hosts() -> list[str]:

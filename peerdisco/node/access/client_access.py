@@ -10,7 +10,6 @@ from __future__ import annotations
 import hmac
 import math
 from collections.abc import Callable, Sequence
-from contextlib import suppress
 
 from cryptography.hazmat.primitives.serialization import Encoding
 
@@ -19,7 +18,7 @@ from peerdisco.machine import Disk, Machine
 from peerdisco.node.access.token_list import TokenEntry, TokenList
 from peerdisco.node.joining.identity import KEY_PATH
 from peerdisco.node.joining.joining import JOIN_PURPOSE
-from peerdisco.node.status.facts import FACTS_KEY, facts_of, name_of
+from peerdisco.node.status.facts import FACTS_KEY, NodeFacts, facts_of, name_of
 from peerdisco.security.certificates import authority_certificate
 from peerdisco.security.names import fingerprint
 from peerdisco.security.secrets import ClusterSecret
@@ -130,9 +129,8 @@ class ClientAccess:
         `grant` is the signed part of an access token. If it is empty and the port needs a token, a
         new token is issued.
 
-        Some tokens are accepted only after a recent revocation check, which a node that is cut off
-        from the majority cannot perform. For such a token, the string also lists the addresses of
-        some nodes in `others`.
+        A string for remote clients also names some of the nodes in `others`, so that it keeps
+        working without this node.
         """
         if self.is_open and not grant:
             return format_address(address)
@@ -142,7 +140,9 @@ class ClientAccess:
         authority = fingerprint(authority_certificate(self._secret).public_bytes(Encoding.DER))
         parsed, _ = self._read(grant)
         is_strict = parsed is not None and parsed.is_strict
-        spares = _list_open_ports(others)[:SPARE_ADDRESSES_MAX] if is_strict else []
+        if is_strict:  # A node of an early release would accept the token after its revocation.
+            others = [member for member in others if _get_facts(member).revokes]
+        spares = list(filter(None, map(_find_open_port, others)))[:SPARE_ADDRESSES_MAX]
         return str(Token(CLIENT_PREFIX, authority, grant, (address, *spares)))
 
     async def confirm(self, token: str) -> str:
@@ -191,18 +191,17 @@ class ClientAccess:
         return None, Access.PUBLIC
 
 
-def _list_open_ports(members: Sequence[Member]) -> list[Address]:
-    """Return the client addresses of the members that are new enough to reject revoked tokens.
+def _get_facts(member: Member) -> NodeFacts:
+    return facts_of(member.metadata.get(FACTS_KEY))
 
-    Loopback addresses are left out.
-    """
-    addresses = []
-    for member in members:
-        facts = facts_of(member.metadata.get(FACTS_KEY))
-        if facts.revokes:
-            with suppress(BadToken):
-                addresses.append(parse_address(facts.http, DEFAULT_HTTP_PORT))
-    return [address for address in addresses if not is_loopback(address[0])]
+
+def _find_open_port(member: Member) -> Address | None:
+    """Return the address at which remote clients reach a member, or None if they cannot."""
+    try:
+        address = parse_address(_get_facts(member).http, DEFAULT_HTTP_PORT)
+    except BadToken:
+        return None
+    return None if is_loopback(address[0]) else address
 
 
 async def local_users(disk: Disk, setting: bool | None) -> LocalUsers:
@@ -238,9 +237,7 @@ def left_open(living: Sequence[Member]) -> tuple[str, ...]:
 
     This concerns only nodes that have kept that behaviour from an earlier release.
     """
-    names = [
-        name_of(member) for member in living if facts_of(member.metadata.get(FACTS_KEY)).left_open
-    ]
+    names = [name_of(member) for member in living if _get_facts(member).left_open]
     if not names:
         return ()
     warning = (
@@ -253,12 +250,23 @@ def left_open(living: Sequence[Member]) -> tuple[str, ...]:
 
 def open_to_network(living: Sequence[Member]) -> tuple[str, ...]:
     """Return a warning about nodes that serve remote Disco clients, or () if there are none."""
-    facts = {name_of(member): facts_of(member.metadata.get(FACTS_KEY)) for member in living}
-    names = [name for name, fact in facts.items() if fact.trusts_network]
+    names = [name_of(member) for member in living if _get_facts(member).trusts_network]
     if not names:
         return ()
     warning = (
         "Everyone on the network can run code on these nodes, since they serve Disco's programs "
         f"without a token (--disco-clients trusted-network): {few(names)}."
+    )
+    return (warning,)
+
+
+def warn_of_single_entry(permanent: Sequence[Member]) -> tuple[str, ...]:
+    """Return a warning if only one of several permanent nodes serves remote clients, or ()."""
+    entries = [member for member in permanent if _find_open_port(member)]
+    if len(entries) != 1 or len(permanent) == 1:
+        return ()
+    warning = (
+        f"Remote clients depend on {name_of(entries[0])}, the only node whose client port is open. "
+        "Restart the other nodes with `--http`, so that clients can fail over to them."
     )
     return (warning,)

@@ -288,7 +288,8 @@ def _build_join_error(failures: dict[str, Exception]) -> JoinFailed:
             "default), as `peerdisco token join` prints it."
         )
     return JoinFailed(
-        tried + "Check that peerdisco runs there and that the firewall allows its peer port."
+        tried + "Check that peerdisco runs there and that the firewall allows its peer port. If "
+        "this machine knows that node by another address, restart that node with `--advertise`."
     )
 
 

@@ -23,25 +23,37 @@ class Reachability:
 
     def __init__(self, datagrams: Datagrams) -> None:
         self._datagrams = datagrams
-        self._responded = asyncio.Event()
+        self._listeners: list[list[str]] = []
+        """For each call of `reach` in progress, the nodes that have responded."""
         datagrams.subscribe(CHANNEL, self._on_datagram)
 
-    async def reach(self, addresses: list[Address], *, timeout: float) -> bool:
-        """Return True if any of the addresses responds by UDP within `timeout` seconds."""
-        self._responded.clear()
+    async def reach(self, addresses: list[Address], *, timeout: float, node: str = "") -> bool:
+        """Return True if any of the addresses responds by UDP within `timeout` seconds.
+
+        If `node` is given, only a response from the node with that ID counts.
+        """
+        responders: list[str] = []
+
+        def has_response() -> bool:
+            return node in responders if node else bool(responders)
+
+        self._listeners.append(responders)
         try:
             async with asyncio.timeout(timeout):
                 numeric = await resolve_all(addresses)
-                while not self._responded.is_set():
+                while not has_response():
                     for address in numeric:
                         self._datagrams.send(address, CHANNEL, PING)
                     await asyncio.sleep(INTERVAL_S)
         except TimeoutError:
-            return self._responded.is_set()
+            return has_response()
+        finally:
+            self._listeners = [other for other in self._listeners if other is not responders]
         return True
 
-    def _on_datagram(self, _: str, address: Address, payload: bytes) -> None:
+    def _on_datagram(self, sender: str, address: Address, payload: bytes) -> None:
         if payload == PING:
             self._datagrams.send(address, CHANNEL, PONG)
         elif payload == PONG:
-            self._responded.set()
+            for responders in self._listeners:
+                responders.append(sender)

@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from peerdisco.host import own_client
+from peerdisco.security.tokens import grant_in
 from peerdisco_common.addresses import is_loopback
 
 if TYPE_CHECKING:
@@ -21,7 +22,7 @@ if TYPE_CHECKING:
 
 RENEW_AFTER_S = 86400.0
 """The token is renewed at this age, so that a reader gets a token that is far from expiring."""
-CHECK_INTERVAL_S = 10.0
+CHECK_INTERVAL_S = 2.0
 
 logger = logging.getLogger(__name__)
 
@@ -37,7 +38,8 @@ def maintain_client_file(root: Path) -> Iterator[Callable[[Node], None]]:
 
         def start(node: Node) -> None:
             if not is_loopback(node.config.http_host):
-                client = _write(node, root)
+                client = node.client_string()
+                own_client.save(root, client)
                 renewing = asyncio.create_task(_renew(node, root, client))  # noqa: TID251 - a group would wrap the node's errors
                 stack.callback(renewing.cancel)
                 stack.enter_context(own_client.link_from_home(root, node.config.http_port))
@@ -45,25 +47,25 @@ def maintain_client_file(root: Path) -> Iterator[Callable[[Node], None]]:
         yield start
 
 
-def _write(node: Node, root: Path) -> str:
-    client = node.client_string()
-    own_client.save(root, client)
-    return client
-
-
 async def _renew(node: Node, root: Path, client: str) -> None:
     """Keep the access token in the saved connection string valid, until cancelled.
 
-    The token is replaced whenever it is old or has been revoked.
+    The token is replaced whenever it is old or has been revoked. The addresses follow the members.
     """
     verify = node.access.policy().verify
     now = node.access.wall_time
-    written_at = now()
+    issued_at = now()
     while True:
         await asyncio.sleep(CHECK_INTERVAL_S)
-        if now() > written_at + RENEW_AFTER_S or not verify(client):
-            try:
-                client = _write(node, root)
-                written_at = now()
-            except OSError as error:
-                logger.warning("client_string_not_renewed error=%s", error)
+        is_due = now() > issued_at + RENEW_AFTER_S or not verify(client)
+        current = node.client_string("" if is_due else grant_in(client))
+        if current == client:
+            continue
+        try:
+            own_client.save(root, current)
+        except OSError as error:
+            logger.warning("client_string_not_renewed error=%s", error)
+            continue
+        client = current
+        if is_due:
+            issued_at = now()

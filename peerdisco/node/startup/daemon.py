@@ -26,12 +26,19 @@ from pathlib import Path
 from typing import NoReturn
 
 from peerdisco import __version__
-from peerdisco.config import LOOPBACK, DiscoClients, LocalUsers, NodeConfig, UdpLibrary
+from peerdisco.config import (
+    ALL_INTERFACES,
+    LOOPBACK,
+    VIA,
+    DiscoClients,
+    LocalUsers,
+    NodeConfig,
+    UdpLibrary,
+)
 from peerdisco.errors import ConfigurationError, PeerdiscoError
 from peerdisco.host.data_directory import data_directory
 from peerdisco.host.free_ports import free_ports
 from peerdisco.host.hardware.own_address import (
-    ALL_INTERFACES,
     advertised_address,
     check_global,
     own_host,
@@ -59,10 +66,12 @@ from peerdisco.node.joining.seed_joiner import known_addresses
 from peerdisco.node.node import Node, run_node
 from peerdisco.node.startup.capacity import configure_capacity, read_embedded_options
 from peerdisco.node.startup.client_file import maintain_client_file
+from peerdisco.node.startup.client_port import choose_host_beside
 from peerdisco.node.startup.invitation import Invitation, accept_invitation, read_invitation
 from peerdisco.node.startup.settings import parse_settings, setting_lookup
 from peerdisco.node.startup.startup import (
     check_names,
+    choose_capacity,
     choose_node_name,
     choose_ports,
     claim_directory,
@@ -111,6 +120,7 @@ class Options:
         exit_when_idle: The node exits after this many seconds without work.
         exit_after: The node exits this many seconds after its start.
         zone: The node's failure domain.
+        capacity: The node's share of the stored data, relative to other nodes.
         settings: Strings of the form `NAME=VALUE`, which `settings.py` parses.
         trust_local_users: Whether all users of this machine get the same access as the node's user.
         worker_user: The user that runs workers in other languages, or "" for the node's own user.
@@ -150,6 +160,7 @@ class Options:
     join_file: str | None = None
     secret_file: str | None = None
     seeds: str | None = None
+    capacity: int | None = None
 
 
 def run(options: Options) -> int:
@@ -286,7 +297,7 @@ def _build_config(
     `others` contains the addresses of known nodes, which help to detect this node's own address.
     """
     listen = _parse_address_option(options.listen, "--listen", DEFAULT_PEER_PORT)
-    http = _parse_address_option(options.http, "--http", DEFAULT_HTTP_PORT)
+    http = _parse_http_option(options.http, [*invitation.addresses, *others])
     check_names(options.name, options.zone, options.http)
     peer_port, http_port = choose_ports(root, listen, http)
     listen_host = listen[0] if listen else None
@@ -312,6 +323,8 @@ def _build_config(
         zone=options.zone,
         seeds=invitation.addresses,
         may_found=invitation.secret is not None and not is_ephemeral,
+        checks_address=True,
+        capacity=choose_capacity(root, options.capacity),
         local=is_loopback(advertise[0]),
         udp=UdpLibrary(options.udp),
         disco_clients=_parse_disco_clients(options, http),
@@ -352,6 +365,16 @@ def _parse_disco_clients(options: Options, http: Address | None) -> DiscoClients
     return chosen
 
 
+def _parse_http_option(option: str | None, nodes: Sequence[Address]) -> Address | None:
+    """Return the address of the client port, given the peer addresses of the known nodes."""
+    text = option and option.removeprefix(VIA)
+    address = _parse_address_option(text, "--http", DEFAULT_HTTP_PORT)
+    if address is None or text == option:
+        return address
+    neighbour, port = address
+    return choose_host_beside(neighbour, nodes), port
+
+
 def _parse_address_option(option: str | None, flag: str, default_port: int) -> Address | None:
     if option is None:
         return None
@@ -369,7 +392,7 @@ def _build_welcome(node: Node, root: Path) -> str:
     Output that does not go to a terminal may end up in a log that other people can read. In that
     case, the message contains commands that print the tokens, instead of the tokens themselves.
     """
-    join = node.join_command()
+    join = " ".join((node.join_command(), *map(shlex.quote, node.join_options())))
     client = format_address(node.http_address)
     is_private = is_loopback(node.config.http_host)  # Clients need no token on loopback.
     if not is_private:

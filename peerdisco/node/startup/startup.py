@@ -22,10 +22,12 @@ from peerdisco.host.storage.disk import sync_descriptor, sync_directory
 from peerdisco.node.startup.formats import FORMAT, OLDEST, STEPS
 from peerdisco.security.tokens import DEFAULT_HTTP_PORT, DEFAULT_PEER_PORT
 from peerdisco_common.addresses import Address, format_address
+from peerdisco_dht.layout.layout import CAPACITY_MAX
 
 FORMAT_FILE = "format"
 PORTS_FILE = "ports.json"
 NAME_FILE = "name"
+CAPACITY_FILE = "capacity"
 NEW = ".new"
 """The suffix of a temporary file that will replace another."""
 
@@ -140,6 +142,25 @@ def choose_node_name(root: Path, given: str | None) -> str:
     with contextlib.suppress(FileNotFoundError):
         return _make_printable((root / NAME_FILE).read_text("utf-8", errors="replace").strip())
     return _make_printable(socket.gethostname())
+
+
+def choose_capacity(root: Path, given: int | None) -> int:
+    """Return the node's relative share of the stored data, and save the share if one is given.
+
+    Without a given share, the node keeps its last one, so that a plain restart moves no data.
+    """
+    path = root / CAPACITY_FILE
+    if given is not None:
+        _save(path, str(given))
+        return given
+    if not path.exists():
+        return 1
+    saved = path.read_text("utf-8", errors="replace").strip()
+    if saved not in map(str, range(1, CAPACITY_MAX + 1)):
+        raise ConfigurationError(
+            f"{path} is corrupt. Start the node with --capacity to replace it."
+        )
+    return int(saved)
 
 
 def predict_node_name(root: Path, given: str | None) -> str:

@@ -24,9 +24,11 @@ from peerdisco.node.status.facts import (
     load_of,
     name_of,
 )
+from peerdisco_common.addresses import format_address
 from peerdisco_common.display import few
 from peerdisco_common.rest.messages import Lack, ZoneFacts
 from peerdisco_dht import Layout, NodeState, register_replicas_wanted
+from peerdisco_dht.layout.layout import PREVIOUS_MAX
 from peerdisco_gossip import Member, MemberState
 
 SETTLE_S = 4.0
@@ -143,12 +145,26 @@ def report_drained_nodes(layout: Layout, living: Sequence[Member]) -> tuple[str,
     return (f"Drained nodes hold nothing, and can be stopped: {few(names)}.",) if names else ()
 
 
-def list_joining_nodes(layout: Layout, living: Sequence[Member]) -> tuple[str, ...]:
-    """Return the names of the nodes that have joined too recently to store data yet."""
+def list_joining_nodes(layout: Layout, living: Sequence[Member]) -> list[Member]:
+    """Return the nodes that offer their disks, but have not been added to the layout yet."""
     placed = {*(node.id for node in layout.nodes), *layout.lost}
     new = (member for member in living if member.id not in placed)
-    offering = (member for member in new if facts_of(member.metadata.get(FACTS_KEY)).stores)
-    return tuple(sorted(map(name_of, offering)))
+    return [member for member in new if facts_of(member.metadata.get(FACTS_KEY)).stores]
+
+
+def warn_of_overdue_joins(layout: Layout, overdue: Sequence[Member]) -> tuple[str, ...]:
+    """Return a notice that says what the nodes which should already store data are waiting for."""
+    if not overdue:
+        return ()
+    nodes = few([f"{name_of(member)} ({format_address(member.address)})" for member in overdue])
+    if len(layout.previous) >= PREVIOUS_MAX:
+        cause = "They are waiting until earlier changes of the layout are complete."
+    else:
+        cause = (
+            "The cluster is waiting until it can connect to them by TCP. Open their ports, or "
+            "restart them with `--advertise` and an address that the other nodes can reach."
+        )
+    return (f"These nodes should store data by now, but do not: {nodes}. {cause}",)
 
 
 def _list_draining(layout: Layout, living: Sequence[Member], *, is_done: bool) -> list[str]:

@@ -8,7 +8,7 @@ from aiohttp.test_utils import make_mocked_request
 from peerdisco.config import NodeConfig
 from peerdisco.node.api.cluster.cluster import ClusterApi
 from peerdisco.node.joining.identity import Identity
-from peerdisco.node.status.facts import LOAD_KEY, NodeLoad, load_of
+from peerdisco.node.status.facts import FACTS_KEY, LOAD_KEY, NodeFacts, NodeLoad, load_of
 from peerdisco.security.secrets import ClusterSecret
 from peerdisco_common.codec import encode
 from peerdisco_common.fault_tolerance import judge
@@ -115,3 +115,71 @@ def test_outdated_reports_of_lost_majorities_are_no_danger_after_a_split(whole_n
     monkeypatch.setattr(api, "_returned_at", float("inf"))
     assert api.status().stuck == ()
     assert "recovering: job/a" in api.status().lacking[0].what
+
+
+def announcing(node, belief=Belief.ALIVE, **facts):
+    facts = NodeFacts(name=node[0], stores=True, wire=(1, 99), **facts)
+    return replace(member(node, belief), metadata={FACTS_KEY: encode(facts)})
+
+
+def notices(members, nodes):
+    return " ".join(views(members, nodes).status().notices)
+
+
+def test_the_status_drops_an_estimate_that_has_passed_and_names_the_obstacle():
+    cluster = views([announcing(node) for node in (A, B, C)], [StorageNode(A), StorageNode(B)])
+    cluster._join_after_s = 30.0
+
+    def describe(now):
+        cluster._now = lambda: now
+        facts = cluster.status()
+        return " ".join((judge(facts, cluster.members()).headline, *facts.notices))
+
+    assert describe(10.0).endswith("waiting to store data on c (about 20 s)")
+    assert describe(31.0).endswith("waiting to store data on c")
+    overdue = describe(60.0)
+    assert "about" not in overdue
+    assert "c (10.0.0.1:8990). The cluster is waiting until it can connect" in overdue
+    assert "--advertise" in overdue
+
+
+@pytest.mark.parametrize(
+    ("hosts", "warns"),
+    [
+        (["10.0.0.1", "127.0.0.1", "127.0.0.1"], True),
+        (["10.0.0.1", "10.0.0.2", "127.0.0.1"], False),
+        (["127.0.0.1", "127.0.0.1", "127.0.0.1"], False),
+        (["10.0.0.1"], False),
+    ],
+)
+def test_the_status_warns_if_remote_clients_depend_on_one_node(hosts, warns):
+    members = [
+        announcing(node, http=f"{host}:1") for node, host in zip((A, B, C), hosts, strict=False)
+    ]
+    assert ("Remote clients depend on a," in notices(members, [])) is warns
+
+
+def test_an_open_port_on_a_node_that_is_restarting_still_counts():
+    members = [announcing(A, http="10.0.0.1:1"), announcing(B, Belief.DEAD, http="10.0.0.2:1")]
+    assert "Remote clients" not in notices([*members, announcing(C)], [])
+
+
+@pytest.mark.parametrize(
+    ("terabytes", "capacities", "advice"),
+    [
+        ((1, 1, 4, 8), (1, 1, 1, 1), "restart c with `--capacity 4`, d with `--capacity 8`."),
+        ((1, 1, 4, 8), (2, 2, 8, 16), ""),
+        ((1, 1, 1, 1), (1, 1, 1, 4), "restart d with `--capacity 1`."),
+        ((10, 12, 15, 19), (1, 1, 1, 1), ""),
+        ((1, 1, 1, 500), (1, 1, 1, 64), ""),
+        ((1, 1, 8), (1, 1, 1), ""),
+    ],
+)
+def test_the_status_advises_capacities_for_unequal_disks(terabytes, capacities, advice):
+    members = [
+        announcing(node, total_bytes=size << 40, capacity=capacity)
+        for node, size, capacity in zip((A, B, C, D), terabytes, capacities, strict=False)
+    ]
+    text = notices(members, [StorageNode(member.id) for member in members])
+    assert text.endswith(advice)
+    assert ("--capacity" in text) is bool(advice)

@@ -16,6 +16,7 @@ from peerdisco.node.joining.seed_joiner import ROSTER_PATH, SEEDS_PATH, Seeds
 from peerdisco.node.node import run_node
 from peerdisco.node.startup.daemon import Options, _wait_for_network
 from peerdisco.node.startup.invitation import Invitation
+from peerdisco.node.startup.startup import choose_capacity
 from peerdisco_common.codec import encode
 from peerdisco_common.codec import encode as encode_gossip
 from peerdisco_gossip.messages import MemberList, Row
@@ -98,3 +99,8 @@ asyncio.run(hang())
     )
     assert 0 == done.returncode
     assert b"ERROR   - peerdisco.node.startup.daemon stop_cut_short" in done.stderr
+
+
+def test_a_node_keeps_its_capacity_until_another_is_given(tmp_path):
+    given = [None, 4, None, 2, None]
+    assert [choose_capacity(tmp_path, capacity) for capacity in given] == [1, 4, 4, 2, 2]

@@ -56,3 +56,9 @@ async def test_another_secret_does_not_take_over_a_data_directory(machine):
             await read(machine, secret_file="two", seeds="a,b"), machine, config
         )
     assert one.secret == await load_secret(machine.disk)
+
+
+@pytest.mark.parametrize("option", ["", " --http 0.0.0.0:8989", " --http 'via=[fd00::1]:8989'"])
+async def test_a_join_file_may_contain_the_whole_printed_command(machine, tmp_path, option):
+    (tmp_path / "join").write_text(f"peerdisco --join pd1.{'a' * 24}.AA@a:1,b:2{option}\r\n")
+    assert (await read(machine, join_file="join")).addresses == (("a", 1), ("b", 2))

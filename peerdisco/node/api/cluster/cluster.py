@@ -13,21 +13,24 @@ from peerdisco import __version__
 from peerdisco.config import NodeConfig
 from peerdisco.jobpack import PYTHON
 from peerdisco.messages import GPU
-from peerdisco.node.access.client_access import left_open, open_to_network
+from peerdisco.node.access.client_access import left_open, open_to_network, warn_of_single_entry
 from peerdisco.node.joining.clocks import warn_of_wrong_clocks
 from peerdisco.node.joining.identity import Identity
 from peerdisco.node.joining.layout_group import LIVING
 from peerdisco.node.notifications.core import Health
+from peerdisco.node.status.disk_shares import advise_capacities
 from peerdisco.node.status.exempt_tags import DOUBLE, LOST, SINGLE, exempt_tags
 from peerdisco.node.status.facts import (
     FACTS_KEY,
     FACTS_MAX,
+    LAYOUT_GROUP,
     NodeLoad,
     build_of,
     facts_of,
     facts_of_workers,
     has_left,
     is_permanent,
+    name_of,
 )
 from peerdisco.node.status.load import Loads
 from peerdisco.node.status.pauses import pause_of, warn_of_paused_nodes
@@ -43,6 +46,7 @@ from peerdisco.node.status.safety import (
     unavailable_groups,
     warn_of_blocked_joins,
     warn_of_limited_replicas,
+    warn_of_overdue_joins,
     zone_facts,
 )
 from peerdisco.node.status.schedule_alerts import find_alerts
@@ -67,6 +71,8 @@ from peerdisco_webui.http.security import Access
 from peerdisco_webui.http.wire import json_response
 
 STATES_MAX = 10_000
+JOIN_GRACE_S = 10.0
+"""A new node is reported if it stores no data this long after it was due to."""
 DRAINING = "draining"
 DRAINED = "drained"
 
@@ -116,6 +122,8 @@ class ClusterApi:
         self._returned_at = -math.inf
         """When a permanent member that was down last came back."""
         self._states: BoundedDict[str, int] = BoundedDict(STATES_MAX)
+        self._started_at = now()
+        self._living_since: BoundedDict[str, float] = BoundedDict(STATES_MAX)
         self._name_of = name_of
         self._join_after_s = join_after_s
         members.subscribe(self._on_member)
@@ -219,6 +227,8 @@ class ClusterApi:
             lost_zones=find_lost_zones(layout, self._members(), self._name_of),
             notices=(
                 *_list_node_notices(layout, living, permanent),
+                *self._explain_overdue_joins(layout, living, joining),
+                *warn_of_single_entry(self._list_expected_members(layout)),
                 *schedules.notices(),
                 *undelivered.notices(),
             ),
@@ -226,8 +236,9 @@ class ClusterApi:
             overdue_schedules=schedules.overdue,
             held_schedules=schedules.held,
             undelivered_notifications=undelivered.failing + undelivered.dropped,
-            joining=joining,
-            joining_s=math.ceil(max(1.0, self._join_after_s - quiet_s)) if joining else 0,
+            joining=tuple(sorted(map(name_of, joining))),
+            # Nodes that wait together are added together. An estimate that has passed becomes 0.
+            joining_s=max(0, math.ceil(min(map(self._estimate_join_s, joining), default=0))),
             build=self._build,
         )
 
@@ -237,6 +248,27 @@ class ClusterApi:
         verdict = judge(self.status(), members)
         has_enough_nodes = sum(member.storage for member in members) >= NODES_FOR_SAFETY
         return Health(verdict.can_lose > 0, has_enough_nodes, verdict.headline)
+
+    def _estimate_join_s(self, member: Member) -> float:
+        """Return the seconds until a new node is due to store data, which may be negative."""
+        living_since = self._living_since.get(member.id, self._started_at)
+        return living_since + self._join_after_s - self._now()
+
+    def _explain_overdue_joins(
+        self, layout: Layout, living: Sequence[Member], joining: Sequence[Member]
+    ) -> tuple[str, ...]:
+        """Return a notice about overdue nodes, unless the status already names their obstacle."""
+        overdue = [member for member in joining if self._estimate_join_s(member) < -JOIN_GRACE_S]
+        if not overdue or LAYOUT_GROUP in unavailable_groups(layout, living):
+            return ()
+        return (
+            () if warn_of_blocked_joins(layout, living) else warn_of_overdue_joins(layout, overdue)
+        )
+
+    def _list_expected_members(self, layout: Layout) -> list[Member]:
+        """Return the permanent members, including those that are down but may return."""
+        members = (member for member in self._members() if not has_left(member, layout))
+        return [member for member in members if is_permanent(member, layout)]
 
     def _find_common_wire(self) -> int:
         """Return the highest protocol version that all live nodes support."""
@@ -251,6 +283,8 @@ class ClusterApi:
 
     def _on_member(self, change: MemberChanged) -> None:
         member = change.member
+        if member.state in LIVING and change.previous not in LIVING:
+            self._living_since.put(member.id, self._now())
         if member.id == self._identity.node_id or self._states.get(member.id) == member.state:
             return
         if is_permanent(member, self._layout()):
@@ -343,6 +377,7 @@ def _list_node_notices(
         *warn_of_limited_replicas(layout, living),
         *warn_of_blocked_joins(layout, living),
         *report_drained_nodes(layout, permanent),
+        *advise_capacities(layout, permanent),
         *find_retention_warning(permanent),
     )
 

@@ -74,6 +74,7 @@ class InstallerApi:
     async def _handle_join_lines(self, request: web.Request) -> web.Response:
         grant, entry = await self._tokens.create(request, TokenKind.JOIN, NewToken())
         arguments = self._issuer.join_command(grant).split()[1:]
+        arguments += self._issuer.join_options()
         # The scheduling policy must be the same on all nodes.
         if self._config.policy != "priority":
             arguments += ["--policy", self._config.policy]

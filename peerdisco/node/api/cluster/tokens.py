@@ -55,6 +55,9 @@ class Issuer(Protocol):
     def join_command(self, grant: str = "") -> str:
         """Return the shell command that joins another machine to the cluster."""
 
+    def join_options(self) -> tuple[str, ...]:
+        """Return the options with which a joining node opens its client port as this node does."""
+
     def client_string(self, grant: str = "") -> str:
         """Return the connection string that clients read from the variable PEERDISCO."""
 
@@ -113,9 +116,13 @@ class TokensApi:
         if options.read_only:
             raise BadRequest("a join token cannot be read-only: every node can do everything")
         grant, entry = await self.create(request, TokenKind.JOIN, options)
-        command = self._issuer.join_command(grant)
         return json_response(
-            JoinCommand(command=command, id=entry.id, notices=self._warn_of_older_nodes(entry))
+            JoinCommand(
+                command=self._issuer.join_command(grant),
+                options=self._issuer.join_options(),
+                id=entry.id,
+                notices=self._warn_of_older_nodes(entry),
+            )
         )
 
     async def _handle_create_session(self, request: web.Request) -> web.Response:

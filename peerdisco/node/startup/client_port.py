@@ -1,0 +1,50 @@
+"""Lets a joining node open its client port to the same network as the node that invited it.
+
+A port that is open on all interfaces is passed on as `--http 0.0.0.0:8989`. A single address, such
+as a VPN's, cannot be passed on, because the joining machine has another. That port is passed on as
+`--http via=10.8.0.1:8989`, which means "this machine's address in the network of 10.8.0.1".
+"""
+
+from __future__ import annotations
+
+import ipaddress
+import logging
+import socket
+from collections.abc import Sequence
+
+from peerdisco.config import LOOPBACK
+from peerdisco.host.hardware.own_address import find_source_host, list_default_hosts
+from peerdisco_common.addresses import Address
+
+logger = logging.getLogger(__name__)
+
+
+def choose_host_beside(neighbour: str, nodes: Sequence[Address]) -> str:
+    """Return this machine's address in the network of the host `neighbour`.
+
+    `nodes` contains the peer addresses of the cluster's known nodes. If this machine is not in that
+    network, a warning is logged, and the loopback address is returned.
+    """
+    own = _find_address_beside(neighbour, nodes)
+    if own is None:
+        logger.warning(
+            "client_port_not_opened this machine is not in the network of %s, so only local "
+            "clients can use this node; to choose an address yourself, use --http HOST",
+            neighbour,
+        )
+    return own or LOOPBACK
+
+
+def _find_address_beside(neighbour: str, nodes: Sequence[Address]) -> str | None:
+    try:
+        target = str(socket.getaddrinfo(neighbour, None, type=socket.SOCK_DGRAM)[0][4][0])
+    except OSError:
+        return None
+    own = find_source_host(target)
+    if own is None:
+        return None
+    if ipaddress.ip_address(own).is_global and not ipaddress.ip_address(target).is_global:
+        return None
+    # Every address has a route through the default gateway, so that route alone proves nothing.
+    is_cluster_network = any(host == target for host, _ in nodes)
+    return own if is_cluster_network or own not in list_default_hosts() else None
