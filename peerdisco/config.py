@@ -11,7 +11,7 @@ from peerdisco_common.addresses import Address
 LOOPBACK = "127.0.0.1"
 ALL_INTERFACES = ("0.0.0.0", "::")  # noqa: S104 - what users write
 VIA = "via="
-"""A prefix for the host of `--http`, which `node/startup/client_port.py` explains."""
+"""A prefix for the host of `--http`, which `host/hardware/client_port.py` explains."""
 TASK_MEMORY_BYTES = 256 << 20
 
 

@@ -116,11 +116,7 @@ class Storage:
         self._owner_of = owner_of
         self._is_over = is_over
         router = self._make_registers(context)
-        self.kademlia = (
-            Kademlia(context.me, datagrams, context.members, context.layouts, context.rng)
-            if datagrams is not None
-            else None
-        )
+        self.kademlia = _make_kademlia(context, datagrams)
 
         # Blobs. Components that are not assigned to a name register their own RPC handlers.
         leases = Leases(context.wall_time, config.lease_s)
@@ -403,6 +399,12 @@ def _get_low_copy_count(data: bytes) -> int | None:
     is_local = durability_of(head.attributes) is Durability.LOCAL
     copies = 1 if is_local else replicas_of(head.attributes)
     return copies if copies in (1, 2) and not head.deleted else None
+
+
+def _make_kademlia(context: StorageContext, datagrams: Datagrams | None) -> Kademlia | None:
+    if datagrams is None:
+        return None
+    return Kademlia(context.me, datagrams, context.members, context.layouts, context.rng)
 
 
 def _make_throttle(traffic: Traffic, config: StorageConfig) -> Throttle:

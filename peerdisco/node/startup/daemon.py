@@ -38,6 +38,7 @@ from peerdisco.config import (
 from peerdisco.errors import ConfigurationError, PeerdiscoError
 from peerdisco.host.data_directory import data_directory
 from peerdisco.host.free_ports import free_ports
+from peerdisco.host.hardware.client_port import choose_host_beside
 from peerdisco.host.hardware.own_address import (
     advertised_address,
     check_global,
@@ -66,7 +67,6 @@ from peerdisco.node.joining.seed_joiner import known_addresses
 from peerdisco.node.node import Node, run_node
 from peerdisco.node.startup.capacity import configure_capacity, read_embedded_options
 from peerdisco.node.startup.client_file import maintain_client_file
-from peerdisco.node.startup.client_port import choose_host_beside
 from peerdisco.node.startup.invitation import Invitation, accept_invitation, read_invitation
 from peerdisco.node.startup.settings import parse_settings, setting_lookup
 from peerdisco.node.startup.startup import (

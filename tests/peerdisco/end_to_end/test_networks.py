@@ -10,7 +10,7 @@ import pytest
 from peerdisco.client import Cluster
 from peerdisco.client.target import parse_target
 from peerdisco.client.transport.session import Session
-from peerdisco.node.startup.client_port import choose_host_beside
+from peerdisco.host.hardware.client_port import choose_host_beside
 from peerdisco_sim.real.namespaces import PREFIX, Switch, run_inside
 from peerdisco_sim.real.shell import ToolFailed, call
 
