@@ -170,6 +170,12 @@ def is_file(entry: Sequence[str]) -> bool:
     return alias is not None and alias["host"] == HOST and "$" in alias["name"]
 
 
+def upload_stamp(entry: Sequence[str]) -> str:
+    """Return the timestamp in the entry of a whole file, or "" for any other entry."""
+    alias = next(filter(None, map(ALIAS.fullmatch, entry)), None)
+    return alias["name"].partition("$")[2] if alias else ""
+
+
 def readable(entry: Sequence[str]) -> tuple[str, ...]:
     """Return the URLs from which a tag entry can be read. Disco-style URLs become `blob:` URLs."""
     return tuple(dict.fromkeys(blob_of(url) or url for url in entry))

@@ -47,6 +47,8 @@ _TEXT = re.compile(r"\s|^/|password(?!=)", re.IGNORECASE)
 _PERCENT_FIELD = re.compile(r"%%|%\(?((?<=\()\w+|)\)?[-+ #.\d]*[a-zA-Z]")
 _BRACE_FIELD = re.compile(r"\{\{|\}\}|\{([^{}!:]*)[^{}]*\}")
 """These match a template's field and capture its name, or match an escape and capture nothing."""
+_PASSWORD_POSITIONS = {"pymysql": 2, "MySQLdb": 2, "pymssql": 2, "cx_Oracle": 1}
+"""The index of the password among the arguments of each driver's `connect`."""
 _GETENV = ("getenv", "environ.get")
 _PUSHING_ONE_VALUE = ("LOAD_CONST", "LOAD_SMALL_INT", "LOAD_GLOBAL", "LOAD_DEREF")
 
@@ -222,9 +224,24 @@ def _find_named_values(
                     if isinstance(node.func, ast.Attribute) and node.func.attr == "update":
                         known.pop(ast.unparse(node.func.value), None)  # Its contents have changed.
                     yield from _as_keywords(_evaluate_keywords(node, known))
+                    yield from _as_keywords(_find_positional_password(node, known))
                     yield "", _evaluate(node, known)
                 case ast.Dict() | ast.JoinedStr() | ast.BinOp():
                     yield "", _evaluate(node, known)
+
+
+def _find_positional_password(call: ast.Call, known: dict[str, object]) -> dict[str, object]:
+    """Return the password that a call passes by position to a known driver, as a keyword."""
+    root, _, member = ast.unparse(call.func).partition(".")
+    owner = known.get(root)
+    if isinstance(owner, ModuleType):
+        root = owner.__name__
+    elif isinstance(owner, FunctionType | type):
+        root, member = owner.__module__, member or owner.__name__
+    position = _PASSWORD_POSITIONS.get(root.partition(".")[0])
+    if position is None or member.lower() not in ("connect", "connection"):
+        return {}
+    return {"password": _get_part(_evaluate_items(call.args, known), position)}
 
 
 def _assign(

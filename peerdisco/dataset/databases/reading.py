@@ -15,6 +15,7 @@ from typing import Any
 import pyarrow as pa
 
 from peerdisco.client.errors import BadInput
+from peerdisco.client.jobs.progress import show_warnings
 from peerdisco.client.jobs.side_results import values_of_job
 from peerdisco.client.warnings import did_you_mean
 from peerdisco.dataflow.columns.columns import uncopied
@@ -67,6 +68,8 @@ def database_source(
         None if callable(database) else database,
         {**options, "name": options.get("name") or "read_sql"},
     )
+    if not options.get("runner"):
+        show_warnings(job.cluster.events(job.name))
     (serialized,) = values_of_job(job, SCHEMA_KEY)
     schema = pa.ipc.read_schema(pa.py_buffer(serialized))
     source = Result(job, job.results()[1], schema).source()

@@ -53,11 +53,15 @@ class TableReport:
         text_columns: The names of the table's columns that hold text.
         json_columns: The names of the table's `json` and `jsonb` columns.
         similar_tables: If the table does not exist, the tables whose names differ only in case.
+        numeric_columns: The names of the table's `numeric` columns.
+        float_columns: The names of the table's `real` and `double precision` columns.
     """
 
     text_columns: tuple[str, ...] = ()
     json_columns: tuple[str, ...] = ()
     similar_tables: tuple[str, ...] = ()
+    numeric_columns: tuple[str, ...] = ()
+    float_columns: tuple[str, ...] = ()
 
 
 def build_target(

@@ -35,6 +35,7 @@ from peerdisco.dataset.writes.jobs import WriteJobs
 from peerdisco.dataset.writes.json_documents import (
     has_null_members,
     keep_documents,
+    keep_long_decimals,
     list_inferred_structs,
 )
 from peerdisco.functions.task import put
@@ -75,6 +76,8 @@ def write_to_database(rows: Node, peer: Peer, target: Target, options: Mapping[s
     rows = read_as_strings(
         rows, lambda inferred: [name for name in report.text_columns if name.lower() in inferred]
     )
+    exact_columns = (*report.json_columns, *report.numeric_columns)
+    rows = keep_long_decimals(rows, exact_columns, report.float_columns)
     rows = keep_documents(rows, report.json_columns)
     staged = jobs.stage(rows)
     earlier = (*jobs.earlier, staged.job.name)
@@ -104,9 +107,10 @@ def write_to_database(rows: Node, peer: Peer, target: Target, options: Mapping[s
         warn(f"the resumed write to {target} had already been committed, so it was not repeated")
     for name in values_of_job(job, MERGED_KEY) if task.inferred_structs else ():
         warn(
-            f"the dictionaries in the column {name.decode()!r} were merged into one struct type, "
-            f"so {target} has received null for each key that a dictionary lacked. To keep their "
-            "own keys, convert the dictionaries with json.dumps where they are created"
+            f"if dictionaries in the column {name.decode()!r} were merged into its struct type, "
+            f"{target} has received null for each key that a dictionary lacked. To keep their own "
+            "keys, convert the dictionaries with json.dumps where they are created. If the nulls "
+            "are intended, convert the column with to_json"
         )
     jobs.discard_staged(staged)
     return job

@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Sequence
 
 from pyarrow import types
 
-from peerdisco.client.warnings import warn
 from peerdisco.dataset.plan.nodes import Node, walk
 from peerdisco.dataset.plan.text_dates import warn_of_text_dates
 from peerdisco.dataset.query.analysis.queries import analyze_query
@@ -18,7 +16,7 @@ from peerdisco.dataset.query.observers import Observers
 from peerdisco.dataset.query.planning.nodes import arrow_type
 from peerdisco.dataset.query.planning.planner import Planner
 from peerdisco.dataset.query.planning.steps import StepBuilder
-from peerdisco.dataset.query.relations import Columns, Scan, is_stored
+from peerdisco.dataset.query.relations import Columns, Scan
 from peerdisco.dataset.query.row_order import sort_result
 from peerdisco.dataset.query.statements import (
     ResultColumn,
@@ -63,22 +61,7 @@ def translate(statement: Tree, source: Sql, tables: Tables) -> Node:
         node = planner.plan(relation, Columns(columns))
     _check_types(steps, node, columns, expected)
     warn_of_text_dates(walk(node))
-    for title, column, output in zip(titles, columns, expected, strict=True):
-        if "TIMESTAMP_NS" in output.sql_type and not is_stored(column, relation):
-            _warn_of_infinity(title, source)
     return steps.select(node, dict(zip(titles, map(reference, columns), strict=True)))
-
-
-def _warn_of_infinity(name: str, source: Sql) -> None:
-    """Warn if a computed column of nanosecond timestamps may contain infinity.
-
-    Its values cannot tell, because DuckDB encodes infinity as the largest timestamp of Arrow.
-    """
-    if re.search(r"'-?infinity'", source.text, re.IGNORECASE):
-        warn(
-            f"the column {name!r} has the type TIMESTAMP_NS, in which 'infinity' becomes a time in "
-            "the year 2262, and '-infinity' a time in 1677: use NULL, or cast it to varchar"
-        )
 
 
 def _bind(statement: Tree, source: Sql, tables: Tables) -> list[ResultColumn]:

@@ -23,6 +23,7 @@ from peerdisco.dataflow.texts.decoding import origin_of, utf8
 from peerdisco.dataflow.texts.json_documents import START_BYTES, DocumentItems, is_document
 from peerdisco.dataflow.texts.streams import peek
 from peerdisco.dataset.sources.files import File, inspect_files
+from peerdisco.dataset.sources.long_decimals import LongDecimals
 from peerdisco.dataset.sources.source import Source
 from peerdisco.functions.readers import json_reader
 
@@ -75,10 +76,15 @@ def whole_json(
     params: object,
     *,
     line_reader: Callable[..., Iterator[Any]],
+    long_decimals: LongDecimals | None = None,
     **options: Any,
 ) -> Iterator[Any]:
     """Read a JSON file by passing its lines or array items to a JSON lines reader."""
-    yield from line_reader(_values(fd, url), 0, url, params, **options)
+    values = _values(fd, url)
+    if long_decimals is None:
+        yield from line_reader(values, 0, url, params, **options)
+    else:
+        yield from long_decimals.read(line_reader, cast("BinaryIO", values), url, params)
 
 
 @reads(ReaderKind.LINES)

@@ -22,6 +22,7 @@ from peerdisco.dataset.sql.types import (
     check_range,
     from_duckdb_array,
     from_duckdb_name,
+    has_infinite_nanoseconds,
     to_duckdb_array,
     to_duckdb_name,
     to_duckdb_schema,
@@ -29,6 +30,7 @@ from peerdisco.dataset.sql.types import (
     with_encodings,
 )
 from peerdisco.dataset.tables.schemas import conformed, report_invalid_values
+from peerdisco.dataset.task_warnings import warn_in_task
 from peerdisco.errors import BadQuery
 from peerdisco.spec.disk_space import says_no_space
 from peerdisco_common.bounded import BoundedDict
@@ -262,7 +264,9 @@ class Engine:
                 self._enable_optimizers(_OPTIMIZERS + further)
                 result = cursor.sql(query.text)
                 sql_types = result.types
+                suspects = _list_new_nanoseconds(query, sql_types)
                 for batch in result.to_arrow_reader(rows):
+                    _warn_of_infinity(batch, query.schema, suspects)
                     yield _restore_types(batch, query.schema, sql_types)
         except Exception:
             if not failures:
@@ -340,6 +344,30 @@ def _reader(
             raise OSError("a step before this one has failed") from None
 
     return pa.RecordBatchReader.from_batches(target, batches())
+
+
+def _list_new_nanoseconds(query: Query, sql_types: Iterable[DuckDBPyType]) -> list[int]:
+    """Return the positions of the results with nanosecond timestamps that are not also inputs."""
+    inputs = [field for stream in query.streams.values() for field in stream.schema]
+    return [
+        index
+        for index, (field, sql_type) in enumerate(zip(query.schema, sql_types, strict=True))
+        if "TIMESTAMP_NS" in str(sql_type) and field not in inputs
+    ]
+
+
+def _warn_of_infinity(batch: pa.RecordBatch, schema: pa.Schema, suspects: list[int]) -> None:
+    """Warn of the suspects that contain infinity, and remove them from the list.
+
+    This is no error, because the same value can also be the largest timestamp of pandas.
+    """
+    for index in [index for index in suspects if has_infinite_nanoseconds(batch.column(index))]:
+        suspects.remove(index)
+        warn_in_task(
+            f"the column {schema[index].name!r} has the type TIMESTAMP_NS, in which 'infinity' "
+            "becomes a time in the year 2262, and '-infinity' a time in 1677: use NULL, or cast "
+            "it to varchar"
+        )
 
 
 def _restore_types(

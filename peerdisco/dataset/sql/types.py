@@ -156,6 +156,16 @@ def check_range(name: str, array: Any, sql_type: DuckDBPyType) -> None:
         )
 
 
+def has_infinite_nanoseconds(array: Any) -> bool:
+    """Return True for the nanosecond timestamps that mean infinity to DuckDB, at any depth."""
+    if inner_types(array.type):
+        return any(map(has_infinite_nanoseconds, inner_arrays(array)))
+    if not (types.is_timestamp(array.type) and array.type.unit == "ns"):
+        return False
+    ends = compute.min_max(array.view(pa.int64())).as_py().values()
+    return any(abs(end or 0) == (1 << 63) - 1 for end in ends)
+
+
 def _is_valid(array: Any) -> bool:
     try:
         array.validate(full=True)

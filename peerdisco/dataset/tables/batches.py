@@ -8,7 +8,7 @@ function returns such values unchanged, they are taken from the original table.
 from __future__ import annotations
 
 import pickle
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from importlib import import_module
 from itertools import chain
 from typing import Any
@@ -56,6 +56,18 @@ def mark_nulls(table: pa.Table) -> pa.Table:
 
 def _has_mark(values: Any, mark: float) -> Any:
     return np.abs(np.asarray(values, "f8")).view("u8") == np.float64(mark).view("u8")
+
+
+def recover_marked_nans(frame: Any, names: Iterable[str]) -> dict[str, pa.Array]:
+    """Convert the named columns that contain real NaNs, of which pandas would make nulls."""
+    arrays = {}
+    for name in names:
+        if str(frame[name].dtype) in ("float32", "float64"):
+            values = frame[name].to_numpy()
+            is_real = _has_mark(values, _NAN)
+            if is_real.any():
+                arrays[name] = pa.array(values, mask=np.isnan(values) & ~is_real)
+    return arrays
 
 
 def _to_numpy(column: Any) -> Any:
@@ -161,12 +173,7 @@ class BatchOriginals:
             return {}
         columns = {name: frame[name] for name in frame.columns if isinstance(name, str)}
         unchanged = self._recover_columns(columns)
-        # Converting from pandas would turn every NaN into null.
-        for name in filter(columns.__contains__, self._with_nan):
-            values = columns[name].to_numpy()
-            if values.dtype in ("f4", "f8"):
-                unchanged[name] = pa.array(values, mask=np.isnan(values) & ~_has_mark(values, _NAN))
-        return unchanged
+        return unchanged | recover_marked_nans(frame, filter(columns.__contains__, self._with_nan))
 
     def _restore_nulls_and_zones(
         self, table: pa.Table, renamed: Mapping[str, str] | None = None

@@ -24,8 +24,10 @@ from peerdisco.dataset.tables.batches import (
     convert_frame,
     list_fragile_columns,
     mark_nulls,
+    recover_marked_nans,
 )
 from peerdisco.dataset.tables.json_originals import encode_document
+from peerdisco.dataset.tables.lost_originals import remember_lossy_columns, warn_of_lost_originals
 from peerdisco.dataset.tables.traced_columns import find_key_column
 
 ATTRIBUTE = "peerdisco"
@@ -52,6 +54,7 @@ def to_traced_frame(table: pa.Table) -> Any:
     frame = to_frame(mark_nulls(table) if fragile else table)
     if not fragile:
         return frame
+    remember_lossy_columns(table, frame)
     key = find_key_column(table)
     # `concat` keeps only equal attributes. It must not apply one frame's originals to another.
     originals = _Originals(f"original values {next(_frame_numbers)}")
@@ -72,7 +75,13 @@ def from_traced_frame(frame: Any, json_columns: Collection[str]) -> pa.Table:
     The dictionaries in `json_columns` are converted to JSON directly, instead of via structs.
     """
     originals = frame.attrs.get(ATTRIBUTE)
-    arrays = originals.batch.recover_frame(frame) if isinstance(originals, _Originals) else {}
+    if isinstance(originals, _Originals):
+        arrays = originals.batch.recover_frame(frame)
+    else:
+        is_unique = frame.columns.is_unique  # Otherwise, the conversion fails.
+        names = [name for name in frame.columns if is_unique and isinstance(name, str)]
+        warn_of_lost_originals(frame, names)
+        arrays = recover_marked_nans(frame, names)
     declared = {
         name: frame[name]
         for name in _list_object_columns(frame)

@@ -106,12 +106,17 @@ def compare_with_original(value: Any, original: Original) -> ReturnedJson:
 
 def _restore_digits(value: Any, original: str) -> JsonText | None:
     """Encode a value with the long decimals that it has kept, or return None if it has none."""
-    if any(map(_is_rounded, _LONG_NUMBER.findall(original))):
+    if has_long_decimal(original):
         with suppress(TypeError, ValueError):  # The value is no longer JSON.
             restored = encode_json(value, json.loads(original, parse_float=exact_number))
             if restored != encode_json(value):
                 return JsonText(restored)
     return None
+
+
+def has_long_decimal(text: str) -> bool:
+    """Return True if JSON text may contain a number that a float cannot hold."""
+    return any(map(_is_rounded, _LONG_NUMBER.findall(text)))
 
 
 def _is_rounded(text: str) -> bool:

@@ -14,6 +14,7 @@ from typing import Any
 import pyarrow as pa
 from pyarrow import compute, types
 
+from peerdisco.dataflow.columns.arrays import is_missing
 from peerdisco.dataflow.columns.conversion import Misfit, array_as
 from peerdisco.dataflow.columns.json_types import JSON, has_json
 from peerdisco.dataset.tables.json_originals import (
@@ -24,6 +25,7 @@ from peerdisco.dataset.tables.json_originals import (
     resolve_returned,
 )
 from peerdisco.dataset.tables.json_shapes import infer_shape
+from peerdisco.dataset.task_warnings import warn_in_task
 from peerdisco.errors import BadQuery
 
 _NO_ORIGINAL = Original(JSON, None, "")
@@ -57,32 +59,57 @@ class TracedColumns:
         `returned` contains all columns of the function's result.
         """
         if name in self._received:
-            compared = self._compare_in_place(name, values, returned)
+            compared, has_unchanged = self._compare_in_place(name, values, returned)
         else:
-            compared = self._compare_renamed(values)
+            compared, has_unchanged = self._compare_renamed(values), False
         with suppress(Misfit, BadQuery):  # The ordinary conversion reports what does not fit.
-            if has_json(infer_shape(name, compared).type(name)):
+            # An unchanged value would keep the type if it were alone in its batch.
+            if has_unchanged or has_json(infer_shape(name, compared).type(name)):
                 return array_as(resolve_returned(compared, JSON), JSON)
         return None
 
     def _compare_in_place(
         self, name: str, values: list[Any], returned: Mapping[str, Any]
-    ) -> list[Any]:
+    ) -> tuple[list[Any], bool]:
+        """Compare each value with its original, and tell whether any is certainly unchanged."""
         originals = self._originals[name]
         by_object = self._index_by_object([name])
         # Of a missing value and JSON's null, the missing value comes last and wins.
         ordered = sorted(originals, key=lambda original: original.verbatim is None)
         by_content = {original.printed: original for original in ordered}
+        rows = self._find_rows_by_key(returned, len(values))
+        if rows is None:
+            self._warn_of_untraced_nulls(name, values, returned)
+            is_aligned = len(values) == len(self._table)
+            rows = range(len(values)) if is_aligned else [None] * len(values)
         compared = []
-        for value, row in zip(values, self._find_rows(returned, len(values)), strict=True):
-            original = by_object.get(id(value))
-            if original is None:
-                original = _NO_ORIGINAL if row is None else originals[row]
-                is_cleared = value is None and row is not None
-                if original.printed != repr(value) and not is_cleared:
-                    original = by_content.get(repr(value), original)
+        has_unchanged = False
+        for value, row in zip(values, rows, strict=True):
+            own = by_object.get(id(value)) or (_NO_ORIGINAL if row is None else originals[row])
+            is_unchanged = own.printed == repr(value)
+            has_unchanged |= is_unchanged and value is not None
+            is_cleared = value is None and row is not None
+            is_known = is_unchanged or is_cleared or id(value) in by_object
+            original = own if is_known else by_content.get(repr(value), own)
             compared.append(compare_with_original(value, original))
-        return compared
+        return compared, has_unchanged
+
+    def _warn_of_untraced_nulls(
+        self, name: str, values: list[Any], returned: Mapping[str, Any]
+    ) -> None:
+        """Warn if a None may be either JSON's null or a missing value, and its row has moved."""
+        originals = self._originals[name]
+        has_null = any(item.printed == "None" and item.verbatim is not None for item in originals)
+        if not (has_null and any(value is None for value in values)):
+            return
+        shared = (other for other in self._table.column_names if other in returned)
+        columns = {other: list(returned[other]) for other in shared} | {name: values}
+        if not all(_is_same(self._table[other], column) for other, column in columns.items()):
+            warn_in_task(
+                f"in the column {name!r}, JSON's null may have been confused with missing values, "
+                "because the function has changed rows that have no key. Keep a column of unique "
+                "integers or strings in each batch, or use map or filter"
+            )
 
     def _compare_renamed(self, values: list[Any]) -> list[Any]:
         if not any(map(is_document, values)):
@@ -108,8 +135,10 @@ class TracedColumns:
             if type(value) in (dict, list, float)
         }
 
-    def _find_rows(self, returned: Mapping[str, Any], count: int) -> Sequence[int | None]:
-        """Return the likely input row of each returned row, or None where it is unknown."""
+    def _find_rows_by_key(
+        self, returned: Mapping[str, Any], count: int
+    ) -> Sequence[int | None] | None:
+        """Return the input row of each returned row that has one, or None without a key."""
         key = find_key_column(self._table)
         if key in returned:
             with suppress(TypeError, ValueError):  # The function has put other things there.
@@ -117,7 +146,17 @@ class TracedColumns:
                 found = list(map(rows.get, returned[key]))
                 if len(found) == count and any(row is not None for row in found):
                     return found
-        return range(count) if count == len(self._table) else [None] * count
+        return None
+
+
+def _is_same(column: pa.ChunkedArray, values: Sequence[Any]) -> bool:
+    """Return True if returned values evidently equal a column's, in the same order."""
+    with suppress(TypeError, ValueError):  # NumPy arrays and pandas.NA have no truth value.
+        return len(values) == len(column) and all(
+            is_missing(new) if is_missing(old) else old == new
+            for old, new in zip(column.to_pylist(), values, strict=True)
+        )
+    return False
 
 
 def find_key_column(table: pa.Table) -> str:

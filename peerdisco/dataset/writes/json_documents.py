@@ -6,7 +6,7 @@ and turns integers into floats. So they are encoded as JSON before their type is
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 from dataclasses import replace
 
 import pyarrow as pa
@@ -15,7 +15,7 @@ from peerdisco.dataflow.columns.json_types import JSON
 from peerdisco.dataflow.columns.nesting import inner_arrays, inner_types, types_within
 from peerdisco.dataset.plan.binding import build_node
 from peerdisco.dataset.plan.join_step import Join
-from peerdisco.dataset.plan.nodes import Node, find_consumers, walk
+from peerdisco.dataset.plan.nodes import Node, find_consumers, rewrite_plan, walk
 from peerdisco.dataset.plan.python_steps import (
     Limit,
     Read,
@@ -35,26 +35,69 @@ from peerdisco.dataset.plan.sql_steps import (
     Step,
     Ties,
 )
+from peerdisco.dataset.sources.json_lines import is_json
+from peerdisco.dataset.sources.long_decimals import LongDecimals, with_long_decimals
+from peerdisco.dataset.sources.source import Source
 from peerdisco.dataset.tables.schemas import lowercase_names
 from peerdisco.dataset.writes.csv_strings import list_computed_columns
 
 
 def keep_documents(rows: Node, json_columns: Collection[str]) -> Node:
     """Give the JSON type to those of the named columns that a query only passes on."""
+
+    def rewrite(node: Node, names: frozenset[str]) -> Node:
+        if isinstance(node.step, Read):
+            return _rewrite_source(node, node.step, names)
+        assert isinstance(node.step, Tabulate)
+        return _rewrite_inference(node, node.step, names)
+
+    return _rewrite_origins(rows, json_columns, rewrite)
+
+
+def keep_long_decimals(
+    rows: Node, exact_columns: Collection[str], float_columns: Collection[str]
+) -> Node:
+    """Make JSON files keep their digits in `exact_columns`, or warn where a query rounds them."""
+    if not exact_columns:
+        return rows
+    ignored = lowercase_names(float_columns)
+
+    def watch(node: Node, inputs: tuple[Node, ...]) -> Node:
+        if node.source is None or not is_json(node.source):
+            return node.over(*inputs)
+        return replace(node, source=with_long_decimals(node.source, LongDecimals(ignored)))
+
+    def keep(node: Node, names: frozenset[str]) -> Node:
+        if node.step != Tabulate(is_irregular=True):
+            return node
+        (read,) = node.inputs
+        is_own = len(consumers[read]) == 1
+        if read.source is None or not (is_json(read.source) and read.gives_rows and is_own):
+            return node
+        source = with_long_decimals(read.source, LongDecimals(ignored, names))
+        return build_node(TabulateDocuments(is_irregular=True), replace(read, source=source))
+
+    watched = rewrite_plan(rows, watch)
+    consumers = find_consumers(watched)
+    return _rewrite_origins(watched, exact_columns, keep)
+
+
+def _rewrite_origins(
+    rows: Node, columns: Collection[str], rewrite_origin: Callable[[Node, frozenset[str]], Node]
+) -> Node:
+    """Rewrite each source or inference from which a query only passes on some of the columns."""
     consumers = find_consumers(rows)
 
     def rewrite(node: Node, names: frozenset[str]) -> Node:
-        if not names or len(consumers[node]) > 1:  # Another consumer may need the structs.
+        if not names or len(consumers[node]) > 1:  # Another consumer may need the usual types.
             return node
-        if isinstance(node.step, Read):
-            return _rewrite_source(node, node.step, names)
-        if isinstance(node.step, Tabulate):
-            return _rewrite_inference(node, node.step, names)
+        if isinstance(node.step, Read | Tabulate):
+            return rewrite_origin(node, names)
         passed_on = _find_passed_columns(node.step, names)
         inputs = tuple(rewrite(child, passed_on) for child in node.inputs)
         return node if inputs == node.inputs else build_node(node.step, *inputs)
 
-    return rewrite(rows, lowercase_names(json_columns))
+    return rewrite(rows, lowercase_names(columns))
 
 
 def list_inferred_structs(rows: Node, schema: pa.Schema, names: Collection[str]) -> tuple[str, ...]:
@@ -62,7 +105,7 @@ def list_inferred_structs(rows: Node, schema: pa.Schema, names: Collection[str])
     nodes = walk(rows)
     has_inference = any(
         (isinstance(node.step, Tabulate) and not node.step.is_strict)
-        or (node.source is not None and node.source.with_documents is not None)
+        or (node.source is not None and _may_have_merged(node.source))
         for node in nodes
     )
     steps = (node.step for node in nodes if isinstance(node.step, Project | Aggregate))
@@ -75,6 +118,11 @@ def list_inferred_structs(rows: Node, schema: pa.Schema, names: Collection[str])
         if field.name.lower() in candidates
         and any(map(pa.types.is_struct, types_within(field.type)))
     )
+
+
+def _may_have_merged(source: Source) -> bool:
+    """Return False for items with their own types. Stored structs do not tell their origin."""
+    return source.name != "items" or source.with_documents is not None
 
 
 def has_null_members(array: pa.Array) -> bool:

@@ -9,6 +9,15 @@ import pytest
 
 import peerdisco
 from peerdisco import BadQuery, JobError
+from tests.peerdisco.databases.values import (
+    AWKWARD_DOCUMENTS,
+    COLUMNS,
+    CREATE_TYPES,
+    DEFINITION,
+    PLACEHOLDERS,
+    awkward_row,
+    comparable,
+)
 from tests.peerdisco.end_to_end.conftest import client, forked_daemons, wait_until
 from tests.postgres import PASSWORD, PROGRAMS
 
@@ -118,6 +127,23 @@ def test_a_write_whose_node_is_killed_during_the_commit_is_applied_once(daemons,
         restart_connected_node(daemons, database)
     writing.result()
     assert_written_once(database)
+
+
+def test_every_type_survives_a_tag(cluster, database, capsys):
+    database.run(
+        f"{CREATE_TYPES}; create table original (id int, {DEFINITION});"
+        "create table t (like original)"
+    )
+    for index, document in enumerate([*AWKWARD_DOCUMENTS, None]):
+        row = awkward_row(document, [float("nan"), None, -0.0][index % 3])
+        database.run(f"insert into original values ({index}, {PLACEHOLDERS})", row)
+    database.run("""update original set "interval" = '36:00:00' where id = 0""")
+    shop = peerdisco.secret("SHOP")
+    peerdisco.read_sql("table original", shop, peer=cluster).write("tag://routes:stored")
+    assert "the column 'interval' has an interval such as" in capsys.readouterr().err
+    peerdisco.read("tag://routes:stored", peer=cluster).write_sql("t", shop)
+    values = ", ".join(["id", *map(comparable, COLUMNS)])
+    assert database.run(f"select {values} from original except select {values} from t") == []
 
 
 def test_a_crash_of_the_server_is_retried(cluster, database):

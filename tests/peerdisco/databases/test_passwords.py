@@ -14,6 +14,7 @@ from peerdisco.dataset.databases.passwords import contains_password
 from peerdisco.program.modules import own_modules_by_value
 
 WITH_PASSWORD = [
+    "connect = lambda: pymysql.connect(os.environ['HOST'], 'ada', 'hunter2')",
     "connect = lambda: open_it(host=os.environ['HOST'], password='hunter2')",
     "connect = lambda: open_it(**{'user': 'ada', 'passwd': 'hunter2'})",
     "WORD = 'hunter2'\ndef connect(): return open_it(password=WORD)",
@@ -59,6 +60,8 @@ WITH_PASSWORD = [
     """,
 ]
 WITHOUT_PASSWORD = [
+    "connect = lambda: pymysql.connect('db', 'ada', os.environ['SHOP'], 'shop')",
+    "connect = lambda: cx_Oracle.connect('ada', os.environ['SHOP'], 'db/shop')",
     "def connect():\n    u, password = 'ada', os.getenv('A')\n    return open_it(u, password)",
     "def connect():\n    user, password = fetch('shop')\n    return open_it(user, password)",
     "def connect():\n    *_, password, b = *fetch(), 'x'\n    return open_it(password=password)",

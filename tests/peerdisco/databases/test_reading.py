@@ -84,6 +84,7 @@ def test_the_advice_for_an_invalid_url_is_not_masked(database, nodes):
 
 
 @pytest.mark.parametrize("style", ["postgres", "postgres_verbose", "sql_standard", "iso_8601"])
+@pytest.mark.filterwarnings("ignore:.* has an interval such as")
 def test_intervals_mean_what_they_mean_in_psql(database, monkeypatch, style):
     monkeypatch.setenv("SHOP", f"{database.url}?options=-cIntervalStyle%3D{style}")
     hours = {"0": 0, "-1 +2:00": -22, "1 -2:00": 22, "-1:30": -1.5, "3 days": 72, "-3 days": -72}

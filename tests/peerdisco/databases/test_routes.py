@@ -16,6 +16,7 @@ from tests.peerdisco.databases.values import (
     DEFINITION,
     PLACEHOLDERS,
     ROWS,
+    awkward_row,
     comparable,
 )
 
@@ -50,13 +51,7 @@ ROUTES = {
 }
 
 
-def awkward_row(document, number):
-    values = {"json": document, "jsonb": document, "float8": number, "float4": number}
-    values |= {"date": date.min, "interval": timedelta(days=200_000, microseconds=1)}
-    lists = {f"{name}[]": [value, None] for name, value in values.items()}
-    return tuple((values | lists).get(name) for name in COLUMNS)
-
-
+@pytest.mark.filterwarnings("ignore:.* has an interval such as")  # Only lengths are compared.
 @pytest.mark.parametrize("route", ROUTES)
 def test_every_type_survives_every_route(database, tmp_path, route):
     database.run(
@@ -179,3 +174,47 @@ def test_a_map_that_passes_through_a_function_becomes_an_object(database, has_ba
         (0, {}, {"counts": {}}),
         (1, {"a": 7}, {"counts": {"a": 7}}),
     ]
+
+
+def test_stored_structs_with_nulls_cause_a_warning(database, tmp_path):
+    database.run("create table t (id int, payload jsonb)")
+    stored = through_table(peerdisco.from_items(EVENTS), tmp_path / "table")
+    with pytest.warns(UserWarning, match="column 'payload' were merged"):
+        write(stored)
+    write(stored.with_columns(payload="to_json(payload)"))
+
+
+LONG = "0.12345678901234567891"
+
+
+@pytest.mark.parametrize("suffix", ["jsonl", "json"])
+@pytest.mark.parametrize("number_type", ["numeric", "numeric(30, 20)"])
+def test_json_files_keep_their_long_decimals(database, tmp_path, suffix, number_type):
+    database.run(f"create table t (id int, n {number_type}, document jsonb, f float8)")
+    numbers = ["1", LONG, "2.5e-7", "null"]
+    lines = [
+        f'{{"id": {index}, "n": {n}, "document": {{"n": [{n}]}}, "f": {n}}}'
+        for index, n in enumerate(numbers)
+    ]
+    path = tmp_path / f"rows.{suffix}"
+    path.write_text("\n".join(lines) if suffix == "jsonl" else f"[{','.join(lines)}]")
+    write(peerdisco.read(path).filter("id >= 0"))
+    expected = [None if n == "null" else Decimal(n) for n in numbers]
+    written = database.run("select n, (document #>> '{n,0}')::numeric from t order by id")
+    assert written == list(zip(expected, expected, strict=True))
+    for rounded in (peerdisco.read(path).filter("n > 0"), peerdisco.read(path).map(dict)):
+        with pytest.warns(UserWarning, match="has numbers that were rounded"):
+            write(rounded.select("id", "n"))
+
+
+@pytest.mark.parametrize("style", ["postgres", "sql_standard"])
+def test_an_interval_that_would_return_differently_causes_a_warning(database, style):
+    changed = ["36:00:00", "-100:00:00", "1 day -01:00:00", "-1 day +00:00:01"]
+    kept = ["1 day 12:59:59.5", "-30 days -23:00:00", "-3 days", "3 days", "-00:30:00", "0"]
+    statement = f"select %s::interval as wait from set_config('IntervalStyle', '{style}', true)"
+    for text in changed:
+        with pytest.warns(UserWarning, match="column 'wait' has an interval"):
+            read(statement, params=[text])
+    read(statement, params=[changed[0]], schema={"wait": "interval"})
+    for text in kept:
+        read(statement, params=[text])

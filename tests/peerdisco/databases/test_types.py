@@ -22,6 +22,7 @@ from tests.peerdisco.databases.values import (
 pytestmark = pytest.mark.slow
 
 
+@pytest.mark.filterwarnings("ignore:.* has an interval such as")  # Only lengths are compared.
 def test_every_type_crosses_in_both_directions(database):
     compared = ", ".join(map(comparable, COLUMNS))
     database.run(

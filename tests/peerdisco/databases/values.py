@@ -1,7 +1,7 @@
 """Random and awkward values of every PostgreSQL type that datasets know."""
 
 import json
-from datetime import UTC, timedelta
+from datetime import UTC, date, timedelta
 from decimal import Decimal
 
 from hypothesis import strategies as st
@@ -60,3 +60,10 @@ PLACEHOLDERS = ", ".join(f"%s::{name}" for name in COLUMNS)
 def comparable(name):
     """The SQL for a column in a type that has an equality."""
     return f'"{name}"::{name.replace("jsonb", "json").replace("json", "jsonb")}'
+
+
+def awkward_row(document, number):
+    values = {"json": document, "jsonb": document, "float8": number, "float4": number}
+    values |= {"date": date.min, "interval": timedelta(days=200_000, microseconds=1)}
+    lists = {f"{name}[]": [value, None] for name, value in values.items()}
+    return tuple((values | lists).get(name) for name in COLUMNS)

@@ -173,7 +173,40 @@ def test_a_document_keeps_its_digits_in_a_string_column():
 
 def test_concatenated_frames_do_not_share_their_originals():
     first, second = (events([text]).collect(**INLINE).to_pandas() for text in ("null", None))
-    assert column(from_items(pd.concat([first, second]))).null_count == 2
+    with pytest.warns(UserWarning, match="the column 'doc' seems to come from a JSON column"):
+        assert column(from_items(pd.concat([first, second]))).null_count == 2
+
+
+def test_lost_originals_cause_a_warning_also_under_a_new_name():
+    frame = events(DOCUMENTS).collect(**INLINE).to_pandas()
+    merged = frame.merge(pd.DataFrame({"id": [2]})).rename(columns={"doc": "body"})
+    with pytest.warns(UserWarning, match="the column 'body' seems to come from a JSON column"):
+        from_items(merged)
+    from_items(pd.DataFrame({"doc": [{"unrelated": 1}, None]}))
+
+
+def test_concatenated_frames_keep_nan_apart_from_null():
+    numbers = from_items(pa.table({"id": [0, 1, 2], "x": [float("nan"), None, 1.0]}))
+    frame = pd.concat(numbers.collect(**INLINE).batches(2, "pandas"), ignore_index=True)
+    assert repr(column(from_items(frame), "x").to_pylist()) == "[nan, None, 1.0]"
+
+
+@pytest.mark.parametrize("rows", [1, 3])
+def test_one_unchanged_document_keeps_the_type_in_batches_of_any_size(rows):
+    def clamp(batch):
+        return [row | {"doc": {"n": max(row["doc"]["n"], 0)}} for row in batch]
+
+    documents = events(['{"n":-1}', '{"n":-2}', '{"n":3}'], tasks=1)
+    clamped = documents.map_batches(clamp, format="rows", rows=rows)
+    assert list(map(json.loads, texts(clamped))) == [{"n": 0}, {"n": 0}, {"n": 3}]
+
+
+@pytest.mark.parametrize("other", [None, "{}"])
+def test_nulls_that_move_without_a_key_cause_a_warning(other):
+    rows = events(["null", other], tasks=1).select("doc", weight="id / 2")
+    rows.map_batches(list, format="rows").collect(**INLINE)
+    with pytest.warns(UserWarning, match="'doc', JSON's null may have been confused"):
+        rows.map_batches(lambda batch: batch[::-1], format="rows").collect(**INLINE)
 
 
 @pytest.mark.parametrize("route", ROUTES)

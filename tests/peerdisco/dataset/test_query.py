@@ -10,6 +10,7 @@ import sys
 import pytest
 
 duckdb = pytest.importorskip("duckdb")
+pa = pytest.importorskip("pyarrow")
 parquet = pytest.importorskip("pyarrow.parquet")
 
 from peerdisco import BadQuery, from_items, query, read  # noqa: E402 - after the skips
@@ -406,9 +407,33 @@ def test_nested_integers_within_the_range_of_arrow_are_kept():
     )
 
 
-def test_an_infinite_timestamp_in_nanoseconds_causes_a_warning():
+@pytest.mark.parametrize("result", ["value::timestamp_ns", "[value::timestamp_ns]"])
+@pytest.mark.parametrize("text", ["infinity", "-infinity"])
+def test_an_infinite_timestamp_in_nanoseconds_causes_a_warning(result, text):
+    statement = f"select {result} x from t"
+    query(statement, t=from_items(["2262-01-01", None])).collect(runner="inline")
     with pytest.warns(UserWarning, match="the column 'x' .* the year 2262"):
-        query("select 'infinity'::timestamp_ns x")
+        query(statement, t=from_items([text])).collect(runner="inline")
+
+
+@pytest.mark.parametrize(
+    ("select", "observer"),
+    [
+        ("g, list(id{}) from {} group by rollup(g)", " order by id desc"),
+        ("id, list(id) over ({} rows 1 preceding), rank() over (order by h) from {}", None),
+        (
+            "rank() over (partition by g order by h), list(id) over ({} rows 1 preceding) from {}",
+            None,
+        ),
+    ],
+)
+@pytest.mark.parametrize("join", ["", "join (values (0), (1)) v(g) using (g)"])
+def test_totals_and_frames_follow_a_sorted_subquery(select, observer, join):
+    t = pa.table({"id": [3, 7, 1, 8, 5, 2], "g": [1, 0, 0, 1, 1, 0], "h": [5, 3, 8, 1, 2, 7]})
+    rows = f"(select * from t order by id desc) {join}"
+    explicit = duckdb.sql("select " + select.format(observer or "order by id desc", rows))
+    implicit = query("select " + select.format("", rows), t=from_items(t, tasks=3))
+    assert sorted(run(implicit), key=repr) == sorted(explicit.fetchall(), key=repr)
 
 
 def test_an_infinite_date_within_a_shuffle_key_is_refused():

@@ -12,7 +12,7 @@ from pyarrow import parquet
 from peerdisco import DDFS, BadQuery, JobError, from_items, read
 from peerdisco.dataset.sources.files import File
 from peerdisco.node.coordination.state.input_list import PIECE_INPUTS
-from peerdisco_common.rest.file_names import file_name
+from peerdisco_common.rest.file_names import file_name, file_url
 from tests.peerdisco.end_to_end.conftest import forked_daemons
 
 
@@ -73,7 +73,9 @@ def test_a_changed_part_that_is_pushed_under_its_old_name_shows_its_column(clust
     ddfs.push("small:mixed", paths[:1])
     ddfs.tag("small:mixed", written[1:])
     ddfs.push("small:pushed", paths)
-    for tag in ("small:mixed", "small:pushed"):
+    with patch("peerdisco.spec.table_changes.pushed_part_url", file_url):  # as before 0.7.0
+        ddfs.push("small:unmarked", paths)
+    for tag in ("small:mixed", "small:pushed", "small:unmarked"):
         assert list(read(f"tag://{tag}", peer=cluster).columns) == ["n", "note"]
 
 

@@ -86,6 +86,8 @@ def _convert(values: pa.Array, column_type: ColumnType) -> pa.Array:
         values = values.storage
         if column_type.arrow_type == JSON:
             _check_finite(values)
+    elif values.type == JSON and name == "numeric":
+        values = pa.array(map(_format_json_number, values.storage.to_pylist()), pa.string())
     elif column_type.arrow_type == JSON and values.type != pa.string():
         values = pa.array([_format_json(value) if value.is_valid else None for value in values])
     is_unrestricted_interval = name == "interval" and column_type.modifier < 0
@@ -111,6 +113,12 @@ def _convert(values: pa.Array, column_type: ColumnType) -> pa.Array:
         case "time" | "timestamp" | "timestamptz" | "interval":
             return _format_times(fitted, column_type)
     return _check_text(fitted, column_type) if fitted.type == pa.string() else fitted
+
+
+def _format_json_number(text: str | None) -> str | None:
+    """Return a JSON value as text for a `numeric` column, without parsing it as a float."""
+    value = json.loads(text or "null", parse_float=lambda digits: format(Decimal(digits), "f"))
+    return value if value is None or isinstance(value, str) else text
 
 
 def _refuse(values: pa.Array, is_invalid: pa.Array, reason: str) -> None:

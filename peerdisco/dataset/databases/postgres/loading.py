@@ -51,6 +51,8 @@ def check_write(target: Target, schema: pa.Schema) -> TableReport:
         return TableReport(
             text_columns=tuple(name for name, column in types if column.is_text),
             json_columns=tuple(name for name, column in types if column.arrow_type == JSON),
+            numeric_columns=tuple(name for name, column in types if column.name == "numeric"),
+            float_columns=tuple(name for name, column in types if column.name.startswith("float")),
         )
 
 

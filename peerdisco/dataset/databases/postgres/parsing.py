@@ -17,6 +17,7 @@ from peerdisco.dataflow.columns.nesting import with_inner_arrays
 from peerdisco.dataflow.columns.widening import SQL_DIGITS_MAX
 from peerdisco.dataflow.errors import shown
 from peerdisco.dataset.databases.postgres.column_types import ColumnType
+from peerdisco.dataset.task_warnings import warn_in_task
 from peerdisco.errors import BadQuery
 
 _ELEMENT = re.compile(r'"((?:[^"\\]|\\.)*+)"|([^,]+)', re.DOTALL)
@@ -24,6 +25,11 @@ _ESCAPE = re.compile(r"\\(.)", re.DOTALL)
 _INTERVAL = re.compile(r"(?:([-+]?\d+) days? ?)?(?:([-+]?)(\d+):(\d+):(\d+)(?:\.(\d+))?)?")
 _STANDARD_DAYS = re.compile(r"(?:[-+]0-0 )?([-+]?)(\d+) ([-+]?)(?=\d)")
 """The start of an interval in the style sql_standard, whose time has the days' sign by default."""
+_REGROUPED = (
+    r"(^|[^:\d])(2[4-9]|[3-9]\d|\d{3,}):\d\d:"
+    r"|(^|[^-\d])[1-9]\d* (days? )?-\d+:|-[1-9]\d* (days? )?\+(0*[1-9]\d*:|0+:[\d:.]*[1-9])"
+)
+"""Matches an interval with 24 hours or more, or whose days and time have different signs."""
 
 
 class ColumnParser:
@@ -39,6 +45,7 @@ class ColumnParser:
         self._declared = declared
         scalar = column_type.element or column_type
         self._counts_digits = scalar.name == "numeric" and scalar.arrow_type == pa.string()
+        self._watches_days = scalar.name == "interval"
         self._whole_digits = 0
         self._scale = 0
 
@@ -59,6 +66,8 @@ class ColumnParser:
             values = _parse(texts, self._type)
             if self._declared is not None:
                 return converted(values, self._declared)
+            if self._watches_days:
+                self._warn_of_regrouped_days(texts)
             if self._counts_digits:
                 self._count_digits(values.flatten() if self._type.element else values)
             return values
@@ -68,6 +77,16 @@ class ColumnParser:
                 f"without loss: {misfit}. Convert it in the statement, or read the column as text "
                 f"with schema={{{self.name!r}: str}}"
             ) from None
+
+    def _warn_of_regrouped_days(self, texts: pa.Array) -> None:
+        """Warn once of an interval whose days and hours a duration would divide differently."""
+        if compute.any(compute.match_substring_regex(texts, _REGROUPED)).as_py():
+            self._watches_days = False
+            warn_in_task(
+                f"the column {self.name!r} has an interval such as 36:00:00, which keeps its "
+                "length, but is written back as 1 day 12:00:00. To keep its days and hours, pass "
+                f"schema={{{self.name!r}: str}}. If only the length matters, pass 'interval' there"
+            )
 
     def _count_digits(self, texts: pa.Array) -> None:
         texts = texts.drop_null()

@@ -1,0 +1,11 @@
+"""Warnings about values, from code that can run both in a task and in the user's program."""
+
+from __future__ import annotations
+
+from peerdisco.client.warnings import warn
+from peerdisco.functions.task import Task
+
+
+def warn_in_task(message: str) -> None:
+    """Add a warning to the running job, or warn the program if no task is running."""
+    (warn if Task.unasked is None else Task.unasked.warn)(message)
