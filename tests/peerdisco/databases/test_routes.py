@@ -1,7 +1,7 @@
 """A value that nobody has changed returns to PostgreSQL unchanged, whichever route it takes."""
 
 import json
-from datetime import date, timedelta
+from datetime import date
 from decimal import Decimal
 
 import pytest
