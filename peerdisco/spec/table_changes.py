@@ -27,7 +27,6 @@ from peerdisco.messages import TableChange, TableSnapshot
 from peerdisco.spec.table_folders import NULL, is_partition, name_in_table
 from peerdisco.spec.wire_versions import Feature, supports
 from peerdisco.spec.written_output import DIGITS_MIN, FORMATS, is_part, mark_of
-from peerdisco_common.rest.file_names import file_url, pushed_part_url
 
 REPLACE, REPLACE_PARTITIONS, APPEND = MODES = "replace", "replace_partitions", "append"
 UPSERT, REPLACE_WHERE = MERGES = "upsert", "replace_where"
@@ -81,12 +80,6 @@ def parsed(path: str) -> PartName | None:
         return None
     write, kind = more or ("", mark)
     return PartName("".join(f"{one}/" for one in folders), int(number), mark, write, kind)
-
-
-def url_of_upload(blob: str, name: str, now: float) -> str:
-    """Build the Disco URL of an uploaded file, which may be a changed part under its old name."""
-    is_named_like_part = parsed(name.rpartition("/")[2]) is not None
-    return (pushed_part_url if is_named_like_part else file_url)(blob, name, now)
 
 
 def kind_of(columns: bytes) -> str:

@@ -27,8 +27,8 @@ DISCO_NAME_MAX = 511
 """The maximum length of a name for Disco's clients."""
 HOST = "localhost"
 NAMED = "name="
-PUSHED = "@pushed"
-"""Ends the Disco name of a pushed file whose real name looks like that of a job's part."""
+WRITTEN = "@written"
+"""Ends the Disco name of a table's part, which a pushed file could otherwise imitate."""
 
 _REPLACED = re.compile(r"[^A-Za-z0-9_\-@:]")
 _NUMBER = re.compile(r"[0-9]{1,18}")
@@ -188,15 +188,15 @@ def file_url(blob: str, name: str, now: float) -> str:
     return disco_blob_url(HOST, blob, f"{safe}${stamp(now)}", volume)
 
 
-def pushed_part_url(blob: str, name: str, now: float) -> str:
-    """Like `file_url`, but record that no job has written this file, whatever its name suggests."""
-    safe = disco_name(name)[: DISCO_NAME_MAX - len(PUSHED)]
-    return disco_blob_url(HOST, blob, f"{safe}{PUSHED}${stamp(now)}", _volume(name))
+def written_part_url(blob: str, name: str, now: float) -> str:
+    """Like `file_url`, but record that a job has written this file as a part of a table."""
+    safe = disco_name(name)[: DISCO_NAME_MAX - len(WRITTEN)]
+    return disco_blob_url(HOST, blob, f"{safe}{WRITTEN}${stamp(now)}", _volume(name))
 
 
-def is_pushed_part(entry: Sequence[str]) -> bool:
-    """Return True if a tag entry contains a URL from `pushed_part_url`."""
-    return any(f"{PUSHED}$" in url for url in entry)
+def is_written_part(entry: Sequence[str]) -> bool:
+    """Return True if a tag entry contains a URL from `written_part_url`."""
+    return any(f"{WRITTEN}$" in url for url in entry)
 
 
 def chunk_url(blob: str, name: str, part: Part) -> str:

@@ -6,9 +6,8 @@ import time
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, TypeVar
 
-from peerdisco.spec.table_changes import url_of_upload
 from peerdisco_common.rest.disco_urls import blob_of
-from peerdisco_common.rest.file_names import Part, chunk_url, file_name
+from peerdisco_common.rest.file_names import Part, chunk_url, file_name, file_url
 from peerdisco_common.rest.messages import BlobView
 from peerdisco_common.urls import DISCO, blob_id
 
@@ -71,7 +70,7 @@ def entry_of(blob: BlobView, name: str, part: Part | None = None) -> list[str]:
         return [blob.url]
     if part is not None:
         return [blob.url, chunk_url(blob.id, name, part)]
-    return [blob.url, url_of_upload(blob.id, name, time.time_ns() / 1e9)]
+    return [blob.url, file_url(blob.id, name, time.time_ns() / 1e9)]
 
 
 def name_in(entry: Sequence[str]) -> str:

@@ -14,7 +14,7 @@ from peerdisco.dataset.sources.files import File, inspect_files
 from peerdisco.spec.splits import MAGIC, footer_size
 from peerdisco.spec.table_changes import parsed
 from peerdisco_common.range_file import reading_at
-from peerdisco_common.rest.file_names import is_pushed_part, upload_stamp
+from peerdisco_common.rest.file_names import is_written_part, upload_stamp
 from peerdisco_common.urls import BLOB
 
 T = TypeVar("T")
@@ -29,7 +29,7 @@ def inspect_columns(
     """Like `inspect_files`, for a function that depends only on a file's schema and folder.
 
     The name of each part that peerdisco has written contains an ID of its schema. One footer
-    therefore serves for all parts that one write has added to a tag with the same ID.
+    therefore serves for all parts of a tag that have the same ID.
     """
     schema_ids = [_schema_id(file) for file in files]
     if len(files) <= OPENED_FILES_MAX or None in schema_ids:
@@ -58,13 +58,15 @@ def _schema_id(file: File) -> tuple[str, str] | None:
     # Only blobs are immutable. Another tool can rewrite any other file and keep its name.
     if isinstance(file.place, Path) or not file.place[0].startswith(BLOB):
         return None
-    if is_pushed_part(file.place):  # Its columns may have been changed before it was pushed.
-        return None
     part = parsed(file.name.rpartition("/")[2])
-    # Releases before 0.7.0 did not mark pushed parts. But each has its own timestamp, whereas the
-    # parts of one write share theirs.
+    if part is None:
+        return None
+    if is_written_part(file.place):
+        return part.kind, ""
+    # A user may have changed this part and pushed it, or a release before 0.7.0 has written it.
+    # Each pushed file has its own timestamp, whereas the parts of one write share theirs.
     timestamp = upload_stamp(file.place)
-    return (part.kind, timestamp) if part and timestamp else None
+    return (part.kind, timestamp) if timestamp else None
 
 
 def _read_footer(content: Any, _file: File) -> bytes:

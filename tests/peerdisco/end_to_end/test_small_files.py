@@ -12,7 +12,7 @@ from pyarrow import parquet
 from peerdisco import DDFS, BadQuery, JobError, from_items, read
 from peerdisco.dataset.sources.files import File
 from peerdisco.node.coordination.state.input_list import PIECE_INPUTS
-from peerdisco_common.rest.file_names import file_name, file_url
+from peerdisco_common.rest.file_names import file_name
 from tests.peerdisco.end_to_end.conftest import forked_daemons
 
 
@@ -55,7 +55,8 @@ def test_the_parts_of_a_tag_are_grouped_in_a_later_stage(cluster):
 @pytest.mark.quick
 def test_reading_a_written_tag_opens_one_footer(cluster):
     days = from_items(pa.table({"day": range(20), "n": range(20)}), peer=cluster)
-    days.write("tag://small:footers", partition_by="day")
+    days.filter("day < 10").write("tag://small:footers", partition_by="day")
+    days.filter("day >= 10").write("tag://small:footers", partition_by="day", mode="append")
     with patch.object(File, "open", autospec=True, side_effect=File.open) as opened:
         table = read("tag://small:footers", peer=cluster)
     assert opened.call_count == 1
@@ -73,9 +74,7 @@ def test_a_changed_part_that_is_pushed_under_its_old_name_shows_its_column(clust
     ddfs.push("small:mixed", paths[:1])
     ddfs.tag("small:mixed", written[1:])
     ddfs.push("small:pushed", paths)
-    with patch("peerdisco.spec.table_changes.pushed_part_url", file_url):  # as before 0.7.0
-        ddfs.push("small:unmarked", paths)
-    for tag in ("small:mixed", "small:pushed", "small:unmarked"):
+    for tag in ("small:mixed", "small:pushed"):
         assert list(read(f"tag://{tag}", peer=cluster).columns) == ["n", "note"]
 
 

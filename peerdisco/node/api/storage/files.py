@@ -23,9 +23,8 @@ from peerdisco.dataflow.texts.lines import FRAME_BYTES, START_BYTES_MAX, LinesWr
 from peerdisco.node.api.failures import translate_storage_errors
 from peerdisco.node.api.storage.blobs import BlobsApi
 from peerdisco.node.api.storage.tags import CHUNK_BYTES, TagsApi
-from peerdisco.spec.table_changes import url_of_upload
 from peerdisco_common.rest.errors import ApiError, BadRequest, Conflict, NotFound, TooSlow
-from peerdisco_common.rest.file_names import Part, chunk_url, file_name, printable_name
+from peerdisco_common.rest.file_names import Part, chunk_url, file_name, file_url, printable_name
 from peerdisco_common.rest.messages import Append, BlobView, Replace, TagView
 from peerdisco_dht import Storage
 from peerdisco_dht.blobs.moving import Piece
@@ -106,7 +105,7 @@ class FilesApi:
         # An empty text has no chunks. It is stored whole, so that the tag still lists it.
         if not entries:
             blob = await self._put(body, request.content_length or 0, tag, caller)
-            entries = ((blob.url, url_of_upload(blob.id, name, self._wall_time())),)
+            entries = ((blob.url, file_url(blob.id, name, self._wall_time())),)
         if existing == Existing.REPLACE:
             return json_response(await self._replace_file(tag, name, entries, caller), status=201)
         changed = await self._tags.append(tag, Append(urls=entries, brief=True), caller=caller)

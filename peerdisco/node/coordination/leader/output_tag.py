@@ -12,7 +12,7 @@ from peerdisco.node.coordination.state.state import JobState
 from peerdisco.spec.table_changes import REPLACE, Misfit, Write
 from peerdisco.spec.written_output import PATHS, final_parts, part_names
 from peerdisco_common.codec import decode
-from peerdisco_common.rest.file_names import file_name, file_url
+from peerdisco_common.rest.file_names import file_name, file_url, written_part_url
 from peerdisco_common.urls import blob_id, tag_name
 from peerdisco_dht import Caller, Tags
 from peerdisco_dht.errors import BadName, Conflict, Denied, Limit, NoSuchBlob, NoSuchTag
@@ -43,7 +43,8 @@ async def replace_output_tag(state: JobState, ports: Ports) -> TaskError | None:
 
     def make_entries(names: Sequence[str]) -> Entries:
         pairs = zip(urls, names, strict=True)
-        return [(url, file_url(blob_id(url), name, state.submitted_at)) for url, name in pairs]
+        make_url = file_url if spec.output_change is None else written_part_url
+        return [(url, make_url(blob_id(url), name, state.submitted_at)) for url, name in pairs]
 
     try:
         if spec.output_change is None:
