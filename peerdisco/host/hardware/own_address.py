@@ -23,8 +23,6 @@ logger = logging.getLogger(__name__)
 
 DEFAULT_ROUTE_TARGETS = ("192.0.2.1", "2001:db8::1")
 """These addresses are reserved for documentation, so they take the default route."""
-TARGETS_MAX = 16
-"""How many nodes' routes are examined, since each may need a DNS query."""
 ROUTE_INTERVAL_S = 1.0
 """How often a node that starts before the network checks for a route."""
 
@@ -135,12 +133,26 @@ def own_host(previous: str) -> str:
 def outward_host(others: Iterable[Address] = ()) -> str:
     """Return the address of the interface through which this machine reaches most of `others`.
 
-    If none of `others` is on another machine, the interface with the default route is used. Returns
-    the loopback address if there is no route at all.
+    If `others` contains an address of this machine, that address is returned. A restarted node
+    finds its previous address there, and keeps it even if a VPN has changed the routes.
+
+    Without a route to any of `others`, the interface with the default route is used. Returns the
+    loopback address if there is no route at all.
     """
-    targets = list(dict.fromkeys(host for host, _ in others))[:TARGETS_MAX]
+    targets = list(dict.fromkeys(host for host, _ in others))
+    # Names are a last resort, because a node must restart promptly while DNS is down.
+    targets = [target for target in targets if _is_ip_address(target)] or targets
     sources = list(filter(None, map(find_source_host, targets)))
-    return max(sources or list_default_hosts(), key=sources.count, default=LOOPBACK)
+    own = [source for source in sources if source in targets]
+    return max(own or sources or list_default_hosts(), key=sources.count, default=LOOPBACK)
+
+
+def _is_ip_address(host: str) -> bool:
+    try:
+        ipaddress.ip_address(host)
+    except ValueError:
+        return False
+    return True
 
 
 def list_default_hosts() -> list[str]:

@@ -1,13 +1,16 @@
 """Where a node tells others to look for it."""
 
+import asyncio
 import logging
 import os
+from types import SimpleNamespace
 
 import pytest
 
 from peerdisco.errors import ConfigurationError
 from peerdisco.host.hardware import own_address
 from peerdisco.host.hardware.own_address import advertised_address
+from peerdisco.node.joining import address_watch
 from peerdisco_sim.real.namespaces import PREFIX, Switch, run_inside
 from peerdisco_sim.real.shell import ToolFailed, call
 
@@ -78,3 +81,39 @@ def test_the_user_must_choose_among_addresses_unless_one_has_a_route_to_peers(wi
         assert told in caplog.text
     others = [("10.99.0.77", 8990)]
     assert (wire.address, 1) == run_inside(wire, lambda: advertised_address(None, None, 1, others))
+
+
+def test_the_route_to_the_cluster_beats_the_default_route_but_not_the_previous_address(wire):
+    inside = ("ip", "-n", wire.namespace)
+    call(*inside, "link", "add", "lan", "type", "veth", "peer", "name", "router")
+    call(*inside, "addr", "add", "192.168.5.20/24", "dev", "lan")
+    call(*inside, "link", "set", "lan", "up")
+    call(*inside, "route", "add", "default", "dev", "lan")
+
+    def choose(*hosts):
+        others = [(host, 8990) for host in hosts]
+        return run_inside(wire, lambda: own_address.outward_host(others))
+
+    assert choose() == choose("127.0.0.1") == "192.168.5.20"
+    assert choose("10.99.0.77") == choose("10.7.0.1", "10.99.0.77", "10.99.0.78") == wire.address
+    assert choose("10.99.0.77", "10.99.0.78", "192.168.5.20") == "192.168.5.20"
+
+
+async def test_a_node_returns_to_its_first_address_when_its_vpn_is_back(monkeypatch):
+    monkeypatch.setattr(address_watch, "INTERVAL_S", 0)
+    machine_hosts = ["192.168.5.20"]
+    announced = [("10.8.0.2", 1)]
+    membership = SimpleNamespace(address_of=lambda _: announced[-1], move=announced.append)
+
+    async def reconnect():
+        if "10.8.0.2" in machine_hosts:
+            raise StopAsyncIteration
+        machine_hosts.append("10.8.0.2")
+
+    def own_host(previous):
+        return previous if previous in machine_hosts else machine_hosts[0]
+
+    with pytest.raises(StopAsyncIteration):
+        async with asyncio.timeout(30):
+            await address_watch.follow_address("me", membership, own_host, reconnect)
+    assert [host for host, _ in announced] == ["10.8.0.2", "192.168.5.20", "10.8.0.2"]
