@@ -19,7 +19,7 @@ CPU time of all our processes, until they are quiet again, over that of the bett
 for `shared`, Ray has three nodes, and `shared_x_single_ray` is the ratio to its single one.
 `sweep_x_local` is our wall time over that of the pool. `warm_..._x_plain` is the CPU time of a
 small job in an environment that the nodes have over that of one without. See `jobs.py`
-for rounds and ranges, for how the peers are installed, and how to keep Ray off the network.
+for rounds and ranges, and for how the peers are installed.
 """
 
 from __future__ import annotations

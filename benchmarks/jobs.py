@@ -18,11 +18,7 @@ the peak memory of a worker process that counts the words of 500 MB with the REA
 
 The peers are installed in `.venv/peers` at the first run; Spark needs Java. A peer that fails at a
 workload, or exceeds `--limit`, loses that figure and is started again for the next workload.
-
-Ray tries public addresses to learn its own. Once the peers are installed, this isolates it from the
-network:
-
-    unshare -n sh -c 'ip link set lo up; make bench NAME=jobs'
+Ray's probes of cloud metadata and public addresses are turned off (`common_parts/ray_offline`).
 """
 
 from __future__ import annotations

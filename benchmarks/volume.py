@@ -21,9 +21,8 @@ The last line is one JSON object: the figures that have aims, null where nothing
 under `works` what each work used. They keep their names at any `--size`. If a part fails on
 peerdisco, the others still run, and the exit status is 1.
 
-Peers are those of `jobs.py`, which says how to isolate Ray from the network. One that fails or
-exceeds `--limit` loses its figure. One that has used far more than the best so far is stopped, and
-has `cpu_s_more_than`.
+Peers are those of `jobs.py`. One that fails or exceeds `--limit` loses its figure. One that has
+used far more than the best so far is stopped, and has `cpu_s_more_than`.
 """
 
 from __future__ import annotations

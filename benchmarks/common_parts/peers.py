@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+import os
 import shutil
 import subprocess
 import sys
 import tomllib
 import venv
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from pathlib import Path
 
 REPOSITORY = Path(__file__).parents[2]
@@ -48,6 +49,22 @@ def python(system: str) -> Path:
     return program
 
 
+def build_environment(address: str = "127.0.0.1", paths: Sequence[Path] = ()) -> dict[str, str]:
+    """Return the variables for any system's processes on the machine with this address.
+
+    They keep Ray from contacting anything outside the benchmark. Modules in `paths` take the place
+    of installed ones.
+    """
+    here = Path(__file__).parent
+    return {
+        "BENCH_ADDRESS": address,
+        "PYTHONDONTWRITEBYTECODE": "",  # or each process would compile its libraries again
+        "PYTHONPATH": os.pathsep.join(map(str, [here / "ray_offline", here.parent, *paths])),
+        "PYTHONSAFEPATH": "1",  # or the working directory would come before the paths
+        "RAY_USAGE_STATS_ENABLED": "0",
+    }
+
+
 def available(systems: Iterable[str]) -> list[str]:
     """Those that can run; prints why the others cannot."""
     found = []
@@ -64,6 +81,7 @@ def _why_not(system: str) -> str:
     if system == "spark" and shutil.which("java") is None:
         return "there is no Java"
     command = [python(system), "-c", f"import {PACKAGES[system]}"]
-    if subprocess.run(command, capture_output=True, check=False).returncode:
+    environment = os.environ | build_environment()
+    if subprocess.run(command, capture_output=True, check=False, env=environment).returncode:
         return f"{PACKAGES[system]} cannot be imported by {python(system)}"
     return ""

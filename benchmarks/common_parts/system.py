@@ -29,11 +29,6 @@ WATCH_S = 0.1
 FAILED_STARTS_MAX = 3
 """A system is abandoned after this many consecutive failures to start."""
 
-ENVIRONMENT = {
-    "PYTHONDONTWRITEBYTECODE": "",  # or each process would compile its libraries again
-    "PYTHONSAFEPATH": "1",  # or the working directory would come before the paths
-    "RAY_USAGE_STATS_ENABLED": "0",
-}
 
 
 class SystemFailed(Exception):
@@ -57,7 +52,7 @@ class System:
         self.name = name
         self._module = f"{package}.systems.{name}"
         self._folder = folder
-        self._paths = {"PYTHONPATH": os.pathsep.join(map(str, [Path(__file__).parents[1], *paths]))}
+        self._environment = peers.build_environment(paths=paths)
         self._work_s_max = work_s_max
         self._process: subprocess.Popen[str] | None = None
         self._works: list[str] = []
@@ -105,7 +100,7 @@ class System:
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             text=True,
-            env=os.environ | ENVIRONMENT | self._paths | {"TMPDIR": self._scratch.name},
+            env=os.environ | self._environment | {"TMPDIR": self._scratch.name},
         )
         self._works = self._ask("", START_S_MAX)["works"]
         self._failed_starts = 0

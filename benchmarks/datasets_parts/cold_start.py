@@ -9,7 +9,8 @@ from collections.abc import Sequence
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from common_parts.system import ENVIRONMENT, START_S_MAX, SystemFailed
+from common_parts.peers import build_environment
+from common_parts.system import START_S_MAX, SystemFailed
 
 PROGRAM = """
 from peerdisco import read
@@ -34,7 +35,7 @@ print(os.times().children_user + os.times().children_system)
 def program_cpu_s(data: Path, paths: Sequence[Path]) -> float:
     """Run the program with `paths` as its module path, and return the CPU time of all processes."""
     variables = {key: value for key, value in os.environ.items() if key != "PEERDISCO"}
-    variables |= ENVIRONMENT | {"PYTHONPATH": os.pathsep.join(map(str, paths))}
+    variables |= build_environment() | {"PYTHONPATH": os.pathsep.join(map(str, paths))}
     with TemporaryDirectory() as folder:
         Path(folder, "program.py").write_text(PROGRAM.format(data=data))
         printed = subprocess.check_output(

@@ -1,0 +1,49 @@
+"""Turns off Ray's probes of the outside world, in each process with this folder on its PYTHONPATH.
+
+Even without usage statistics, Ray asks cloud metadata addresses which cloud it runs in and whether
+it has a TPU, and looks up the route to a public DNS server to learn its own address. No setting
+turns off all three in a cluster of several machines, so the functions are replaced on import.
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+from importlib.machinery import ModuleSpec, PathFinder
+from types import ModuleType
+from typing import Any
+
+
+def _get_own_address(address: str | None = None) -> str:
+    return os.environ["BENCH_ADDRESS"]
+
+
+REPLACEMENTS = {
+    "ray._common.usage.usage_lib": ("get_cloud_from_metadata_requests", lambda: "unknown"),
+    "ray._private.accelerators.tpu": ("_get_tpu_metadata", lambda key: None),
+    "ray._common.network_utils": ("node_ip_address_from_perspective", _get_own_address),
+}
+
+
+class _Finder:
+    """Replaces a function as soon as its module has run, before other modules can import it."""
+
+    @staticmethod
+    def find_spec(name: str, path: Any, target: Any = None) -> ModuleSpec | None:
+        spec = PathFinder.find_spec(name, path) if name in REPLACEMENTS else None
+        if spec is None or spec.loader is None:
+            return None
+        execute = spec.loader.exec_module
+        function, replacement = REPLACEMENTS[name]
+
+        def execute_and_replace(module: ModuleType) -> None:
+            execute(module)
+            if not hasattr(module, function):
+                raise RuntimeError(f"{name} has no {function}: update {__file__} for this Ray")
+            setattr(module, function, replacement)
+
+        spec.loader.exec_module = execute_and_replace
+        return spec
+
+
+sys.meta_path.insert(0, _Finder)
