@@ -30,7 +30,6 @@ FAILED_STARTS_MAX = 3
 """A system is abandoned after this many consecutive failures to start."""
 
 
-
 class SystemFailed(Exception):
     """A system cannot run a workload; the message contains its output."""
 

@@ -1,0 +1,155 @@
+"""What a failure costs: one program on peerdisco, Dask, Ray and Spark, on three machines that fail.
+
+    make bench NAME=failures ARGS="--results runs.jsonl"    everything, which takes hours
+    make bench NAME=failures ARGS="--only ours --parallel 4"
+    make bench NAME=failures ARGS="--only table --systems peerdisco,ray --rows first --rounds 1"
+
+The part `table` runs each row on each system. The part `ours` runs peerdisco 40 times, and loses a
+random machine at a random time. `benchmarks/README.md` describes the method.
+
+    wrong_runs      the runs of `ours` without the exact result; the aim is 0
+    lost_s          their longest delay beyond the ideal schedule; the aim is at most 10
+    behind_peer_s   the most by which our median delay exceeds that of the best peer with an exact
+                    result, over the rows that we survive; the aim is at most 3
+
+The benchmark needs root, iproute2 and e2fsprogs. Ray needs Debian's redis-server, and Spark needs
+Java and libzookeeper-java. The machines have no route to the outside. Each run reports how busy the
+cores were: with `--parallel`, distrust a run in which they were almost always busy. The last line
+is one JSON object.
+"""
+
+from __future__ import annotations
+
+import argparse
+import json
+import os
+import sys
+import time
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from threading import Lock
+
+from common_parts import peers
+from common_parts.options import among
+from common_parts.reference import print_machine, reference_s
+from failures_parts import results, run
+from failures_parts.results import OURS, Case, Result
+from failures_parts.rows import RANDOM, ROWS
+from failures_parts.system import NotMeasured, interrupted
+from failures_parts.systems.dask import Dask
+from failures_parts.systems.peerdisco import Peerdisco
+from failures_parts.systems.ray import Ray
+from failures_parts.systems.spark import Spark
+
+SYSTEMS = {OURS: Peerdisco, "dask": Dask, "ray": Ray, "spark": Spark}
+PARTS = ("ours", "table")
+CERTAIN_FAILURES = {(OURS, "two")}
+"""The systems and rows that fail by design, and therefore have only one round."""
+STAGGER_S = 6.0
+"""The shortest time between the starts of two clusters, since starting needs the most CPU time."""
+
+
+def parse_options() -> argparse.Namespace:
+    parser = argparse.ArgumentParser(
+        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
+    add = parser.add_argument
+    for option, known in (("--only", PARTS), ("--systems", SYSTEMS), ("--rows", ROWS)):
+        add(option, type=among(known), default=",".join(known), help="default: %(default)s")
+    add("--rounds", type=int, default=3, help="of each row: %(default)s")
+    add("--runs", type=int, default=40, help="of the part `ours`: %(default)s")
+    add("--seed", type=int, default=1, help="decides the times and the victims: %(default)s")
+    add("--limit", type=float, default=180, help="seconds for the program: %(default)s")
+    add("--parallel", type=int, default=1, help="clusters at a time: %(default)s")
+    add("--results", type=Path, help="a file that keeps finished runs, which are not repeated")
+    add("--logs", type=Path, help="a folder that receives the logs of each run")
+    return parser.parse_args()
+
+
+def list_cases(options: argparse.Namespace, systems: list[str]) -> list[Case]:
+    """Return the runs round by round, so that an interrupted table is as complete as possible."""
+    cases = []
+    if "ours" in options.only and OURS in systems:
+        cases += [Case(OURS, RANDOM, options.seed, number) for number in range(options.runs)]
+    if "table" in options.only:
+        cases += [
+            Case(system, row, options.seed, number)
+            for number in range(options.rounds)
+            for system in systems
+            for row in options.rows
+            if number == 0 or (system, row) not in CERTAIN_FAILURES
+        ]
+    return cases
+
+
+def find_systems(options: argparse.Namespace) -> list[str]:
+    """Return the chosen systems that can run, and print why the others cannot."""
+    found = []
+    for name in options.systems:
+        if name != OURS and "table" not in options.only:
+            continue
+        if package := SYSTEMS[name].find_missing():
+            print(f"without {name}: run `apt-get install {package}`", flush=True)
+        elif name == OURS or peers.available([name]):
+            found.append(name)
+    return found
+
+
+def measure_all(cases: list[Case], options: argparse.Namespace) -> list[Result]:
+    """Run the cases, and return the finished ones, even after Ctrl-C."""
+    finished = []
+    starting, saving = Lock(), Lock()
+    next_start_at = 0.0
+
+    def measure(case: Case) -> None:
+        nonlocal next_start_at
+        with starting:
+            if interrupted.wait(max(0, next_start_at - time.monotonic())):
+                return
+            next_start_at = time.monotonic() + STAGGER_S
+        began_at = time.monotonic()
+        title = f"{case.system}, {case.row}, round {case.round + 1}"
+        try:
+            result = run.measure(case, SYSTEMS[case.system], options.limit, options.logs)
+        except (NotMeasured, OSError) as error:
+            print(f"{title}: not measured: {error}", flush=True)
+            return
+        with saving:
+            finished.append(result)
+            if options.results:
+                results.save(options.results, result)
+            print(
+                f"{title}: {result.verdict}, lost {result.lost_s} s, repeated "
+                f"{result.repeated_tasks} tasks, {result.steps} steps (cores {result.busy:.0%} "
+                f"busy, {time.monotonic() - began_at:.0f} s in all)",
+                flush=True,
+            )
+
+    with ThreadPoolExecutor(options.parallel) as pool:
+        try:
+            list(pool.map(measure, cases))
+        except KeyboardInterrupt:
+            print("interrupted: removing the clusters", flush=True)
+        finally:
+            interrupted.set()
+    return finished
+
+
+def main() -> None:
+    """Measure and print the results."""
+    options = parse_options()
+    if os.geteuid():
+        sys.exit("This benchmark needs root, because it creates namespaces.")
+    before = print_machine()
+    saved = results.load(options.results, options.seed) if options.results else {}
+    cases = [case for case in list_cases(options, find_systems(options)) if case not in saved]
+    finished = measure_all(cases, options)
+    everything = [*saved.values(), *finished]
+    print(results.format_table(everything, {name: kind.SERVICES for name, kind in SYSTEMS.items()}))
+    figures = results.compute_keys(everything) | {"not_measured": len(cases) - len(finished)}
+    print(json.dumps({**figures, "reference_s": [before, reference_s()]}))
+    sys.exit(len(finished) < len(cases))
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,105 @@
+"""The program that every system runs: three MapReduce jobs whose map tasks sleep, then an append.
+
+Each job's input is the previous job's result, so every task affects the appended rows. The files in
+`programs/` express the jobs in each system. This module needs only the standard library.
+"""
+
+from __future__ import annotations
+
+import os
+import socket
+import time
+import uuid
+import zlib
+from collections.abc import Callable, Iterable
+from pathlib import Path
+from typing import NamedTuple
+
+MACHINES = 3
+SLOTS = 2
+"""The number of tasks that one machine runs at a time."""
+JOBS = 3
+TASKS = 36
+TASK_S = 1.0
+KEYS = 6
+PARTITIONS = 2
+PROGRAM = "program"
+LAST_LINE = "The rows are appended."
+
+Pairs = list[tuple[int, int]]
+
+
+class Start(NamedTuple):
+    """The start of a task or of the program, at a time of the monotonic clock."""
+
+    at: float
+    machine: str
+    what: str
+
+
+def log_start(folder: str, what: str) -> None:
+    """Record a start outside the system, in a file that survives every fault."""
+    with Path(folder, "starts").open("a") as file:
+        file.write(f"{time.monotonic()} {socket.gethostname()} {what}\n")
+
+
+def read_starts(folder: str | Path) -> list[Start]:
+    """Return the starts so far, without a line that is still being written."""
+    lines = Path(folder, "starts").read_text().split("\n")[:-1]
+    return [Start(float(at), machine, what) for at, machine, what in map(str.split, lines)]
+
+
+def has_begun(folder: str) -> bool:
+    """Return True if a task has started. Until then, a program may wait for all machines."""
+    return any(start.what != PROGRAM for start in read_starts(folder))
+
+
+def compute_pairs(seed: int, task: int) -> Pairs:
+    return [(key, zlib.crc32(f"{seed} {task} {key}".encode())) for key in range(KEYS)]
+
+
+def run_task(folder: str, job: int, seed: int, task: int) -> Pairs:
+    """Run one map task."""
+    log_start(folder, f"{job}.{task}")
+    time.sleep(TASK_S)
+    return compute_pairs(seed, task)
+
+
+def sum_partition(partition: int, *outputs: Pairs) -> Pairs:
+    """Run one reduce task, in a system that has no shuffle of its own."""
+    return [
+        (key, sum(value for output in outputs for other, value in output if other == key))
+        for key in range(partition, KEYS, PARTITIONS)
+    ]
+
+
+def run_jobs(run_job: Callable[[int, int], Iterable[tuple[int, int]]]) -> list[str]:
+    """Call `run_job(job, seed)` for each job, and return the rows to append."""
+    rows: list[str] = []
+    for job in range(JOBS):
+        seed = zlib.crc32("".join(rows).encode())
+        rows += [f"{job},{key},{total}\n" for key, total in sorted(run_job(job, seed))]
+    return rows
+
+
+def compute_expected_rows() -> list[str]:
+    """Return the exact result, without any system."""
+
+    def run_job(job: int, seed: int) -> Pairs:
+        outputs = [dict(compute_pairs(seed, task)) for task in range(TASKS)]
+        return [(key, sum(output[key] for output in outputs)) for key in range(KEYS)]
+
+    return run_jobs(run_job)
+
+
+def append_to_store(folder: str, rows: list[str]) -> None:
+    """Add a file atomically to the table in the peers' store, which never fails."""
+    draft = Path(folder, "store", uuid.uuid4().hex)
+    draft.write_text("".join(rows))
+    draft.rename(draft.with_suffix(".csv"))
+
+
+def finish() -> None:
+    """Print the line that stops the clock, and exit without waiting for any library."""
+    print(LAST_LINE, flush=True)
+    os._exit(0)

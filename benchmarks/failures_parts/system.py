@@ -1,0 +1,83 @@
+"""What a run needs from each system in `systems/`."""
+
+from __future__ import annotations
+
+import threading
+import time
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Sequence
+from pathlib import Path
+from typing import ClassVar
+
+from failures_parts.machines import Machine, Site
+from failures_parts.supervisor import Service, Supervisor
+
+from peerdisco_sim.real.namespaces import SUBNET
+
+PROGRAMS = Path(__file__).with_name("programs")
+FLOATING = (f"{SUBNET}.201", f"{SUBNET}.202")
+"""Addresses for heads and masters, like those of Kubernetes services."""
+START_S_MAX = 240.0
+POLL_S = 0.05
+
+interrupted = threading.Event()
+"""Set this to end all runs early."""
+
+
+class NotMeasured(Exception):
+    """A run was interrupted, or failed before its first task. It says nothing about faults."""
+
+
+class System(ABC):
+    """One system's cluster in one run."""
+
+    SERVICES: ClassVar[tuple[str, ...]] = ()
+    """The other services that this set-up needs."""
+
+    def __init__(self, site: Site) -> None:
+        self.site = site
+        self.supervisor = Supervisor(site)
+
+    @staticmethod
+    def find_missing() -> str:
+        """Return the Debian package that the set-up lacks, or an empty string."""
+        return ""
+
+    @abstractmethod
+    def start(self, machines: Sequence[Machine]) -> Service:
+        """Start the cluster and the program. Return the service that prints the program's lines."""
+
+    @abstractmethod
+    def join(self, machine: Machine) -> None:
+        """Add a new machine to the cluster, without waiting for it."""
+
+    def read_rows(self) -> list[str]:
+        """Return all rows that were appended."""
+        files = (self.site.folder / "store").glob("*.csv")
+        return [row for file in files for row in file.read_text().splitlines(keepends=True)]
+
+    def submit(self, machine: Machine, command: Sequence[object], **variables: str) -> Service:
+        """Start a peer's program in a loop that resubmits it until it succeeds."""
+        program = Service("program", machine, command, variables, moves=True, final_statuses=[0])
+        return self.supervisor.add(program)
+
+    def pause(self, seconds: float = POLL_S) -> None:
+        """Let time pass, and look after the services. Raises NotMeasured."""
+        if interrupted.wait(seconds):
+            raise NotMeasured("interrupted")
+        self.supervisor.check()
+
+    def wait_until(
+        self, what: str, condition: Callable[[], object], pause_s: float = POLL_S
+    ) -> None:
+        """Wait for a step of the start. Raises NotMeasured."""
+        deadline = time.monotonic() + START_S_MAX
+        while not condition():
+            if time.monotonic() > deadline:
+                raise NotMeasured(f"waited {START_S_MAX:.0f} s for {what}")
+            self.pause(pause_s)
+
+    def wait_for_line(self, service: Service, text: str) -> None:
+        self.wait_until(
+            f"{service.name} to print {text!r}", lambda: text in self.supervisor.read_log(service)
+        )

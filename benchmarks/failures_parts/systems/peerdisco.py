@@ -1,0 +1,65 @@
+"""peerdisco as the README sets it up, with default settings and no loop around the program."""
+
+from __future__ import annotations
+
+import json
+import re
+import shlex
+import sys
+from collections.abc import Sequence
+
+from failures_parts.machines import Machine
+from failures_parts.program import MACHINES, SLOTS
+from failures_parts.supervisor import Service
+from failures_parts.system import PROGRAMS, NotMeasured, System
+
+COMMAND = (sys.executable, "-m", "peerdisco")
+ANY_STATUS = range(-64, 256)
+STATUS_PAUSE_S = 2.0
+JOIN_AFTER_S = 30.0
+"""How long a new node waits before it stores data. Asking earlier would only waste CPU time."""
+
+
+class Peerdisco(System):
+    """Three nodes. The user starts the program with `peerdisco run` from another machine."""
+
+    def start(self, machines: Sequence[Machine]) -> Service:
+        first = self._start_node(machines[0], ["--http", "0.0.0.0:8989"])
+        self.wait_for_line(first, "your_job.py")
+        # Outside a terminal, the banner refers to this file and to `token join`. The user keeps
+        # the string from before the other nodes joined.
+        saved = machines[0].run(["cat", self.site.disk / "node" / "identity" / "client"], {})
+        self._client = {"PEERDISCO": saved.strip()}
+        printed = re.search(r"^peerdisco (--join .*)", self._ask("token", "join"), re.MULTILINE)
+        if printed is None:
+            raise NotMeasured("`peerdisco token join` printed no command")
+        self._join_options = shlex.split(printed[1])
+        for machine in machines[1:]:
+            self.join(machine)
+        self.pause(JOIN_AFTER_S)
+        self.wait_until("a fault tolerant cluster", self._is_tolerant, STATUS_PAUSE_S)
+        command = [*COMMAND, "run", PROGRAMS / "on_peerdisco.py", "--", self.site.folder]
+        return self.supervisor.add(
+            Service("program", self.site.outside, command, self._client, final_statuses=ANY_STATUS)
+        )
+
+    def join(self, machine: Machine) -> None:
+        self._start_node(
+            machine,
+            self._join_options
+            + ([] if "--http" in self._join_options else ["--http", "0.0.0.0:8989"]),
+        )  # TEMP
+
+    def read_rows(self) -> list[str]:
+        return self._ask("ddfs", "cat", "results").splitlines(keepends=True)
+
+    def _start_node(self, machine: Machine, options: Sequence[str]) -> Service:
+        command = [*COMMAND, *options, "--data", self.site.disk / "node", "--slots", SLOTS]
+        return self.supervisor.add(Service("node", machine, command))
+
+    def _ask(self, *arguments: str) -> str:
+        return self.site.outside.run([*COMMAND, *arguments], self._client)
+
+    def _is_tolerant(self) -> bool:
+        status = json.loads(self._ask("status", "--json") or "{}")
+        return status.get("alive") == MACHINES and status["verdict"]["can_lose"] >= 1
