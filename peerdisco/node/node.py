@@ -739,6 +739,8 @@ class Node:
         member = change.member
         if member.id != self.identity.node_id and member.state is not change.previous:
             self.groups.failure_hint(member.id, suspected=member.state is not MemberState.ALIVE)
+            if member.state is MemberState.DEAD:
+                self.runner.shuffle.on_node_dead(member.id)
 
     async def _exchange(self, address: Address, request: bytes, *, timeout: float) -> bytes:
         """Exchange member lists with an address, reusing the connection if its node is known."""

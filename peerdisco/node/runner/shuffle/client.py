@@ -69,6 +69,18 @@ class ShuffleClient:
         self.movers = rpc.movers
         self._local_server = own
         self._config = config
+        self._openings: dict[asyncio.Timeout, str] = {}
+        """For each stream that is being opened, the node whose response it waits for."""
+
+    def on_node_dead(self, node: str) -> None:
+        """Stop waiting for a node that gossip has just declared dead.
+
+        A machine that has lost power sends no reset. Its readers would occupy their slots until
+        they time out, while the job needs those slots to recompute the node's outputs.
+        """
+        for timeout, source in self._openings.items():
+            if source == node and not timeout.expired():
+                timeout.reschedule(asyncio.get_running_loop().time())
 
     async def open(
         self, node: str, selection: OutputSelection, downloads: Downloads
@@ -97,7 +109,17 @@ class ShuffleClient:
             return head.table, await downloads.add(head.size, read, move=move)
 
         read = partial(self.read, node, selection, turns=downloads.turns)
-        return await with_retries(begin, self._config)
+        timeout = asyncio.timeout(None)
+        try:
+            async with timeout:
+                self._openings[timeout] = node
+                return await with_retries(begin, self._config)
+        except TimeoutError:
+            if timeout.expired():
+                raise TimeoutError("its node was declared dead") from None
+            raise
+        finally:
+            del self._openings[timeout]
 
     async def read(
         self,
