@@ -57,7 +57,7 @@ def test_a_worker_has_no_other_role(load, program):
 
 def test_only_the_exact_rows_are_exact(load):
     judge = load("failures_parts.results").judge
-    rows = load("failures_parts.program").compute_expected_rows()
+    rows = load("failures_parts.programs.program").compute_expected_rows()
     assert ("exact", 0) == judge(rows[::-1], rows)
     assert ("duplicates", len(rows)) == judge(rows + rows, rows)
     assert ("wrong", 0) == judge(rows[1:], rows)

@@ -18,6 +18,7 @@ from peerdisco_sim.real.namespaces import HOSTS_MAX, PREFIX, SUBNET, Switch
 from peerdisco_sim.real.power import PowerDisk
 from peerdisco_sim.real.shell import call
 
+PROGRAMS = Path(__file__).with_name("programs")
 END_S_MAX = 30.0
 COMMAND_S_MAX = 60.0
 DISK_MIB = 16384
@@ -130,7 +131,7 @@ class Machine:
         # The user's own settings, such as a default cluster or a proxy, must not reach a machine.
         environment = {"PATH": os.environ["PATH"], "HOME": disk, "TMPDIR": disk, "LANG": "C.UTF-8"}
         inherited = filter(None, os.environ.get("PYTHONPATH", "").split(os.pathsep))
-        environment |= peers.build_environment(self.address, [*map(Path, inherited)])
+        environment |= peers.build_environment(self.address, [PROGRAMS, *map(Path, inherited)])
         enter = ["nsenter", f"--target={self._first_pid}", "--net", "--pid", "--uts", "--mount"]
         with log.open("ab") as output:
             process = subprocess.Popen(

@@ -7,7 +7,7 @@ import random
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from failures_parts.program import JOBS, MACHINES, SLOTS, TASK_S, TASKS
+from failures_parts.programs.program import JOBS, MACHINES, SLOTS, TASK_S, TASKS
 
 ROWS = {
     "none": "No fault",

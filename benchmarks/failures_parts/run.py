@@ -10,8 +10,8 @@ from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from failures_parts import program
 from failures_parts.machines import Machine, Site
+from failures_parts.programs import program
 from failures_parts.results import Case, Result, count_repeats, judge
 from failures_parts.rows import OUTAGE_S, Fault, assign_roles, compute_ideal_s, plan_faults
 from failures_parts.supervisor import Service

@@ -19,13 +19,15 @@ TIMEOUT_S = 5
 peerdisco declares a machine dead no sooner than this."""
 
 
-@dataclass
+@dataclass(eq=False)
 class Service:
     """A command that is started again whenever it ends.
 
     Attributes:
         moves: Whether the service moves to another machine when its own is silent.
         address: A floating address that moves with the service.
+        twin: A service that can take over. While that is connected, this one does not move, since
+            starting a copy would only take CPU time from the recovery.
         final_statuses: The exit statuses after which the command is not started again.
     """
 
@@ -35,6 +37,7 @@ class Service:
     variables: Mapping[str, str] = field(default_factory=dict)
     moves: bool = False
     address: str = ""
+    twin: Service | None = None
     final_statuses: Sequence[int] = ()
     process: subprocess.Popen[bytes] | None = None
 
@@ -88,7 +91,7 @@ class Supervisor:
     def _move(self, service: Service) -> None:
         machines = self._site.machines
         usable = [one for one in machines if one.cut_at is None and one is not self._site.outside]
-        if not usable:
+        if not usable or (service.twin is not None and service.twin.machine in usable):
             return
         taken = [other.machine for other in self._services if other.moves]
         target = min(usable, key=taken.count)

@@ -6,7 +6,6 @@ import threading
 import time
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
-from pathlib import Path
 from typing import ClassVar
 
 from failures_parts.machines import Machine, Site
@@ -14,7 +13,6 @@ from failures_parts.supervisor import Service, Supervisor
 
 from peerdisco_sim.real.namespaces import SUBNET
 
-PROGRAMS = Path(__file__).with_name("programs")
 FLOATING = (f"{SUBNET}.201", f"{SUBNET}.202")
 """Addresses for heads and masters, like those of Kubernetes services."""
 START_S_MAX = 240.0

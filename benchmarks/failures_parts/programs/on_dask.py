@@ -3,8 +3,8 @@
 import sys
 from functools import partial
 
+import program
 from distributed import Client
-from failures_parts import program
 
 
 def main(folder, scheduler):

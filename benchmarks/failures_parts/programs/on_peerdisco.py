@@ -3,7 +3,7 @@
 import io
 import sys
 
-from failures_parts import program
+import program
 
 from peerdisco import DDFS, Job
 from peerdisco.util import kvgroup

@@ -3,8 +3,8 @@
 import sys
 import time
 
+import program
 import ray
-from failures_parts import program
 
 POLL_S = 0.2
 ALL_SLOTS = program.MACHINES * program.SLOTS

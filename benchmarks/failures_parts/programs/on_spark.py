@@ -1,31 +1,35 @@
-"""The program on Spark standalone, in client mode."""
+"""The program on Spark standalone, in client mode: `--supervise` does not support Python."""
 
-import json
+import re
 import sys
 import time
-from contextlib import suppress
 from functools import partial
 from operator import add
 from threading import Thread
+from urllib.parse import urlencode
 from urllib.request import urlopen
 
-from failures_parts import program
+import program
 from pyspark import SparkContext
 
 POLL_S = 0.2
-REQUEST_S_MAX = 5
+REQUEST_S_MAX = 30
 ALL_SLOTS = program.MACHINES * program.SLOTS
 
 
 def kill_predecessors(master, own_id):
-    """Free the cores of earlier attempts. A master does not notice that a driver is silent."""
-    with suppress(OSError):
-        with urlopen(f"http://{master}:8080/json/", timeout=REQUEST_S_MAX) as response:
-            applications = json.load(response)["activeapps"]
-        for application in applications:
-            if application["id"] != own_id:
-                form = f"id={application['id']}&terminate=true".encode()
-                urlopen(f"http://{master}:8080/app/kill/", form, REQUEST_S_MAX).close()
+    """Free the cores of earlier attempts. A master does not notice that a driver is silent.
+
+    This submits the forms of the web UI, which contain a token. The request fails on a lost master.
+    """
+    with urlopen(f"http://{master}:8080/", timeout=REQUEST_S_MAX) as response:
+        page = response.read().decode()
+    for form in re.findall(r'<form[^>]*"app/kill/".*?</form>', page, re.DOTALL):
+        inputs = [dict(re.findall(r'(\w+)="([^"]*)"', one)) for one in form.split("<input")[1:]]
+        fields = {one["name"]: one["value"] for one in inputs if "name" in one}
+        if fields["id"] != own_id:
+            body = urlencode(fields).encode()
+            urlopen(f"http://{master}:8080/app/kill/", body, REQUEST_S_MAX).close()
 
 
 def main(folder, *masters):

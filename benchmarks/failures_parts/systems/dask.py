@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from common_parts import peers
-from failures_parts.machines import Machine
-from failures_parts.program import SLOTS
+from failures_parts.machines import PROGRAMS, Machine
+from failures_parts.programs.program import SLOTS
 from failures_parts.supervisor import TIMEOUT_S, Service
-from failures_parts.system import FLOATING, PROGRAMS, System
+from failures_parts.system import FLOATING, System
 
 SCHEDULER = f"tcp://{FLOATING[0]}:8786"
 SETTINGS = {

@@ -8,10 +8,10 @@ import shlex
 import sys
 from collections.abc import Sequence
 
-from failures_parts.machines import Machine
-from failures_parts.program import MACHINES, SLOTS
+from failures_parts.machines import PROGRAMS, Machine
+from failures_parts.programs.program import MACHINES, SLOTS
 from failures_parts.supervisor import Service
-from failures_parts.system import PROGRAMS, NotMeasured, System
+from failures_parts.system import NotMeasured, System
 
 COMMAND = (sys.executable, "-m", "peerdisco")
 ANY_STATUS = range(-64, 256)

@@ -6,10 +6,10 @@ import shutil
 from collections.abc import Sequence
 
 from common_parts import peers
-from failures_parts.machines import Machine
-from failures_parts.program import SLOTS
+from failures_parts.machines import PROGRAMS, Machine
+from failures_parts.programs.program import SLOTS
 from failures_parts.supervisor import TIMEOUT_S, Service
-from failures_parts.system import FLOATING, PROGRAMS, System
+from failures_parts.system import FLOATING, System
 
 HEAD = f"{FLOATING[0]}:6379"
 STORE_BYTES = 100 << 20
@@ -45,7 +45,9 @@ class Ray(System):
         outside = self.site.outside
         redis = ["redis-server", "--bind", outside.address, "--protected-mode", "no", "--save", ""]
         self.wait_for_line(self.supervisor.add(Service("redis", outside, redis)), "Ready to accept")
-        command = self._build_command(FLOATING[0], 0)
+        # As in a pod, the head sees no other processes. It would not start beside its own workers.
+        command = ["unshare", "--pid", "--mount-proc", "--fork", "--kill-child"]
+        command += self._build_command(FLOATING[0], 0)
         command += ["--head", "--include-dashboard=false"]
         # The head shares its machine with a worker node, so it needs other ports.
         command += ["--min-worker-port=20000", "--max-worker-port=20999"]

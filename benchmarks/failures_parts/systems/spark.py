@@ -6,10 +6,10 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 from common_parts import peers
-from failures_parts.machines import Machine
-from failures_parts.program import SLOTS
+from failures_parts.machines import PROGRAMS, Machine
+from failures_parts.programs.program import SLOTS
 from failures_parts.supervisor import TIMEOUT_S, Service
-from failures_parts.system import FLOATING, PROGRAMS, System
+from failures_parts.system import FLOATING, System
 
 ZOOKEEPER = Path("/usr/share/java/zookeeper.jar")
 MASTERS = "spark://" + ",".join(f"{address}:7077" for address in FLOATING)
@@ -51,8 +51,10 @@ class Spark(System):
         self._python = peers.python("spark")
         self._home = next(self._python.parents[1].glob("lib/*/site-packages/pyspark"))
         self._start_zookeeper()
-        self.wait_for_line(self._start_master(machines[0], 0), "I have been elected leader")
-        self._start_master(machines[1], 1)
+        active = self._start_master(machines[0], 0)
+        self.wait_for_line(active, "I have been elected leader")
+        standby = self._start_master(machines[1], 1)
+        active.twin, standby.twin = standby, active
         workers = [self._start_worker(machine) for machine in machines]
         for worker in workers:
             self.wait_for_line(worker, "Successfully registered")

@@ -1,7 +1,8 @@
 """The program that every system runs: three MapReduce jobs whose map tasks sleep, then an append.
 
-Each job's input is the previous job's result, so every task affects the appended rows. The files in
-`programs/` express the jobs in each system. This module needs only the standard library.
+Each job's input is the previous job's result, so every task affects the appended rows. The other
+files in this folder express the jobs in each system. They import this module by its plain name, so
+that `peerdisco run` does not send the whole benchmark. It needs only the standard library.
 """
 
 from __future__ import annotations
