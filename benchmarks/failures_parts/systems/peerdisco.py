@@ -44,11 +44,7 @@ class Peerdisco(System):
         )
 
     def join(self, machine: Machine) -> None:
-        self._start_node(
-            machine,
-            self._join_options
-            + ([] if "--http" in self._join_options else ["--http", "0.0.0.0:8989"]),
-        )  # TEMP
+        self._start_node(machine, self._join_options)
 
     def read_rows(self) -> list[str]:
         return self._ask("ddfs", "cat", "results").splitlines(keepends=True)
