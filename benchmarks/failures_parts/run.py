@@ -34,7 +34,8 @@ def measure(case: Case, kind: type[System], limit_s: float, logs: Path | None) -
         finally:
             if logs is not None:
                 target = logs / "-".join(map(str, case))
-                shutil.copytree(site.folder / "logs", target, dirs_exist_ok=True)
+                shutil.rmtree(target, ignore_errors=True)
+                shutil.copytree(site.folder / "logs", target)
                 shutil.copy(site.folder / "starts", target)
 
 
