@@ -110,7 +110,7 @@ def test_saved_runs_are_found_again_by_their_case(load, tmp_path):
 def test_rays_probes_are_replaced_and_a_missing_one_stops_the_import(load, tmp_path):
     modules = {
         "_common/network_utils.py": "def node_ip_address_from_perspective(address=None): 1 / 0",
-        "_common/usage/usage_lib.py": "def get_cloud_from_metadata_requests(): 1 / 0",
+        "_common/usage/usage_lib.py": "get_cloud_from_metadata_requests = UsageReportClient = 0",
         "_private/accelerators/tpu.py": "def renamed(key): pass",
     }
     for name, text in modules.items():
@@ -119,7 +119,8 @@ def test_rays_probes_are_replaced_and_a_missing_one_stops_the_import(load, tmp_p
     (tmp_path / "ray" / "__init__.py").touch()
     program = """
 from ray._common.network_utils import node_ip_address_from_perspective
-from ray._common.usage.usage_lib import get_cloud_from_metadata_requests
+from ray._common.usage.usage_lib import UsageReportClient, get_cloud_from_metadata_requests
+UsageReportClient().report_usage_data("url", "data")
 print(node_ip_address_from_perspective(), get_cloud_from_metadata_requests())
 import ray._private.accelerators.tpu
 """

@@ -1,8 +1,9 @@
 """Turns off Ray's probes of the outside world, in each process with this folder on its PYTHONPATH.
 
 Even without usage statistics, Ray asks cloud metadata addresses which cloud it runs in and whether
-it has a TPU, and looks up the route to a public DNS server to learn its own address. No setting
-turns off all three in a cluster of several machines, so the functions are replaced on import.
+it has a TPU, and looks up the route to a public DNS server to learn its own address. A cluster also
+tells Ray's makers that its statistics are off. No setting turns off all of this in a cluster of
+several machines, so the code is replaced on import.
 """
 
 from __future__ import annotations
@@ -18,15 +19,25 @@ def _get_own_address(address: str | None = None) -> str:
     return os.environ["BENCH_ADDRESS"]
 
 
+class _SilentReporter:
+    def write_usage_data(self, *arguments: Any) -> None:
+        pass
+
+    report_usage_data = write_usage_data
+
+
 REPLACEMENTS = {
-    "ray._common.usage.usage_lib": ("get_cloud_from_metadata_requests", lambda: "unknown"),
-    "ray._private.accelerators.tpu": ("_get_tpu_metadata", lambda key: None),
-    "ray._common.network_utils": ("node_ip_address_from_perspective", _get_own_address),
+    "ray._common.usage.usage_lib": {
+        "get_cloud_from_metadata_requests": lambda: "unknown",
+        "UsageReportClient": _SilentReporter,
+    },
+    "ray._private.accelerators.tpu": {"_get_tpu_metadata": lambda key: None},
+    "ray._common.network_utils": {"node_ip_address_from_perspective": _get_own_address},
 }
 
 
 class _Finder:
-    """Replaces a function as soon as its module has run, before other modules can import it."""
+    """Replaces names as soon as their module has run, before other modules can import them."""
 
     @staticmethod
     def find_spec(name: str, path: Any, target: Any = None) -> ModuleSpec | None:
@@ -34,13 +45,13 @@ class _Finder:
         if spec is None or spec.loader is None:
             return None
         execute = spec.loader.exec_module
-        function, replacement = REPLACEMENTS[name]
 
         def execute_and_replace(module: ModuleType) -> None:
             execute(module)
-            if not hasattr(module, function):
-                raise RuntimeError(f"{name} has no {function}: update {__file__} for this Ray")
-            setattr(module, function, replacement)
+            for attribute, replacement in REPLACEMENTS[name].items():
+                if not hasattr(module, attribute):
+                    raise RuntimeError(f"{name} has no {attribute}: update {__file__} for this Ray")
+                setattr(module, attribute, replacement)
 
         spec.loader.exec_module = execute_and_replace
         return spec
