@@ -19,7 +19,7 @@ from peerdisco_dht import (
 from peerdisco_dht.keys import partition_of_name
 from peerdisco_dht.registers import quorum
 from peerdisco_dht.registers.messages import AcceptorResponse, PartitionsRequest, Peek
-from peerdisco_dht.registers.proposer import TIMEOUT_SHARE
+from peerdisco_dht.registers.proposer import TIMEOUT_SHARE, Proposer
 from peerdisco_dht.registers.rows import (
     NAMES,
     PAGE_ROWS,
@@ -347,6 +347,15 @@ async def test_a_new_register_takes_one_round_too(cluster):
 
 
 @in_cluster(3)
+async def test_a_new_register_does_not_wait_for_a_replica_that_is_known_to_be_down(cluster):
+    loop = asyncio.get_running_loop()
+    cluster.network.island = {cluster[0].id: 1}
+    began = loop.time()  # The clock is virtual.
+    await cluster[1].storage.registers.create("job", b"new")
+    assert loop.time() - began < cluster.config.hedge_s
+
+
+@in_cluster(3)
 async def test_a_register_is_created_while_a_replica_is_down_which_then_learns_of_it(cluster):
     """A node without the register proposes in round 0, is refused, and then reads the register."""
     names = [f"away:{number}" for number in range(12)]
@@ -383,8 +392,9 @@ async def test_a_silent_replica_does_not_delay_the_retry_after_a_refusal(cluster
 
 
 @in_cluster(3)
-async def test_of_many_concurrent_creators_of_a_register_none_is_lost(cluster):
-    # Each node believes that it alone lives, and so coordinates by itself.
+async def test_of_many_concurrent_creators_of_a_register_none_is_lost(cluster, monkeypatch):
+    # Each node believes that it alone lives, and so coordinates by itself, beginning in round 0.
+    monkeypatch.setattr(Proposer, "_are_all_alive", lambda *_: True)
     for node in cluster.nodes.values():
         node.known_dead = [other for other in cluster.ids if other != node.id]
     for turn in range(5):
@@ -456,8 +466,9 @@ async def test_a_node_that_missed_a_change_cannot_write_to_the_old_replicas(clus
 
 
 @in_cluster(3)
-async def test_a_replica_that_returns_does_not_undo_acknowledged_writes(cluster):
+async def test_a_replica_that_returns_does_not_undo_acknowledged_writes(cluster, monkeypatch):
     """Alone it accepted its own proposals of round 0; the others made the same tags meanwhile."""
+    monkeypatch.setattr(Proposer, "_are_all_alive", lambda *_: True)
     names = [f"t{number}" for number in range(16)]
 
     async def fail(name):

@@ -282,14 +282,19 @@ class Proposer:
     def _seems_new(self, name: str, sets: QuorumSets) -> bool:
         """Guess whether a key is new, so that it can be created without phase one of Paxos.
 
-        A wrong guess is safe, and costs one round trip.
+        A wrong guess is safe, and costs one round trip. Round 0 needs every acceptor, so it is not
+        tried while an acceptor is down.
         """
         return (
             len(sets) == 1
             and self._context.me in sets[0]
             and asyncio.get_running_loop().time() >= self._avoid_round_0_until
+            and self._are_all_alive(sets[0])
             and self._rows.is_blank(name)
         )
+
+    def _are_all_alive(self, nodes: Sequence[str]) -> bool:
+        return set(nodes).issubset(self._context.members.alive())
 
     def _make_round_0_promise(self, sets: QuorumSets) -> Promise:
         """Return a Paxos promise for creating a new key, without asking any acceptor.
