@@ -18,6 +18,8 @@ from peerdisco_common.addresses import Address
 
 logger = logging.getLogger(__name__)
 
+IPV6_LINK_BITS = 64
+
 
 def choose_host_beside(neighbour: str, nodes: Sequence[Address]) -> str:
     """Return this machine's address in the network of the host `neighbour`.
@@ -45,6 +47,18 @@ def _find_address_beside(neighbour: str, nodes: Sequence[Address]) -> str | None
         return None
     if ipaddress.ip_address(own).is_global and not ipaddress.ip_address(target).is_global:
         return None
-    # Every address has a route through the default gateway, so that route alone proves nothing.
-    is_cluster_network = any(host == target for host, _ in nodes)
-    return own if is_cluster_network or own not in list_default_hosts() else None
+    if own not in list_default_hosts():
+        return own
+    # The default route proves nothing. It also takes the addresses of a VPN that is down.
+    is_node = any(host == target for host, _ in nodes)
+    return own if is_node and _is_on_link(own, target) else None
+
+
+def _is_on_link(own: str, target: str) -> bool:
+    """Return True if this machine's address `own` reaches `target` without a gateway."""
+    if ":" in target:  # Linux ignores SO_DONTROUTE for IPv6.
+        link = ipaddress.ip_network(f"{own}/{IPV6_LINK_BITS}", strict=False)
+        return ipaddress.ip_address(target) in link
+    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
+        probe.setsockopt(socket.SOL_SOCKET, socket.SO_DONTROUTE, 1)
+        return probe.connect_ex((target, 9)) == 0  # This chooses a route, but sends nothing.

@@ -79,7 +79,7 @@ def add_home_network(host, address=HOME_ADDRESS):
     call(*inside, "addr", "add", f"{address}/24", "dev", "lan")
     call(*inside, "link", "set", "lan", "up")
     call(*inside, "link", "set", "router", "up")
-    call(*inside, "route", "add", "default", "dev", "lan")
+    call(*inside, "route", "add", "default", "via", address.rpartition(".")[0] + ".254")
 
 
 def ask(host, client_string, question):
@@ -150,10 +150,17 @@ def test_a_node_that_receives_no_datagrams_at_its_address_cannot_join(network):
     [
         (HOME_ADDRESS, "10.99.0.77", False, "10.99.0.1"),
         (HOME_ADDRESS, "10.8.0.1", False, "127.0.0.1"),
+        (HOME_ADDRESS, "10.8.0.1", True, "127.0.0.1"),
         (HOME_ADDRESS, "192.168.5.1", True, HOME_ADDRESS),
         ("192.31.196.20", "10.8.0.1", True, "127.0.0.1"),
     ],
-    ids=["on the VPN", "not on the VPN", "on the cluster's network", "only a public address"],
+    ids=[
+        "on the VPN",
+        "not on the VPN",
+        "while the VPN is down",
+        "on the cluster's network",
+        "only a public address",
+    ],
 )
 def test_a_private_client_port_does_not_become_public(network, home, neighbour, is_node, expected):
     host = network.add()
