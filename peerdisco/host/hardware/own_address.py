@@ -115,16 +115,20 @@ async def wait_for_route(others: Sequence[Address]) -> None:
         await asyncio.sleep(ROUTE_INTERVAL_S)
 
 
-def own_host(previous: str) -> str:
+def own_host(previous: str, first: str = "") -> str:
     """Return this machine's current IP address, given the address that it had before.
 
     The previous address is kept as long as the machine still has it, so that a new route, such as a
     VPN tunnel, changes nothing. It is also kept if there is no other address of its IP version.
+
+    The node's `first` address is preferred whenever the machine has it. A VPN that was down for a
+    minute would otherwise leave the node at an address that the others cannot reach.
     """
-    family = socket.AF_INET6 if ":" in previous else socket.AF_INET
-    with contextlib.suppress(OSError), socket.socket(family, socket.SOCK_DGRAM) as probe:
-        probe.bind((previous, 0))
-        return previous
+    for host in filter(None, (first, previous)):
+        family = socket.AF_INET6 if ":" in host else socket.AF_INET
+        with contextlib.suppress(OSError), socket.socket(family, socket.SOCK_DGRAM) as probe:
+            probe.bind((host, 0))
+            return host
     current = outward_host()
     has_same_ip_version = (":" in current) == (":" in previous)
     return current if has_same_ip_version and not is_loopback(current) else previous

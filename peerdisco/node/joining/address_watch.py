@@ -28,15 +28,11 @@ async def follow_address(
 
     `own_host` receives the previous host, and returns the current host. `moved` is called after
     each change.
-
-    The node returns to its first address whenever the machine has that address again. A VPN that
-    was down for a minute would otherwise leave the node at an address that the others cannot reach.
     """
-    first, _ = membership.address_of(me) or ("", 0)
     while True:
         await asyncio.sleep(INTERVAL_S)
         before, port = membership.address_of(me) or ("", 0)
-        host = first if own_host(first) == first else own_host(before)
+        host = own_host(before)
         if host != before:
             logger.warning("address_changed from=%s to=%s", before, host)
             membership.move((host, port))

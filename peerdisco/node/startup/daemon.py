@@ -22,6 +22,7 @@ import tempfile
 import threading
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
+from functools import partial
 from pathlib import Path
 from typing import NoReturn
 
@@ -221,7 +222,7 @@ async def _serve(machine: Machine, root: Path, options: Options, manager: Servic
         config = replace(_build_config(root, options, invitation, others), local_users=users)
         await accept_invitation(invitation, machine, config)
         if _must_detect_address(options) and not config.local:
-            machine = replace(machine, own_host=own_host)
+            machine = replace(machine, own_host=partial(own_host, first=config.advertise[0]))
         with maintain_client_file(root) as write_client_file:
             await _run_node(machine, config, announce)
     except asyncio.CancelledError:

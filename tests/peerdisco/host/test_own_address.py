@@ -1,16 +1,13 @@
 """Where a node tells others to look for it."""
 
-import asyncio
 import logging
 import os
-from types import SimpleNamespace
 
 import pytest
 
 from peerdisco.errors import ConfigurationError
 from peerdisco.host.hardware import own_address
 from peerdisco.host.hardware.own_address import advertised_address
-from peerdisco.node.joining import address_watch
 from peerdisco_sim.real.namespaces import PREFIX, Switch, run_inside
 from peerdisco_sim.real.shell import ToolFailed, call
 
@@ -99,21 +96,10 @@ def test_the_route_to_the_cluster_beats_the_default_route_but_not_the_previous_a
     assert choose("10.99.0.77", "10.99.0.78", "192.168.5.20") == "192.168.5.20"
 
 
-async def test_a_node_returns_to_its_first_address_when_its_vpn_is_back(monkeypatch):
-    monkeypatch.setattr(address_watch, "INTERVAL_S", 0)
-    machine_hosts = ["192.168.5.20"]
-    announced = [("10.8.0.2", 1)]
-    membership = SimpleNamespace(address_of=lambda _: announced[-1], move=announced.append)
+def test_a_node_returns_to_its_first_address_only_when_the_machine_has_it(wire):
+    def choose():
+        return run_inside(wire, lambda: own_address.own_host(wire.address, first="10.8.0.2"))
 
-    async def reconnect():
-        if "10.8.0.2" in machine_hosts:
-            raise StopAsyncIteration
-        machine_hosts.append("10.8.0.2")
-
-    def own_host(previous):
-        return previous if previous in machine_hosts else machine_hosts[0]
-
-    with pytest.raises(StopAsyncIteration):
-        async with asyncio.timeout(30):
-            await address_watch.follow_address("me", membership, own_host, reconnect)
-    assert [host for host, _ in announced] == ["10.8.0.2", "192.168.5.20", "10.8.0.2"]
+    assert choose() == wire.address  # The machine has no default route.
+    call("ip", "-n", wire.namespace, "addr", "add", "10.8.0.2/24", "dev", "lo")
+    assert choose() == "10.8.0.2"
