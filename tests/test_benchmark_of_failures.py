@@ -45,7 +45,7 @@ def test_faults_depend_on_the_seed_and_strike_while_the_program_runs(load):
     assert plans[0] != rows.plan_faults("random", 2, 0)
     assert {"0", "1", "2"} == {fault.target for [fault] in plans}
     plans += [rows.plan_faults(row, 1, 0) for row in rows.ROWS if row != "none"]
-    assert all(0 < plan[0].at < rows.compute_ideal_s([]) for plan in plans)
+    assert all(0 < plan[0].at < rows.compute_ideal_s([]) + rows.APPEND_S for plan in plans)
 
 
 @pytest.mark.parametrize("program", range(3))

@@ -24,6 +24,8 @@ RANDOM = "random"
 
 OUTAGE_S = {"lose": math.inf, "split": 30.0, "replace": 0.0, "power": 5.0}
 """For each kind of fault, how long the cluster lacks the machine."""
+APPEND_S = 2.0
+"""A real run ends about this long after the ideal schedule, and faults must also hit its append."""
 REPLACE_INTERVAL_S = 10.0
 REPLACEMENTS_MAX = 30
 NUMBERS = tuple(str(number) for number in range(MACHINES))
@@ -45,7 +47,7 @@ def plan_faults(row: str, seed: int, round_number: int) -> list[Fault]:
     draw = random.Random(f"{seed} {row} {round_number}")
     length_s = compute_ideal_s([])
     if row == RANDOM:
-        return [Fault(draw.uniform(0, length_s), "lose", draw.choice(NUMBERS))]
+        return [Fault(draw.uniform(0, length_s + APPEND_S), "lose", draw.choice(NUMBERS))]
     at = draw.uniform(length_s / 3, 2 * length_s / 3)
     first_replacement_at = at - length_s / 3 + TASK_S
     return {

@@ -1,8 +1,11 @@
 """Remembers a cluster's addresses between programs, so that a saved client string keeps working.
 
-The addresses are stored in the user's cache folder, in a file that is named by the cluster's
-fingerprint. The file contains no secret, and is not trusted: a client verifies every node against
-the fingerprint before it sends a token. A client also works if the file is missing or unwritable.
+The addresses are stored in the user's cache folder, under the cluster's fingerprint and each
+address that the client string names. The fingerprint alone is not enough, because a test cluster
+that was started with the same secret has the same fingerprint.
+
+The files contain no secret, and are not trusted: a client verifies every node against the
+fingerprint before it sends a token. A client also works if the files are missing or unwritable.
 """
 
 from __future__ import annotations
@@ -12,8 +15,9 @@ import os
 import threading
 from collections.abc import Sequence
 from pathlib import Path
+from urllib.parse import quote
 
-from peerdisco.client.target import parse_http
+from peerdisco.client.target import Target, parse_http
 from peerdisco_common.addresses import Address, format_address
 
 ADDRESSES_MAX = 8
@@ -21,35 +25,44 @@ ADDRESSES_MAX = 8
 FILE_CHARACTERS_MAX = 4096
 
 
-def load(fingerprint: str) -> tuple[Address, ...]:
-    """Return the addresses that an earlier program has saved for a cluster."""
+def load(target: Target) -> tuple[Address, ...]:
+    """Return the addresses that earlier programs have saved for a client string's cluster."""
+    addresses = (address for path in _list_paths(target) for address in _read(path))
+    return tuple(dict.fromkeys(addresses))[:ADDRESSES_MAX]
+
+
+def save(target: Target, addresses: Sequence[Address]) -> None:
+    """Replace the saved addresses of a client string's cluster, if they have changed."""
+    kept = addresses[:ADDRESSES_MAX]
+    for path in _list_paths(target):
+        if set(kept) != set(_read(path)):
+            _write(path, kept)
+
+
+def _list_paths(target: Target) -> list[Path]:
+    cache = Path(os.environ.get("XDG_CACHE_HOME") or os.path.expanduser("~/.cache"))
+    if not target.fingerprint or not cache.is_absolute():  # A user may have no home directory.
+        return []
+    folder = cache / "peerdisco" / "clusters" / target.fingerprint
+    return [folder / quote(format_address(address), safe="") for address in target.addresses]
+
+
+def _read(path: Path) -> list[Address]:
     try:
-        with _build_path(fingerprint).open(encoding="utf-8", errors="replace") as file:
+        with path.open(encoding="utf-8", errors="replace") as file:
             words = file.read(FILE_CHARACTERS_MAX).split()
     except OSError:
-        return ()
-    addresses = filter(None, map(parse_http, words))
-    return tuple(addresses)[:ADDRESSES_MAX]
+        return []
+    return list(filter(None, map(parse_http, words)))
 
 
-def save(fingerprint: str, addresses: Sequence[Address]) -> None:
-    """Replace the saved addresses of a cluster atomically, if they have changed."""
-    kept = tuple(addresses[:ADDRESSES_MAX])
-    if set(kept) == set(load(fingerprint)):
-        return
-    path = _build_path(fingerprint)
-    if not path.is_absolute():  # This user has no home directory.
-        return
-    temporary = path.with_suffix(f".{os.getpid()}-{threading.get_ident()}")
+def _write(path: Path, addresses: Sequence[Address]) -> None:
+    """Replace a file atomically, because other programs may be reading it."""
+    temporary = path.with_name(f".{os.getpid()}-{threading.get_ident()}")
     try:
         path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-        temporary.write_text("\n".join(map(format_address, kept)) + "\n", encoding="utf-8")
+        temporary.write_text("\n".join(map(format_address, addresses)) + "\n", encoding="utf-8")
         temporary.replace(path)
     except OSError:
         with contextlib.suppress(OSError):
             temporary.unlink()
-
-
-def _build_path(fingerprint: str) -> Path:
-    cache = os.environ.get("XDG_CACHE_HOME") or os.path.expanduser("~/.cache")
-    return Path(cache, "peerdisco", "clusters", fingerprint)

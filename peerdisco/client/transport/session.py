@@ -111,8 +111,7 @@ class Session:
     def __init__(self, target: Target, *, retry_timeout_s: float = RETRY_TIMEOUT_S) -> None:
         self.target = target
         self._retry_timeout_s = retry_timeout_s
-        remembered = known_nodes.load(target.fingerprint) if target.fingerprint else ()
-        self._addresses = list(dict.fromkeys((*target.addresses, *remembered)))
+        self._addresses = list(dict.fromkeys((*target.addresses, *known_nodes.load(target))))
         self._idle: list[Connection] = []
         self._context: ssl.SSLContext | None = None
         self._cluster = ""
@@ -509,8 +508,8 @@ class Session:
         addresses = filter(None, (parse_http(member.http) for member in members))
         usable = [address for address in addresses if not is_loopback(address[0])]
         if not all(member.http for member in members):  # The node has just restarted.
-            usable = list(dict.fromkeys((*usable, *known_nodes.load(self.target.fingerprint))))
-        known_nodes.save(self.target.fingerprint, usable)
+            usable = list(dict.fromkeys((*usable, *known_nodes.load(self.target))))
+        known_nodes.save(self.target, usable)
 
     def _others(self, address: Address) -> list[Address]:
         return [other for other in self._addresses if other != address]
