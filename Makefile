@@ -5,6 +5,7 @@
 #   make test-all          Run all tests. Without ARGS, also run `make storms`.
 #   make test-releases     Run the tests of earlier releases. ARGS=--sample runs only a few.
 #   make test-deployments  Test the Dockerfile, real Slurm and a bare host, as root on Debian.
+#   make test-windows      Compare a Windows client under Wine with a Linux client, as root on Debian.
 #   make coverage          Compare the branch coverage of the quick suite and of all tests.
 #   make planted-bugs      Check that the quick suite finds the bugs in tests/planted_bugs.toml.
 #   make check             Check formatting, lint and types. `make format` fixes what it can.
@@ -47,8 +48,8 @@ ALL_STAMPS = $(DATA_STAMP) $(AXE_STAMP) $(MINIO_STAMP) $(AZURITE_STAMP) $(CLIENT
 # Tests and storms start hundreds of interpreters: without byte code each would compile for seconds.
 export PYTHONDONTWRITEBYTECODE =
 
-.PHONY: demo test test-all test-releases test-deployments coverage measure-coverage planted-bugs \
-  check format docs reference screenshot simulate corpus swarm storms fuzz bench wheel lock clean
+.PHONY: demo test test-all test-releases test-deployments test-windows coverage measure-coverage \
+  planted-bugs check format docs reference screenshot simulate corpus swarm storms fuzz bench wheel lock clean
 
 demo: $(STAMP)
 	@$(BIN)/peerdisco demo $(ARGS)
@@ -77,6 +78,11 @@ test-releases: $(DATA_STAMP)
 test-deployments: $(STAMP)
 	$(BIN)/python -m pytest -q --durations 3 tests/deploy/real_services.py \
 	  tests/deploy/real_machine.py $(ARGS)
+
+test-windows: export WINDOWS ?= $(abspath $(VENV))/windows
+test-windows: $(DATA_STAMP)
+	tests/windows/install $(WINDOWS) $(BIN)/python
+	$(BIN)/python -m pytest -q --durations 3 tests/windows/real_wine.py $(ARGS)
 
 check: $(STAMP)
 	$(BIN)/ruff format --check .

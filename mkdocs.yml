@@ -53,6 +53,7 @@ nav:
       - docs/failures-and-scheduling.md
       - docs/simulate-jobs.md
       - docs/from-disco.md
+      - docs/windows.md
   - Running a cluster:
       - docs/deploy.md
       - docs/operations.md

@@ -30,3 +30,40 @@ jobs:
       - uses: mamba-org/setup-micromamba@v2
       - run: git config --global --add safe.directory '*'
       - run: .ci/run
+
+  windows:
+    # These runners cannot start a Linux node, so this job runs only the steps that need no cluster.
+    runs-on: windows-2025
+    timeout-minutes: 15
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - uses: actions/setup-python@v5
+        with:
+          python-version: "3.13"
+      - run: python -m pip install ".[data]"
+      - run: python "$env:GITHUB_WORKSPACE/tests/windows/steps.py" offline_inline offline_advice
+        working-directory: ${{ runner.temp }}
+
+  macos:
+    runs-on: macos-15
+    timeout-minutes: 30
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - uses: actions/setup-python@v5
+        with:
+          python-version: "3.13"
+      - run: python -m pip install ".[data]"
+      - name: Run a client's steps against a local node
+        working-directory: ${{ runner.temp }}
+        env:
+          PEERDISCO: 127.0.0.1:8001
+        run: |
+          peerdisco --data node --listen 127.0.0.1:9001 --http "$PEERDISCO" &
+          trap 'kill $!' EXIT
+          curl --retry 30 --retry-connrefused --retry-delay 1 "http://$PEERDISCO/healthz"
+          python "$GITHUB_WORKSPACE/tests/windows/steps.py" \
+            tutorial jobs maps own_package datasets queries files backups commands runs

@@ -19,6 +19,8 @@ from __future__ import annotations
 import re
 from urllib.parse import quote, unquote
 
+from peerdisco_common.local_paths import from_url_path
+
 BLOB = "blob:"
 TAG = "tag://"
 RAW = "raw://"
@@ -134,7 +136,7 @@ def raw_text(url: str) -> str:
 
 def file_path(url: str) -> str:
     """The path in a `file://` URL."""
-    return unquote(url.removeprefix(FILE))
+    return from_url_path(unquote(url.removeprefix(FILE)))
 
 
 def split_token(url: str) -> tuple[str, str | None]:

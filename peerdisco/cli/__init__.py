@@ -10,9 +10,10 @@ from __future__ import annotations
 
 def main() -> None:
     """Run the command line and exit."""
-    from peerdisco.host.streams import drop_unwritten_errors, open_standard_streams
+    from peerdisco.host.streams import drop_unwritten_errors, open_standard_streams, use_utf8_pipes
 
     open_standard_streams()  # before anything else is opened
+    use_utf8_pipes()
     from peerdisco.host.command_line import hide_secrets
 
     hide_secrets()  # before anything that takes long to import
@@ -22,6 +23,7 @@ def main() -> None:
     from peerdisco.cli.start import peerdisco
 
     try:
-        peerdisco(prog_name="peerdisco")
+        # On Windows, click would expand `*` and `%NAME%` in all arguments, including queries.
+        peerdisco(prog_name="peerdisco", windows_expand_args=False)
     finally:
         drop_unwritten_errors()

@@ -32,7 +32,7 @@ def _read_tokens(
     _context: click.Context, _option: click.Parameter, path: Path | None
 ) -> dict[str, str]:
     tokens: dict[str, str] = {}
-    lines = path.read_text(errors="surrogateescape").splitlines() if path else []
+    lines = path.read_text("utf-8-sig", "surrogateescape").splitlines() if path else []
     for number, line in enumerate(lines, 1):
         words = line.strip().split(None, 1)
         if words and not words[0].startswith("#"):

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import codecs
 import os
+import posixpath
 import re
 import sys
 from collections.abc import Callable, Iterator, Sequence
@@ -42,7 +43,7 @@ _QUOTABLE = {"'", '"', "(", "$("}
 
 def _directory(path: str) -> str:
     """The directory of a path, as `dirname` prints it."""
-    head = os.path.dirname(path.rstrip("/") or path[:1])
+    head = posixpath.dirname(path.rstrip("/") or path[:1])
     return head.rstrip("/") or head[:1] or "."
 
 
@@ -53,9 +54,9 @@ def _without_extension(path: str) -> str:
 _PARTS: dict[str, Callable[[str], str]] = {
     "": str,
     ".": _without_extension,
-    "/": os.path.basename,
+    "/": posixpath.basename,
     "//": _directory,
-    "/.": lambda path: _without_extension(os.path.basename(path)),
+    "/.": lambda path: _without_extension(posixpath.basename(path)),
 }
 
 

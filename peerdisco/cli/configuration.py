@@ -11,7 +11,7 @@ from click.core import ParameterSource
 
 from peerdisco.cli.lazy import CommandError, LazyGroup
 from peerdisco.errors import ConfigurationError
-from peerdisco.host.configuration import PEER, SET, FileSetting, read_configuration
+from peerdisco.host.configuration import PACKAGES, PEER, SET, FileSetting, read_configuration
 
 ENTRIES = "peerdisco.configuration"
 ACTIONS = frozenset({"join", "join-file", "version", "help"})
@@ -79,8 +79,8 @@ def _entries(options: Mapping[str, click.Option]) -> Mapping[str, FileSetting]:
     """Read the configuration files; raises ConfigurationError for an unknown key."""
     entries = read_configuration()
     for name, entry in entries.items():
-        if not name.startswith(f"{SET}.") and name not in (*options, PEER):
-            similar = difflib.get_close_matches(name, (*options, PEER), 1)
+        if not name.startswith(f"{SET}.") and name not in (*options, PEER, PACKAGES):
+            similar = difflib.get_close_matches(name, (*options, PEER, PACKAGES), 1)
             hint = f"did you mean {similar[0]}?" if similar else "`peerdisco config` lists all keys"
             raise ConfigurationError(f"{entry.file}: unknown key {name}; {hint}")
     return entries

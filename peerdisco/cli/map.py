@@ -33,6 +33,7 @@ from peerdisco.jobpack import is_named
 from peerdisco.spec.call_options import CALL_OPTIONS
 from peerdisco.worker.process.main_shim import PACK_VARIABLE
 from peerdisco.worker.process.shell import SIGNALLED, Outcome, Shell
+from peerdisco_common.local_paths import is_windows
 from peerdisco_common.terminal import escape_line
 from peerdisco_common.units import parse_size
 
@@ -41,6 +42,8 @@ if TYPE_CHECKING:
     from peerdisco.client.cluster import Cluster
 
 FAILURES_COUNTED_MAX = 101
+SIGHUP, SIGPIPE = 1, 13
+"""The numbers of these signals on every system that has them. Windows has neither."""
 OWN_ERROR = 255
 """The exit code for errors of the map itself, as in GNU parallel; 1 to 101 count failures."""
 LINE_SHOWN_MAX = 300
@@ -90,7 +93,7 @@ def _own_exit_codes() -> Iterator[None]:
         sys.exit(SIGNALLED + signal.SIGINT)
     except BrokenPipeError:
         _flush_or_drop()
-        sys.exit(SIGNALLED + signal.SIGPIPE)
+        sys.exit(SIGNALLED + SIGPIPE)
     except (PeerdiscoError, OSError, click.ClickException) as error:
         (error if isinstance(error, click.ClickException) else CommandError.of(error)).show()
         _flush_or_drop()
@@ -302,6 +305,17 @@ def _check_commands(cluster: Cluster, name: str) -> None:
         raise _not_commands(name)
 
 
+def _choose_directory(workdir: str | None) -> str:
+    if not is_windows():
+        return os.path.abspath(workdir or ".")
+    if workdir is None or not workdir.startswith("/"):
+        raise click.UsageError(
+            "the nodes cannot enter a folder of this Windows machine. Pass --scratch, or --workdir "
+            "with an absolute path on the nodes"
+        )
+    return workdir
+
+
 def _shell(settings: dict[str, Any], *, is_embedded: bool) -> Shell:
     is_scratch = settings["scratch"] or settings["files"]
     if is_scratch and settings["workdir"] is not None:
@@ -310,7 +324,7 @@ def _shell(settings: dict[str, Any], *, is_embedded: bool) -> Shell:
     if unset := [name for name in names if name not in os.environ]:
         raise click.UsageError(f"--env takes the name of an exported variable; got {unset[0]!r}")
     return Shell(
-        directory=None if is_scratch else os.path.abspath(settings["workdir"] or "."),
+        directory=None if is_scratch else _choose_directory(settings["workdir"]),
         variables={
             name: os.environ.get(name) for name in (SET_FOR_TASKS if is_embedded else names)
         },
@@ -327,7 +341,7 @@ def _stopped_with_us(commands: mapping.Map[Outcome], *, is_embedded: bool) -> It
     try:
         yield
     except (KeyboardInterrupt, SystemExit, BrokenPipeError, BadInput) as reason:
-        if getattr(reason, "code", None) != SIGNALLED + signal.SIGHUP:
+        if getattr(reason, "code", None) != SIGNALLED + SIGHUP:
             commands.cancel()
             if isinstance(reason, KeyboardInterrupt) and not is_embedded:
                 click.echo(f"\npeerdisco: stopped; {again} prints what has finished", err=True)

@@ -11,11 +11,12 @@ from click.core import ParameterSource
 
 from peerdisco.cli.configuration import ENTRIES, chosen_overrides, file_of, options_of
 from peerdisco.cli.output import Printer
-from peerdisco.host.configuration import PEER, SET
+from peerdisco.host.configuration import PACKAGES, PEER, SET
 from peerdisco.machine import Setting
 from peerdisco.node.startup.settings import RENAMED, describe_settings, parse_settings
 from peerdisco_common.addresses import format_address
 
+PACKAGES_MEANING = "With `same`, jobs that name no packages bring the libraries of their program."
 PEER_MEANING = "The cluster that commands and programs use."
 
 
@@ -32,7 +33,7 @@ def config(ctx: click.Context, /, every: bool, json: bool) -> None:
     """List the settings of this machine's node and where each comes from."""
     node = ctx.parent
     assert node is not None
-    settings = [*_options(node), _peer(node), *_overrides(node, every=every)]
+    settings = [*_options(node), _peer(node), _packages(), *_overrides(node, every=every)]
     columns = ("Name", "Value", "From", "Meaning")[: 4 if every else 3]
     rows = [
         (one.name, "" if one.value is None else one.value, one.origin, one.meaning)[: len(columns)]
@@ -76,6 +77,13 @@ def _peer(node: click.Context) -> Setting:
     entry = node.meta[ENTRIES].get(PEER)
     origin = VARIABLE if VARIABLE in os.environ else entry.file if entry else DISCO_VARIABLE
     return Setting(PEER, addresses, origin, meaning=PEER_MEANING)
+
+
+def _packages() -> Setting:
+    from peerdisco.client.packages.default import read_default_packages
+
+    value, origin = read_default_packages()
+    return Setting(PACKAGES, value or None, origin, meaning=PACKAGES_MEANING)
 
 
 def _overrides(node: click.Context, *, every: bool) -> Iterator[Setting]:

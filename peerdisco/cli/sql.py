@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import codecs
 import sys
 from collections.abc import Mapping, Sequence
 from itertools import islice
@@ -160,8 +161,10 @@ def _read_query(text: str | None, file: BinaryIO | None) -> str:
         return text
     if text is not None or file is None:
         raise click.UsageError("give either a QUERY or --file")
+    data = file.read()
+    is_utf16 = data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))  # as PowerShell writes
     try:
-        return file.read().decode("utf-8-sig")
+        return data.decode("utf-16" if is_utf16 else "utf-8-sig")
     except UnicodeDecodeError as error:
         raise BadInput(f"the query's file is not UTF-8 at byte {error.start}: convert it") from None
 

@@ -7,6 +7,7 @@ import math
 import os
 import sys
 from collections.abc import Iterable, Iterator
+from glob import glob
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, BinaryIO, cast
 
@@ -24,6 +25,7 @@ from peerdisco.cli.tagging import (
     tag_command,
     update_option,
 )
+from peerdisco_common.local_paths import is_windows, with_slashes
 from peerdisco_common.urls import TAG, has_scheme
 
 if TYPE_CHECKING:
@@ -125,7 +127,7 @@ def _named_by_path(file: Any) -> Any:
     """Pair a local file with its path as its name, without a leading `/` or `..`, as in tar."""
     if not isinstance(file, str | Path) or has_scheme(str(file)):
         return file
-    parts = os.path.normpath(file).split(os.sep)
+    parts = os.path.splitdrive(os.path.normpath(file))[1].split(os.sep)
     return file, "/".join(part for part in parts if part not in ("", os.pardir))
 
 
@@ -373,15 +375,27 @@ def _print_stored(stored: Stored, output: Printer) -> None:
         click.echo(f"skipped, already in {tag.name}: {shown}{rest}", err=True)
 
 
+def _expand_wildcards(names: Iterable[str]) -> Iterator[str]:
+    """Expand patterns on Windows, whose shells leave that to the command."""
+    for name in names:
+        is_pattern = is_windows() and not has_scheme(name) and not os.path.lexists(name)
+        matches = sorted(map(with_slashes, glob(name, recursive=True))) if is_pattern else []
+        yield from matches or [name]
+
+
 def _paths(names: Iterable[str], *, recursive: bool, tables: bool = False) -> Iterator[Any]:
     """Yield the files in the order given; a directory's files are sorted by name."""
     from peerdisco.client.storage.folders import is_table, with_tables
 
-    for name in names:
+    for name in _expand_wildcards(names):
         if name == STDIN:
             yield sys.stdin.buffer
         elif recursive and Path(name).is_dir():
-            yield from (path for path in sorted(Path(name).rglob("*")) if path.is_file())
+            yield from (
+                path
+                for path in sorted(Path(name).rglob("*"), key=lambda one: one.parts)
+                if path.is_file()
+            )
         elif tables and is_table(name):
             yield from with_tables([name])
         elif os.path.isdir(name):  # Path.is_dir would raise for a long raw:// URL

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import BadJob, NotFound
 from peerdisco.client.items.function_names import function_name
-from peerdisco.client.jobs.packing import PICKLING
+from peerdisco.client.transport.forking import PICKLING
 from peerdisco.program.modules import own_modules_by_value
 from peerdisco.program.pickling import CLIENT_HINT
 from peerdisco.spec.asynchrony import is_async

@@ -34,7 +34,6 @@ from __future__ import annotations
 import os
 import re
 import sys
-import tempfile
 import warnings
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress
@@ -57,12 +56,15 @@ from peerdisco.client.ddfs import DDFS, Urls
 from peerdisco.client.errors import BadInput, NotFound, Refused, TokenNeeded
 from peerdisco.client.resolve import configured_peer, connect
 from peerdisco.client.storage.chunks import whole
+from peerdisco.client.storage.downloading import check_local_name
 from peerdisco.client.storage.entries import entry_of
 from peerdisco.client.storage.parquet_folders import EXTENSION, Folder, LongFolders, folder_of
 from peerdisco.client.storage.parts import PartCache, TagFile
+from peerdisco.client.storage.sources import SpooledInput
 from peerdisco.spec.table_folders import is_partition
 from peerdisco.spec.written_output import is_part
 from peerdisco_common.addresses import format_address
+from peerdisco_common.local_paths import is_windows
 from peerdisco_common.rest.messages import BlobView, TagView
 
 PROTOCOL = "ddfs"
@@ -323,6 +325,9 @@ class DDFSFileSystem(AbstractFileSystem, metaclass=_PinsCluster):  # type: ignor
             FileExistsError: A path is both a file and a directory, which a local disk cannot
                 represent. Nothing is downloaded in that case.
         """
+        if is_windows() and not isinstance(lpath, list) and (recursive or has_magic(str(rpath))):
+            for name in self.expand_path(rpath, recursive=recursive, maxdepth=maxdepth):
+                check_local_name(name)
         if recursive and not isinstance(lpath, list):
             names = self.expand_path(rpath, recursive=True, maxdepth=maxdepth)
             for folder in sorted({self._parent(name) for name in names} & set(names) - {""}):
@@ -340,7 +345,8 @@ class DDFSFileSystem(AbstractFileSystem, metaclass=_PinsCluster):  # type: ignor
         super().get_file(rpath, lpath, *args, **kwargs)
         if isinstance(lpath, str | os.PathLike) and os.path.isdir(lpath):
             for file in self._files_in(folder := self._strip_protocol(rpath)):
-                super().get_file(file, os.path.join(lpath, file.removeprefix(f"{folder}/")))
+                check_local_name(name := file.removeprefix(f"{folder}/"))
+                super().get_file(file, os.path.join(lpath, name))
 
     @_folders(shown=False)
     def put(
@@ -532,7 +538,7 @@ class DDFSFile(AbstractBufferedFile):  # type: ignore[misc]  # fsspec has no typ
         return self._content.read(start, end)
 
     def _initiate_upload(self) -> None:
-        self._spool = tempfile.NamedTemporaryFile(prefix="peerdisco-")  # noqa: SIM115 - until close
+        self._spool = SpooledInput.make()
 
     def _upload_chunk(self, final: bool = False) -> bool:
         assert self._spool is not None
@@ -598,7 +604,7 @@ def path_of(tag: str) -> str:
 def _file_name(part: str) -> str:
     """Return the most readable file name that is safe and maps back to this part of a tag."""
     for name in (_ESCAPES.sub(_unescape, part).replace("@", "."), part.replace("@", ".")):
-        is_safe = name not in _NO_NAMES and "\0" not in name and os.sep not in name
+        is_safe = name not in _NO_NAMES and "\0" not in name and "/" not in name
         if is_safe and tag_of(name) == part:
             return name
     return part

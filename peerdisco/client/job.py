@@ -546,7 +546,7 @@ class Job(Future):
 
 def _upload_and_submit(cluster: Cluster, name: str, plan: JobPlan) -> None:
     check_target(cluster, plan.values.get("output", ""))
-    packages = Packages(cluster, plan.values)
+    packages = Packages(cluster, plan.values, plan)
     with packages.as_libraries():
         pack, pushed = packed(cluster, name, plan, packages)
     is_sent = False

@@ -18,6 +18,7 @@ from peerdisco.client.errors import BadInput, NotFound, PeerdiscoError
 from peerdisco.client.indexes import over_http
 from peerdisco.util import call_reader
 from peerdisco_common import urls
+from peerdisco_common.local_paths import from_url_path
 from peerdisco_common.rest.disco_urls import blob_of
 from peerdisco_common.rest.file_names import file_name, readable
 
@@ -44,7 +45,7 @@ def open_url(cluster: Cluster, url: str) -> tuple[IO[bytes], int]:
         data = urls.raw_text(url).encode()
         return io.BytesIO(data), len(data)
     if url.startswith(urls.FILE):
-        path = Path(unquote(urlsplit(url).path))
+        path = Path(from_url_path(unquote(urlsplit(url).path)))
         return path.open("rb"), path.stat().st_size
     if url.startswith(urls.WEB):
         from peerdisco.client.transport.web import download  # slow to import, and rarely needed

@@ -10,6 +10,7 @@ from typing import IO, Self, TypeVar
 
 from peerdisco.client.storage.chunks import Stopped
 from peerdisco.client.storage.sources import COPY_BYTES
+from peerdisco.client.waiting import wait_for_result
 
 T = TypeVar("T")
 R = TypeVar("R")
@@ -40,9 +41,9 @@ class Pool:
         for item in items:
             begun.append(self._threads.submit(function, item))
             if len(begun) == AHEAD_MAX:
-                yield begun.popleft().result()
+                yield wait_for_result(begun.popleft())
         while begun:
-            yield begun.popleft().result()
+            yield wait_for_result(begun.popleft())
 
     def check(self) -> None:
         """Raise Stopped if the pool's `with` block has ended."""

@@ -1,8 +1,9 @@
 """Reads the configuration files: the system's file, and the user's file, which overrides it.
 
-The files are TOML. Their keys are the node's command-line options without the leading dashes, and
-`peer`, which names the cluster that commands and programs connect to. Environment variables and
-the command line override both files. `peerdisco config` shows each value and its origin.
+The files are TOML. Their keys are the node's command-line options without the leading dashes,
+`peer`, which names the cluster that commands and programs connect to, and `packages`, the default
+for that option of jobs. Environment variables and the command line override both files.
+`peerdisco config` shows each value and its origin.
 """
 
 from __future__ import annotations
@@ -13,11 +14,13 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 
 from peerdisco.errors import ConfigurationError
+from peerdisco_common.local_paths import is_windows
 
 SYSTEM_FILE = "/etc/peerdisco/config.toml"
 VARIABLE = "PEERDISCO_CONFIG"
 """The environment variable that names the only file to read. If it is empty, no file is read."""
 PEER = "peer"
+PACKAGES = "packages"
 SET = "set"
 LABELS = "labels"
 
@@ -57,6 +60,8 @@ def _list_files() -> tuple[str, ...]:
     explicit_file = os.environ.get(VARIABLE)
     if explicit_file is not None:
         return (explicit_file,) if explicit_file else ()
+    if is_windows():  # There, any user could create the system's file.
+        return (user_file(),)
     return tuple(dict.fromkeys((SYSTEM_FILE, user_file())))
 
 

@@ -40,7 +40,7 @@ def publish_token(listener: Address, token: str) -> Iterator[None]:
 def read_local_token(listener: Address) -> str:
     """Return this user's token for the node at an IP address and port, or "" if there is none."""
     try:
-        return _token_path(listener).read_text()
+        return _token_path(listener).read_text("utf-8")
     except (OSError, RuntimeError, ValueError):
         return ""
 

@@ -58,7 +58,7 @@ def read_saved(port: int) -> Iterator[str]:
         paths.append(data_directory(str(entry.value) if entry else None) / CLIENT_PATH)
     for path in dict.fromkeys((*paths, SYSTEM_DIRECTORY / CLIENT_PATH)):
         try:
-            text = path.read_text()
+            text = path.read_text("utf-8")
         except (OSError, ValueError):
             continue
         yield text

@@ -12,6 +12,8 @@ import os
 import sys
 from typing import NoReturn
 
+from peerdisco_common.local_paths import is_windows
+
 
 def open_standard_streams() -> None:
     """Open descriptors 0, 1 and 2 if they are closed, and set any missing streams in `sys`.
@@ -27,6 +29,19 @@ def open_standard_streams() -> None:
             os.set_inheritable(os.open(os.devnull, os.O_RDWR), True)
         if getattr(sys, name) is None:
             setattr(sys, name, _failing_input() if name == "stdin" else _discarding_output(number))
+
+
+def use_utf8_pipes() -> None:
+    """On Windows, make redirected standard streams carry the same bytes as on other systems.
+
+    By default they use the system's code page, and add a carriage return to every line feed.
+    """
+    for stream in (sys.stdin, sys.stdout, sys.stderr) if is_windows() else ():
+        if isinstance(stream, io.TextIOWrapper) and not stream.isatty():
+            if stream is sys.stdin:  # PowerShell may begin a pipe with a byte order mark.
+                stream.reconfigure(encoding="utf-8-sig", errors=stream.errors)
+            else:
+                stream.reconfigure(encoding="utf-8", errors=stream.errors, newline="\n")
 
 
 def drop_unwritten_errors() -> None:

@@ -20,6 +20,8 @@ from importlib.util import find_spec
 from pathlib import Path
 from urllib.parse import unquote, urlsplit
 
+from peerdisco_common.local_paths import from_url_path, is_windows
+
 MISSING = "uv is not installed: pip install '.[packages]' in your clone of peerdisco"
 
 _OWN_INDEX_VARIABLES = (
@@ -152,6 +154,8 @@ def uv_files() -> Iterator[Path]:
 
 def _config_folders() -> list[str]:
     """Return the system's XDG configuration folders, followed by the user's folder."""
+    if is_windows():
+        return [os.environ.get("PROGRAMDATA", ""), os.environ.get("APPDATA", "")]
     user_folder = os.environ.get("XDG_CONFIG_HOME") or os.path.expanduser("~/.config")
     return [*(os.environ.get("XDG_CONFIG_DIRS") or "/etc/xdg").split(os.pathsep), user_folder]
 
@@ -179,6 +183,9 @@ def pip_files() -> list[str]:
     macos_folder = f"{home}/Library/Application Support/pip"
     folders = (*system_folders, "/etc", f"{home}/.pip", macos_folder, user_folder, sys.prefix)
     files = [f"{folder}/pip.conf" for folder in folders]
+    if is_windows():
+        bases = (os.environ.get("PROGRAMDATA"), home, os.environ.get("APPDATA"))
+        files = [*(f"{base}/pip/pip.ini" for base in bases if base), f"{sys.prefix}/pip.ini"]
     return [*files, explicit_file] if explicit_file else files
 
 
@@ -206,7 +213,9 @@ def _parse_locations(setting: str) -> list[str]:
     for word in setting.split():
         location = re.sub(r"^file:/(?!/)", "file:///", word)
         url = location if "://" in location else Path(_expand_path(location)).as_uri()
-        if not url.startswith("file:") or os.path.exists(unquote(urlsplit(url).path)):
+        if not url.startswith("file:") or os.path.exists(
+            from_url_path(unquote(urlsplit(url).path))
+        ):
             urls.append(url)
     return urls
 

@@ -26,6 +26,7 @@ from weakref import WeakSet
 from peerdisco.program import cloudpickle_internals as internals
 from peerdisco.program import submodules
 from peerdisco.program.bytecode import attributes_assigned
+from peerdisco_common.local_paths import is_windows
 
 MARK = "n"
 """Begins every id that a client gives. cloudpickle's random ids never begin with it."""
@@ -33,6 +34,7 @@ NAME_CHARACTERS = 16
 CLAIM = "+"
 """Ends the id of a class that a job with `cache` or `resume` has sent."""
 
+_CONVERTS_PATHS = is_windows()
 _BY_VALUE = internals.MODULE.encode()
 _FIELDS = ("_fields", "__match_args__", "__slots__")
 _sent: WeakSet[type] = WeakSet()
@@ -106,7 +108,8 @@ def _supersede(name: str, kind: type) -> None:
 
 def loads(data: bytes) -> Any:
     """`pickle.loads`, with the classes that this process has."""
-    if data.find(_BY_VALUE) < 0:  # `in` takes twice as long for short pickles
+    # `in` takes twice as long as `find` for short pickles.
+    if data.find(_BY_VALUE) < 0 and not _CONVERTS_PATHS:
         return pickle.loads(data)  # noqa: S301 - the caller trusts it
     return RecordUnpickler(data).load()
 

@@ -22,12 +22,13 @@ from typing import Any, ClassVar
 from weakref import WeakKeyDictionary, WeakValueDictionary
 
 from peerdisco.program import cloudpickle_internals as internals
-from peerdisco.program import submodules
+from peerdisco.program import submodules, windows
 from peerdisco.program.bytecode import variables
 from peerdisco.program.class_ids import give_id
 from peerdisco.program.memmaps import ARRAY_CLASS, reduced_memmap
 from peerdisco.program.modules import own_names
 from peerdisco_common.bounded import BoundedDict
+from peerdisco_common.local_paths import is_windows
 
 THREAD_CLASS = "threading.Thread"
 """A thread must be refused explicitly: it consists of locks, which can be pickled here."""
@@ -200,6 +201,7 @@ def new_pickler(
     from peerdisco.program import enums
 
     internals.load()
+    is_on_windows = is_windows()
     known = cloudpickle.CloudPickler.dispatch_table
     class_names: BoundedDict[int, tuple[type, frozenset[str]]] = BoundedDict(CLASSES_MAX)
 
@@ -208,6 +210,8 @@ def new_pickler(
 
         def reducer_override(self, value: Any) -> Any:
             if reducer is not None and (reduced := reducer(value)) is not None:
+                return reduced
+            if is_on_windows and (reduced := windows.reduce_for_nodes(value)):
                 return reduced
             if id(value) in found.guarded:
                 return _reduce_guarded(value, found)
@@ -242,8 +246,7 @@ def new_pickler(
             if _is_skeleton(value, reduced):
                 _complete_class(value, reduced, found)
             if kind is FunctionType and reduced is not NotImplemented:
-                found.namespaces.mark(value.__globals__, reduced[1][1])
-                submodules.drop_internal(reduced[2][1])
+                _complete_function(value, reduced, found)
             may_be_named = reduced is NotImplemented and (callable(value) or _MODULE in classes)
             if may_be_named and (module := home_of(value)):
                 found.imports[module] = True
@@ -280,6 +283,16 @@ def is_dispatcher(value: object) -> bool:
 def _is_skeleton(value: object, reduced: Any) -> bool:
     """Whether a class is pickled by value."""
     return issubclass(type(value), type) and reduced is not NotImplemented and len(reduced) > 2
+
+
+def _complete_function(
+    function: FunctionType, reduced: tuple[Any, ...], contents: Contents
+) -> None:
+    """Adjust the state of a function that is pickled by value."""
+    contents.namespaces.mark(function.__globals__, reduced[1][1])
+    submodules.drop_internal(reduced[2][1])
+    if is_windows():
+        windows.keep_named_module(reduced[2][1]["__globals__"])
 
 
 def _complete_class(kind: type, reduced: tuple[Any, ...], contents: Contents) -> None:

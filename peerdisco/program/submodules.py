@@ -13,6 +13,8 @@ from types import ModuleType
 from typing import Any
 
 from peerdisco.program import cloudpickle_internals as internals
+from peerdisco.program.windows import POSIX_PATH_CLASSES, load_node_path
+from peerdisco_common.local_paths import is_windows
 
 PUBLIC = ("client", "dataflow", "disco", "functions", "joblib", "util")
 """The submodules of `peerdisco` in which programs find public names."""
@@ -25,12 +27,14 @@ def drop_internal(slots: dict[str, Any]) -> None:
 
 
 class Unpickler(pickle.Unpickler):
-    """Loads pickles that name modules which peerdisco no longer has."""
+    """Loads pickles that name modules which peerdisco no longer has, and a node's paths."""
 
     def find_class(self, module: str, name: str, /) -> Any:
         """Find what the pickle names, but let imports of removed peerdisco modules succeed."""
         if (module, name) == (internals.MODULE, internals.IMPORT_MODULE):
             return _imported
+        if is_windows() and (module, name) in POSIX_PATH_CLASSES:
+            return load_node_path
         return super().find_class(module, name)
 
 

@@ -171,13 +171,25 @@ def _sampled(descriptor: int, size: int) -> int:
 
 def _checksum(descriptor: int, start: int, stop: int, checksum: int = 0) -> int:
     for offset in range(start, stop, BLOCK_BYTES):
-        checksum = crc32(os.pread(descriptor, min(BLOCK_BYTES, stop - offset), offset), checksum)
+        checksum = crc32(_read_at(descriptor, min(BLOCK_BYTES, stop - offset), offset), checksum)
     return checksum
+
+
+def _read_at(descriptor: int, size: int, offset: int) -> bytes:
+    """Read a part of a file, and leave the descriptor's position unchanged."""
+    if hasattr(os, "pread"):
+        return os.pread(descriptor, size, offset)
+    position = os.lseek(descriptor, 0, os.SEEK_CUR)
+    try:
+        os.lseek(descriptor, offset, os.SEEK_SET)
+        return os.read(descriptor, size)
+    finally:
+        os.lseek(descriptor, position, os.SEEK_SET)
 
 
 def _is_stored(status: os.stat_result) -> bool:
     """Whether a file has blocks: pipes and the files of /proc are made while they are read."""
-    return stat.S_ISREG(status.st_mode) and status.st_blocks > 0
+    return stat.S_ISREG(status.st_mode) and getattr(status, "st_blocks", status.st_size) > 0
 
 
 def info_differs(before: Mapping[str, Any], now: Mapping[str, Any]) -> bool:

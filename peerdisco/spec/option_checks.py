@@ -13,6 +13,7 @@ from peerdisco.spec import amounts
 from peerdisco.spec.amounts import BadOption
 from peerdisco.spec.asynchrony import is_async
 from peerdisco.spec.written_output import FORMATS, shown
+from peerdisco_common.local_paths import with_slashes
 from peerdisco_common.urls import FILE, TAG, is_foreign, split_token, tag_name
 
 NOT_ASYNC = (
@@ -198,10 +199,10 @@ def required_files(name: str, files: Any) -> dict[str, bytes]:
     """Read the required files; return their contents by path in a task's working directory."""
     if isinstance(files, Mapping):
         for path, content in files.items():
-            parts = PurePosixPath(path).parts if isinstance(path, str) else ()
+            parts = PurePosixPath(with_slashes(path)).parts if isinstance(path, str) else ()
             if not parts or parts[0] == "/" or ".." in parts or not isinstance(content, bytes):
                 raise BadOption(f"{name} must map relative paths to bytes; got {path!r:.100}")
-        return dict(files)
+        return {with_slashes(path): content for path, content in files.items()}
     try:
         paths = list(map(Path, [files] if isinstance(files, str | os.PathLike) else files))
         found = {f"{FILES_DIRECTORY}/{path.name}": path.read_bytes() for path in paths}

@@ -21,6 +21,7 @@ from peerdisco.client.errors import BadInput, PeerdiscoError
 from peerdisco.stores.objects import NoBucket
 from peerdisco.stores.store import NewFile, Store
 from peerdisco.stores.urls import open_store
+from peerdisco_common.local_paths import is_windows
 from peerdisco_common.range_file import RangeFile
 from peerdisco_common.urls import FILE, file_path
 
@@ -212,7 +213,8 @@ class _Local:
 
 
 def _sync(path: Path) -> None:
-    descriptor = os.open(path, os.O_RDONLY)
+    # Windows syncs only files that are open for writing.
+    descriptor = os.open(path, os.O_RDWR if is_windows() else os.O_RDONLY)
     try:
         os.fsync(descriptor)
     finally:

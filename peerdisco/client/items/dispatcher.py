@@ -25,6 +25,7 @@ from peerdisco.client.errors import JobError, NoCluster, PeerdiscoError, Unavail
 from peerdisco.client.items.item_job import Closed, Failure, ItemJob
 from peerdisco.client.items.window import Window
 from peerdisco.client.transport.forking import ModuleLock, at_exit, renew_in_children
+from peerdisco.client.waiting import SLICE_S
 from peerdisco.items.blocks import Call
 from peerdisco_common.rest.jobs import DoneBatch, DoneBatches
 
@@ -166,7 +167,8 @@ class Dispatcher:
             return  # in a callback, which would wait for itself
         try:
             with self._changed:
-                self._changed.wait_for(lambda: not (self._has_waiting() or self._jobs))
+                while self._has_waiting() or self._jobs:
+                    self._changed.wait(SLICE_S)
             self._join_threads()
         except KeyboardInterrupt:
             self.interrupt()

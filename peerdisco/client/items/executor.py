@@ -25,6 +25,7 @@ from peerdisco.client.items.watched_calls import WatchedCalls, WatchedFuture
 from peerdisco.client.resolve import Peer, connect
 from peerdisco.client.runs.current import Steps
 from peerdisco.client.submitting.stages import RESOURCES, checked_resources
+from peerdisco.client.waiting import take_next
 from peerdisco.messages import Capacity, Resources
 from peerdisco.spec.resources import tasks_at_once
 
@@ -257,7 +258,7 @@ class _Results:
     def _receive(self, early: dict[int, tuple[Any, BaseException | None]]) -> None:
         left_s = None if self._deadline is None else max(0.0, self._deadline - time.monotonic())
         try:
-            index, value, error = self.ended.get(timeout=left_s)
+            index, value, error = take_next(self.ended, left_s)
         except Empty:
             raise TimeoutError("the timeout of map has expired before its next result") from None
         early[index] = (value, error)

@@ -36,13 +36,13 @@ from peerdisco.client.items.resumed_map import resumption_of
 from peerdisco.client.items.resumption import Resumed
 from peerdisco.client.job import REFUSALS, Job
 from peerdisco.client.jobs.future import Outages
-from peerdisco.client.jobs.packing import PICKLING
 from peerdisco.client.jobs.progress import show_new
 from peerdisco.client.names import input_tag, owner, unique_job_name
 from peerdisco.client.opening import read_any
 from peerdisco.client.packages.submitting import Packages
 from peerdisco.client.resolve import Peer
 from peerdisco.client.runs.current import Parts, Steps, current_run, has_interval
+from peerdisco.client.transport.forking import PICKLING
 from peerdisco.client.warnings import did_you_mean, warn
 from peerdisco.dataflow.errors import CorruptRecords
 from peerdisco.dataflow.record_stream import item_results

@@ -38,6 +38,7 @@ from peerdisco.client.jobs.plain_names import ask_for_full_name
 from peerdisco.client.jobs.progress import Show, is_interactive, new_display
 from peerdisco.client.resolve import Peer, connect
 from peerdisco.client.runs.current import Steps, peeking
+from peerdisco.client.waiting import wait_for_result
 from peerdisco.items.blocks import ITEMS_MAX
 from peerdisco.spec.asynchrony import is_async
 from peerdisco_common.plural import plural
@@ -408,7 +409,7 @@ class Map(Generic[T]):
                     return
                 while len(ahead) < READ_AHEAD_MAX and type(more := next(batches, 0)) is DoneBatch:
                     ahead.append((more, _download(self.job.cluster, more)))
-                results = self._items.read(batch, download.result() if download else None)
+                results = self._items.read(batch, wait_for_result(download) if download else None)
             yield batch.first, results
 
     def _await_next(self, batches: Iterator[DoneBatch | int]) -> DoneBatch | None:

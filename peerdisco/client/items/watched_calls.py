@@ -7,6 +7,7 @@ from typing import Any
 
 from peerdisco.client.items.dispatcher import INTERRUPTED
 from peerdisco.client.runs.current import Steps
+from peerdisco.client.waiting import wait_until_done
 
 
 class WatchedCalls:
@@ -43,7 +44,8 @@ class WatchedFuture(futures.Future[Any]):
         super().set_exception(exception)
 
     def exception(self, timeout: float | None = None) -> BaseException | None:
-        error = super().exception(timeout)
+        wait_until_done(self, timeout)
+        error = super().exception()
         self._calls.excuse()
         return error
 

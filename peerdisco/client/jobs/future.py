@@ -30,6 +30,7 @@ from peerdisco.client.opening import Reader
 from peerdisco.client.results import ResultUrls, result_iterator
 from peerdisco.client.runs.current import peeking, read_recorded
 from peerdisco.client.transport.forking import at_exit, renew_in_children
+from peerdisco.client.waiting import take_next
 from peerdisco_common.rest.bad_records import BadRecordList
 from peerdisco_common.rest.jobs import EventView, JobState, JobView
 from peerdisco_common.urls import JOB
@@ -352,7 +353,7 @@ def as_completed(jobs: Iterable[J], timeout: float | None = None) -> Iterator[J]
         while True:
             left = None if deadline is None else max(0.0, deadline - time.monotonic())
             try:
-                index = ended.get(timeout=left)
+                index = take_next(ended, left)
             except Empty:
                 raise StillRunning(
                     f"{len(waiting)} of {total} jobs are still running after {timeout} s"

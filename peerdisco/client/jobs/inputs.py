@@ -37,6 +37,7 @@ from peerdisco.messages import Cut
 from peerdisco.spec.job_options import BYTES
 from peerdisco.spec.table_folders import name_in_table
 from peerdisco.spec.written_output import SUCCESS, WRITES, is_part
+from peerdisco_common.local_paths import with_slashes
 from peerdisco_common.rest.disco_urls import blob_of
 from peerdisco_common.rest.file_names import Part, file_name, printable_name, readable
 from peerdisco_common.rest.messages import BlobView
@@ -208,7 +209,8 @@ def push_inputs(
     files: list[tuple[str, ...]] = []
     for entry in found:
         if isinstance(entry, Path):
-            name = name_in_table(str(entry)) if str(entry) in in_tables else str(entry)
+            name = with_slashes(entry)
+            name = name_in_table(name) if name in in_tables else name
             for blob, part in next(pushed):
                 resolved.append(((blob.url,), f"{part or ''}{printable_name(name)}"))
                 files.append(tuple(entry_of(blob, entry.name, part)))
@@ -338,7 +340,7 @@ def _find(
         return _local_files(Path(entry), in_table)
     if "/" not in entry and _tag_exists(cluster, entry):
         return _find_tag(cluster, entry, protected)
-    if found := sorted(glob(entry, recursive=True)):
+    if found := sorted(map(with_slashes, glob(entry, recursive=True))):
         found = [one for one in found if not (Path(one).name == WRITES and Path(one).is_dir())]
         # `**` matches both a folder and its files, so duplicates are dropped.
         return list(
@@ -375,7 +377,7 @@ def _local_files(path: Path, in_table: OnTableFile) -> list[Location]:
         if path.is_dir():
             if names := local_table(path):
                 for name in names:
-                    in_table(str(path / name))
+                    in_table(with_slashes(path / name))
                 return [file for name in names for file in _local_files(path / name, in_table)]
             raise BadInput(f"{path} is a directory; pass the files in it, as in '{path}/*'")
         is_plain(path)

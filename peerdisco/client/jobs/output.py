@@ -43,6 +43,7 @@ from peerdisco.spec.written_output import (
 from peerdisco.stores.ledger import COPIED, Ledger, read_ledger
 from peerdisco.stores.urls import locate, open_store
 from peerdisco_common.codec import decode
+from peerdisco_common.local_paths import with_slashes
 from peerdisco_common.plural import plural
 from peerdisco_common.rest.file_names import file_name
 from peerdisco_common.urls import FILE, file_path, has_scheme, is_foreign, split_chain, tag_name
@@ -215,7 +216,7 @@ def _possible_roots(name: str) -> list[str]:
 
 def written_table(entry: str | Path) -> list[str] | None:
     """The paths or URLs of the parts in a folder; None unless it has a ledger. Raises BadInput."""
-    folder = str(entry)
+    folder = with_slashes(entry)
     if is_foreign(folder):
         has_ledger = folder.endswith("/") and "*" not in folder and WRITES in _files(folder)[0]
     else:
@@ -236,7 +237,7 @@ def written_table(entry: str | Path) -> list[str] | None:
 def _ledger(folder: str) -> Ledger:
     try:
         path = os.path.abspath(file_path(folder) if folder.startswith(FILE) else folder)
-        return read_ledger(open_store(folder if is_foreign(folder) else FILE + path))
+        return read_ledger(open_store(folder if is_foreign(folder) else FILE + with_slashes(path)))
     except Exception as error:  # the errors of fsspec's file systems have no common base
         reason = without_credentials(f"{type(error).__name__}: {error}", folder)
         raise BadInput(f"cannot list {shown(folder) or '.'}: {reason}") from None
@@ -244,7 +245,7 @@ def _ledger(folder: str) -> Ledger:
 
 def _within(folder: str, path: str) -> str:
     if not has_scheme(folder):
-        return str(Path(folder, path))
+        return with_slashes(Path(folder, path))
     first, chain, archive = split_chain(folder)
     path = quote(path, safe="/=") if folder.startswith(FILE) else path
     return f"{first.rstrip('/')}/{path}{chain}{archive}"
@@ -300,7 +301,7 @@ def only_committed(found: Sequence[L], named: Container[L]) -> list[L]:
 
     Files that the user has `named` one by one stay, except for a `_SUCCESS` beside parts.
     """
-    names = [str(one) if isinstance(one, Path) else one[0] for one in found]
+    names = [with_slashes(one) if isinstance(one, Path) else one[0] for one in found]
     places = [name.rpartition("/") for name in names]
     with_parts = {folder + slash for folder, slash, file in places if is_part(file)}
     listed = cache(_listed)
@@ -336,7 +337,7 @@ def only_committed(found: Sequence[L], named: Container[L]) -> list[L]:
 def check_ended(entry: object) -> None:
     """Raise BadInput for a folder, or a pattern in one, that has only uncommitted parts."""
     if isinstance(entry, str | Path):
-        folder = re.sub(r"(/[^/]*\*[^/]*)*/?\Z", "", str(entry), count=1) + "/"
+        folder = re.sub(r"(/[^/]*\*[^/]*)*/?\Z", "", with_slashes(entry), count=1) + "/"
         if {name for name in _files(folder)[0] if name[0] != "."} == {TEMPORARY}:
             raise _not_ended(folder)
 

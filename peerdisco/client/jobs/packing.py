@@ -5,6 +5,7 @@ A job that cannot be pickled, or that the nodes would refuse, is refused before 
 
 from __future__ import annotations
 
+import os
 import time
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
@@ -39,7 +40,7 @@ from peerdisco.client.results import ResultUrls
 from peerdisco.client.runs.current import current_run, has_interval
 from peerdisco.client.storage.chunks import CHUNK_BYTES
 from peerdisco.client.storage.folders import with_partition_types
-from peerdisco.client.transport.forking import ModuleLock
+from peerdisco.client.transport.forking import PICKLING
 from peerdisco.client.warnings import warn
 from peerdisco.messages import INPUTS_MAX, Cut, FileGroups, Grouping, JobSpec, Split
 from peerdisco.spec.stage_inputs import read_later
@@ -47,7 +48,8 @@ from peerdisco.spec.table_folders import name_in_table
 from peerdisco.spec.wire_versions import Feature
 from peerdisco.spec.written_output import is_tag
 from peerdisco.worker.process.main_shim import is_in_task
-from peerdisco_common.urls import JOB, is_foreign
+from peerdisco_common.local_paths import is_windows, with_slashes
+from peerdisco_common.urls import FILE, JOB, file_path, is_foreign
 
 if TYPE_CHECKING:
     from peerdisco.client.jobs.resumed_job import ResumedJob
@@ -58,9 +60,6 @@ KEEP_S = 3600.0
 """How long a failed job keeps its Raft group, through which clients find its outputs."""
 CACHED_CUT = Cut("", CHUNK_BYTES, is_growing=True, split_bytes=CHUNK_BYTES)
 """How a job with `cache` cuts each file, whatever the cluster and the other inputs are."""
-
-PICKLING = ModuleLock()
-"""Held while pickling, since cloudpickle's registry of by-value modules is global."""
 
 
 def packed(
@@ -78,6 +77,9 @@ def packed(
     plans = plan.by_input or {"": plan}
     sources = [_find(cluster, key, one, protected.append) for key, one in plans.items()]
     spec = msgspec.structs.replace(spec, wire=max(spec.wire, *(one.wire for one in sources)))
+    if packages is not None:
+        _check_visible(spec, sources)
+        spec = msgspec.structs.replace(spec, python=packages.python)
     if packages is not None and "packages" in plan.values:
         packages.note_urls(_opened_by_fsspec(spec, sources))
         _with_lock(spec, plan, packages)
@@ -114,6 +116,18 @@ def packed(
         if is_read and not one.found and not isinstance(one.plan.values.get("input"), ResultUrls):
             warn(f"the input {one.name!r} is empty" if one.name else "the job has no input")
     return pack, files
+
+
+def _check_visible(spec: JobSpec, sources: Sequence[_Source]) -> None:
+    """Refuse `file://` URLs with a Windows drive or share, which a node would take for a folder."""
+    entries = (entry for one in sources for entry in one.found if isinstance(entry, tuple))
+    for url in chain([spec.output], *entries) if is_windows() else ():
+        if url.startswith(FILE) and os.path.splitdrive(file_path(url))[0]:
+            raise BadJob(
+                f"the nodes cannot see {url}, which is a Windows path. To read or write a file of "
+                "this machine, pass its path without file://. For a table, write to tag://name, "
+                "and fetch it with `peerdisco ddfs pull`"
+            )
 
 
 def _new_spec(name: str, plan: JobPlan) -> JobSpec:
@@ -197,7 +211,7 @@ def _find(cluster: Cluster, name: str, plan: JobPlan, protected: OnProtectedTag)
     inputs: Any = plan.values.get("input")
     in_tables: set[str] = set()
     found = find_inputs(cluster, inputs, plan.values.get("schemes", ()), protected, in_tables.add)
-    given = (str(entry if isinstance(entry, Path) else entry[0]) for entry in found)
+    given = (with_slashes(entry) if isinstance(entry, Path) else entry[0] for entry in found)
     names = [name_in_table(one) if one in in_tables else one for one in given]
     stored, stored_again = tee(stored_names(cluster, found))  # lazy: only Parquet jobs read them
     typed, types = with_partition_types(plan.reader, chain(names, stored))

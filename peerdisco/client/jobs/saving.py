@@ -9,7 +9,6 @@ from __future__ import annotations
 import bz2
 import gzip
 import lzma
-import os
 import re
 import shutil
 import tempfile
@@ -36,6 +35,7 @@ from peerdisco.dataflow.writing.formulas import Formulas
 from peerdisco.dataflow.writing.texts import TextWriter
 from peerdisco.spec.written_output import EXTENSIONS, FORMATS, PARQUET
 from peerdisco.stores.urls import open_store
+from peerdisco_common.local_paths import from_url_path, with_slashes
 from peerdisco_common.urls import FILE, has_scheme
 
 if TYPE_CHECKING:
@@ -63,9 +63,9 @@ def save(
 ) -> None:
     """Write a file as `Records.save` describes. The cluster is used only if the target is a tag."""
     columns = content.columns
-    name = os.fspath(target)
+    name = with_slashes(target)
     if name.startswith(FILE):
-        name = unquote(urlsplit(name).path)
+        name = from_url_path(unquote(urlsplit(name).path))
     extension, compression = _extension(name)
     form = form or EXTENSIONS.get(extension, "")
     if form not in FORMATS:

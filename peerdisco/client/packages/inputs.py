@@ -29,6 +29,7 @@ from peerdisco.messages import Library
 from peerdisco.program.distributions import normalised
 from peerdisco.program.libraries import with_requirements
 from peerdisco.program.minimum_versions import WORKERS_NEED
+from peerdisco_common.local_paths import from_url_path
 
 OURS = "peerdisco"
 """Never installed: public indexes have another project of this name; workers use the node's."""
@@ -106,7 +107,7 @@ def inputs_of(request: Request, tools: Tools, scratch: Path) -> Inputs:
 def without_ours_in_builds(scratch: Path) -> tuple[str, str]:
     """Return a uv option that fails builds which require peerdisco, so no index is asked."""
     (file := scratch / "build.txt").write_text(
-        f"{OURS} @ {scratch.as_uri()}/{OURS}-0-py3-none-any.whl"
+        f"{OURS} @ {scratch.as_uri()}/{OURS}-0-py3-none-any.whl", "utf-8"
     )
     return "--build-constraints", str(file)
 
@@ -116,7 +117,7 @@ def local_path(source: Mapping[str, Any], folder: str = "") -> str:
     if "path" in source:
         return os.path.abspath(os.path.join(folder, source["path"]))
     url = urlsplit(source.get("url", ""))
-    return unquote(url.path) if url.scheme == "file" else ""
+    return from_url_path(unquote(url.path)) if url.scheme == "file" else ""
 
 
 def _of_workers() -> Iterator[str]:
@@ -209,7 +210,7 @@ def _outdated(request: Request, project: Path) -> Iterator[str]:
     with suppress(OSError, ValueError, KeyError):  # an unreadable lock is used without the check
         locked = tomllib.loads(request.text)["package"]
         for wanted in map(
-            Requirement, tomllib.loads(project.read_text())["project"]["dependencies"]
+            Requirement, tomllib.loads(project.read_text("utf-8"))["project"]["dependencies"]
         ):
             found = [one.get("version") for one in locked if one["name"] == normalised(wanted.name)]
             is_met = any(not one or wanted.specifier.contains(one, True) for one in found)

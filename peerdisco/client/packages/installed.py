@@ -21,7 +21,7 @@ def modules_of(package: str, wheel: str) -> list[str]:
         listed = metadata.distribution(package).read_text("top_level.txt") or ""
         paths = [f"{one}.py" for one in listed.split()] or paths
     with suppress(OSError, BadZipFile), ZipFile(wheel) as archive:
-        paths = [one for one in archive.namelist() if one.endswith(tuple(all_suffixes()))]
+        paths = [one for one in archive.namelist() if one.endswith((".so", *all_suffixes()))]
     return sorted(filter(str.isidentifier, {one.split("/")[0].split(".")[0] for one in paths}))
 
 

@@ -115,7 +115,7 @@ def _compiled(
     """Run uv for a platform, trying the preferred versions first; return pylock.toml's packages."""
     if not inputs.files and not inputs.tries[0][0]:
         return []
-    (scratch / "excluded.txt").write_text(OURS)
+    (scratch / "excluded.txt").write_text(OURS, "utf-8")
     words = ["pip", "compile", "-", *inputs.files, "--format", "pylock.toml", "--no-header"]
     words += ["--python-version", PYTHON, *(platform.options or ())]
     words += ["--excludes", f"{scratch}/excluded.txt", *without_ours_in_builds(scratch)]
@@ -126,7 +126,7 @@ def _compiled(
         words += ["--index-strategy", "unsafe-best-match"]
     tries = [(lines, [*versions, *preferred]) for lines, versions in inputs.tries if preferred]
     for lines, versions in (*tries, *inputs.tries):
-        (scratch / "versions.txt").write_text("".join(f"{one}\n" for one in versions))
+        (scratch / "versions.txt").write_text("".join(f"{one}\n" for one in versions), "utf-8")
         constraints = ["--constraints", f"{scratch}/versions.txt"] if versions else []
         try:
             text = tools.uv(

@@ -9,7 +9,7 @@ from __future__ import annotations
 import os
 import time
 import weakref
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import AbstractContextManager, suppress
 from http import HTTPStatus
 from pathlib import Path
@@ -21,9 +21,11 @@ from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import BadJob, NotFound, PeerdiscoError, Refused
 from peerdisco.client.jobs.progress import show_step
 from peerdisco.client.names import input_tag
+from peerdisco.client.packages.default import read_default_packages
 from peerdisco.client.runs.current import current_attempt
 from peerdisco.client.storage.chunks import whole
 from peerdisco.client.storage.upload import upload
+from peerdisco.client.transport.forking import PICKLING
 from peerdisco.client.warnings import warn
 from peerdisco.messages import JobSpec, Library, Need
 from peerdisco.spec.library_notes import described
@@ -33,8 +35,10 @@ from peerdisco.worker.process.main_shim import PACK_VARIABLE, is_in_task
 from peerdisco_common.urls import blob_id, split_chain
 
 if TYPE_CHECKING:
+    from peerdisco.client.jobs.planning import JobPlan
     from peerdisco.client.packages.cache import Resolution
 
+DATASETS = "peerdisco.dataset."
 PACK_HEAD_BYTES = 64
 NODES_KNOWN_S = 60.0
 """How long the platforms of a cluster's nodes are cached."""
@@ -55,15 +59,28 @@ class Packages:
     A job without `packages` gets an environment with what workers need if no node has this
     program's Python. That is found out only when a node refuses the job, so other jobs pay no extra
     request. A job that a task submits inherits the task's environment, since its functions come
-    from there.
+    from there. A query without Python functions runs with the nodes' own Python and libraries.
+
+    Args:
+        values: The options. The configured default of `packages` is added to them.
+        plan: The job's plan, if the job may be a query or have a worker in another language.
 
     Attributes:
+        python: The minor version of Python that must run the job.
         provided: The top-level modules that the packages provide, though they look like the
             program's own.
     """
 
-    def __init__(self, cluster: Cluster, values: Mapping[str, Any]) -> None:
+    def __init__(
+        self, cluster: Cluster, values: dict[str, Any], plan: JobPlan | None = None
+    ) -> None:
+        from peerdisco.jobpack import PYTHON
+
         self._cluster = cluster
+        self.python = PYTHON
+        self._is_portable = False
+        if "packages" not in values and not (cluster.ends_with_us or (plan and plan.worker)):
+            self._apply_defaults(values, plan)
         self._wanted = values.get("packages")
         self._wheels = values.get("wheels")
         self._resolution: Resolution | None = None
@@ -82,6 +99,19 @@ class Packages:
             and (inherited := _of_this_task())
         ):
             self._wanted, self._resolution = (), inherited
+
+    def _apply_defaults(self, values: dict[str, Any], plan: JobPlan | None) -> None:
+        if is_in_task() or current_attempt():  # Such a job runs with what its parent runs with.
+            return
+        default, _ = read_default_packages()
+        if plan is not None and _is_query(plan):
+            pythons = self._nodes().pythons
+            is_foreign = bool(pythons) and self.python not in pythons
+            self._is_portable = bool(default or is_foreign) and _has_no_code(plan)
+            if self._is_portable and is_foreign:
+                self.python = pythons[0]
+        if default and not self._is_portable:
+            values["packages"] = default
 
     @property
     def are_asked_for(self) -> bool:
@@ -262,6 +292,8 @@ class Packages:
 
         if self._resolution is not None:  # a retry must send the same pack
             return True
+        if self._is_portable:
+            return False
         known = self._nodes(is_fresh=True) if asks else _nodes.get(self._cluster)
         if known is None or PYTHON in known.pythons or not known.platforms:
             return False
@@ -275,6 +307,18 @@ class Packages:
             known = _Nodes(pythons, facts.platforms, now + NODES_KNOWN_S)
             _nodes[self._cluster] = known
         return known
+
+
+def _is_query(plan: JobPlan) -> bool:
+    stages = plan.functions.get("stages", {}).values()
+    return any(type(one.get("process")).__module__.startswith(DATASETS) for one in stages)
+
+
+def _has_no_code(plan: JobPlan) -> bool:
+    from peerdisco.program.portable import is_portable  # Few programs need it.
+
+    with PICKLING:
+        return is_portable(plan.functions)
 
 
 def _of_this_task() -> Resolution | None:

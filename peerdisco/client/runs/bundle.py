@@ -18,6 +18,7 @@ from peerdisco.client.runs.left_behind import find_imported_files, find_left_beh
 from peerdisco.jobpack import PACK_BYTES_MAX
 from peerdisco.program.files import PACKAGE_BYTES_MAX, PACKAGE_FILES_MAX, package_files
 from peerdisco.program.modules import OURS, installed_among
+from peerdisco_common.local_paths import is_windows
 
 DATASET_NAMES = frozenset(
     {"read", "read_sql", "query", "from_items", "Dataset", "parquet_reader", "Columns"}
@@ -89,6 +90,11 @@ class Bundle:
                 f"the program refers to {list_names(names)}, which will not be in its folder on "
                 f"the cluster. To send files, use {advice}. For credentials, use --secrets"
             )
+        if scripts := [name for name in self.files if self._has_broken_first_line(name)]:
+            yield (
+                f"the nodes cannot start {list_names(scripts)} as a command, because the line "
+                "with #! ends with a carriage return. Save scripts with LF line ends"
+            )
         edits_path = any(map(_uses_sys_path, self._sources.values()))
         known = {Path(part).stem for name in self.files for part in name.split("/")}
         tops = {module.partition(".")[0] for module in self.libraries} - {*known, *self._provided}
@@ -99,6 +105,10 @@ class Bundle:
                 f"{self._folder}, and so is not sent. Use --project with a folder that contains "
                 "both the program and its modules, or send the modules with --file"
             )
+
+    def _has_broken_first_line(self, name: str) -> bool:
+        is_script = self.files[name].startswith(b"#!") and not name.endswith(".py")
+        return is_script and self.files[name].partition(b"\n")[0].endswith(b"\r")
 
     def _stays_behind(self, path: Path) -> bool:
         return path.is_file() and path.resolve() not in self._sent
@@ -237,8 +247,14 @@ class Bundle:
             raise BadJob(f"cannot read {path}: {error.strerror}") from None
         if self.files.setdefault(name, content) != content:
             raise BadJob(f"two different files would both be named {name} in the run. Rename one")
-        self.modes[name] = status.st_mode & 0o777 | stat.S_IRUSR
+        self.modes[name] = _choose_mode(status, content)
         self._sent.add(path.resolve())
+
+
+def _choose_mode(status: os.stat_result, content: bytes) -> int:
+    if is_windows():  # Its files have no such bits, so scripts are recognized by their first line.
+        return 0o755 if content.startswith(b"#!") else 0o644
+    return status.st_mode & 0o777 | stat.S_IRUSR
 
 
 def _list_folder(folder: Path) -> list[str]:

@@ -113,7 +113,8 @@ def _looks_like_path(text: str) -> bool:
 def _expand(folder: Path, name: str) -> list[Path]:
     """Return the existing paths that a name or a pattern stands for. An absolute one is shared."""
     is_plausible = len(name) <= PATH_CHARACTERS_MAX and name.isprintable()
-    if not is_plausible or os.path.isabs(name) or not any(map(str.isalpha, name)):
+    is_absolute = os.path.isabs(name) or name.startswith("/")  # On Windows, these differ.
+    if not is_plausible or is_absolute or not any(map(str.isalpha, name)):
         return []
     with suppress(OSError, ValueError):
         matches = glob.iglob(name, root_dir=folder, recursive=True)

@@ -27,8 +27,11 @@ DRAIN_S_MAX = 2.0
 """How long output is read after the program's exit, if one of its children keeps printing."""
 SIGNALLED = 128
 """Shells report death by a signal as this status plus the signal's number."""
-INTERRUPTING_SIGNALS = (signal.SIGKILL, signal.SIGTERM)
-"""A machine that shuts down may send these to the program before it stops the node."""
+INTERRUPTING_SIGNALS = (getattr(signal, "SIGKILL", None), signal.SIGTERM)
+"""A machine that shuts down may send these to the program before it stops the node.
+
+Clients import this module to submit a run, and Windows has no SIGKILL.
+"""
 _START = "from peerdisco.client.runs.main import main; main()"
 
 

@@ -23,7 +23,6 @@ from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import BadInput, BadJob
 from peerdisco.client.job import Job
 from peerdisco.client.jobs.future import Outages
-from peerdisco.client.jobs.packing import PICKLING
 from peerdisco.client.jobs.planning import planned
 from peerdisco.client.names import default_owner, unique_job_name
 from peerdisco.client.packages.submitting import Packages
@@ -33,12 +32,14 @@ from peerdisco.client.runs.current import current_run
 from peerdisco.client.runs.fenced_log import Interrupted
 from peerdisco.client.runs.launcher import Settings, launch
 from peerdisco.client.submitting.stages import Stage
+from peerdisco.client.transport.forking import PICKLING
 from peerdisco.client.warnings import warn
 from peerdisco.messages import Need, RunInfo
 from peerdisco.spec.job_names import PREFIX_CHARACTERS_MAX
 from peerdisco.spec.job_options import RUN_OPTIONS
 from peerdisco.spec.option_checks import SCRIPT
 from peerdisco.spec.wire_versions import Feature
+from peerdisco_common.local_paths import with_slashes
 from peerdisco_common.rest.runs import OutputChunkView, OutputPage, RunView
 
 COMMAND_CHARACTERS_MAX = 200
@@ -229,7 +230,7 @@ def pack_program(
     bundle = Bundle(program, files, packages.provided, module=module, project=folder)
     for warning in bundle.list_warnings(map(str, arguments)):
         warn(warning)
-    command = [*bundle.command, *map(str, arguments)]
+    command = [*bundle.command, *(_as_argument(one, bundle) for one in arguments)]
     settings = msgspec.json.encode(Settings(bundle.modes, check_restart))
     pipeline = [("split", Stage("program", process=partial(launch, command, settings)))]
     plan = planned({**job_options, "pipeline": pipeline, "required_files": bundle.files})
@@ -262,6 +263,13 @@ def _describe_sources(options: Mapping[str, Any]) -> tuple[tuple[str, str], ...]
             text = ",".join(map(str, items)).encode(errors="backslashreplace").decode()
             described.append((name, text[:SOURCE_CHARACTERS_MAX]))
     return tuple(described)
+
+
+def _as_argument(value: object, bundle: Bundle) -> str:
+    """Convert an argument to a string. A path, or the name of a sent file, gets forward slashes."""
+    text = str(value)
+    is_path = isinstance(value, Path) or with_slashes(os.path.normpath(text)) in bundle.files
+    return with_slashes(text) if is_path else text
 
 
 def _depends_on_modes(bundle: Bundle) -> bool:

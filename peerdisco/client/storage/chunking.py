@@ -32,6 +32,7 @@ from peerdisco.client.storage.chunk_contents import (
 from peerdisco.client.storage.chunk_writers import Format
 from peerdisco.client.storage.chunks import Piece, Stopped, cut, sizes, whole
 from peerdisco.client.storage.sources import COPY_BYTES, UploadSource
+from peerdisco.client.waiting import wait_for_result
 from peerdisco.client.warnings import warn
 from peerdisco.dataflow.errors import BadRecord, CorruptRecords, NoText
 from peerdisco.dataflow.formats import PLAIN, TEXT_CHUNK, ReadOptions, identify, text_of
@@ -119,10 +120,10 @@ def _make(
         try:
             parts = [list(maker.parts(source)) for source in sources]
             made = [[makers.submit(maker.guard, part) for part in each] for each in parts]
-            puts = [[put for part in each for put in part.result()] for each in made]
+            puts = [[put for part in each for put in wait_for_result(part)] for each in made]
             for file in maker.cut_files:
                 file.check()
-            stored = [[(blob.result(), size) for blob, size in each] for each in puts]
+            stored = [[(wait_for_result(blob), size) for blob, size in each] for each in puts]
         except BaseException as error:
             maker.stop(error)
             makers.shutdown(cancel_futures=True)

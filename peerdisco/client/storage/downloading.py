@@ -23,6 +23,7 @@ from peerdisco.client.parallel import Pool
 from peerdisco.client.warnings import warn
 from peerdisco.dataflow.errors import CorruptRecords, NoText
 from peerdisco.dataflow.formats import ReadOptions, identify
+from peerdisco_common.local_paths import is_windows
 from peerdisco_common.rest.file_names import StoredFile, is_file, printable_name, stored_files
 from peerdisco_common.urls import BLOB, JOB, RAW
 
@@ -32,6 +33,11 @@ DEPTH_MAX = 12
 """The maximum nesting of folders; even with long names, the path stays within system limits."""
 RENAMES_SHOWN = 10
 _UNSAFE = re.compile(r"[\x00-\x1f\x7f-\x9f\\\u202a-\u202e\u2066-\u2069]")
+_UNSAFE_ON_WINDOWS = re.compile(
+    r'[<>:"|?*\\]|[. ]\Z|\A(?=(?:con|prn|aux|nul|conin\$|conout\$|(?:com|lpt)[1-9¹²³]) *(?:\.|\Z))',
+    re.IGNORECASE,
+)
+"""What makes Windows refuse a file name, or take it for a drive, a hidden stream or a device."""
 
 
 def download(
@@ -110,7 +116,18 @@ def _names(tag: str, files: Sequence[StoredFile]) -> list[tuple[str, ...]]:
 def _safe(name: str) -> tuple[str, ...]:
     """Split a name into path components that cannot lead out of the target folder."""
     parts = [one for one in _UNSAFE.sub("_", name).split("/") if one not in ("", ".", "..")]
+    if is_windows():
+        parts = [_UNSAFE_ON_WINDOWS.sub("_", one) for one in parts]
     return tuple(map(_fitted, parts[-DEPTH_MAX:])) or ("_",)
+
+
+def check_local_name(name: str) -> None:
+    """Raise OSError if this machine cannot store a file under a relative path from the cluster."""
+    if is_windows() and any(map(_UNSAFE_ON_WINDOWS.search, name.split("/"))):
+        raise OSError(
+            f"Windows cannot store a file named {printable_name(name)}. Get that file separately, "
+            "under another name"
+        )
 
 
 def _fitted(name: str, mark: str = "") -> str:
@@ -130,7 +147,7 @@ def _fitted(name: str, mark: str = "") -> str:
 def _key(parts: Sequence[str]) -> str:
     """A key that is equal for paths to the same file."""
     path = "/".join(parts)
-    return path.casefold() if sys.platform == "darwin" else path
+    return path.casefold() if sys.platform == "darwin" or is_windows() else path
 
 
 def _check(path: Path, folder: Path, *, overwrite: bool) -> None:

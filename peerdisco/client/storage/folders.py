@@ -21,6 +21,7 @@ from peerdisco.spec.table_folders import (
     partition_folders,
     partition_values,
 )
+from peerdisco_common.local_paths import with_slashes
 
 INTEGERS, TEXT = "integers", "text"
 """The types of partition columns."""
@@ -35,7 +36,7 @@ def with_tables(files: Iterable[File | NamedFile]) -> Iterator[File | NamedFile]
     """
     is_warned = False
     for file in files:
-        name = os.fspath(file) if isinstance(file, str | Path) else ""
+        name = with_slashes(file) if isinstance(file, str | Path) else ""
         if is_table(name):
             yield from ((Path(name, one), name_in_table(one)) for one in local_table(Path(name)))
             continue

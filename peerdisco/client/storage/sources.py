@@ -18,6 +18,7 @@ from peerdisco.client.errors import BadInput
 from peerdisco.client.opening import open_url
 from peerdisco.client.storage.chunks import Piece, whole
 from peerdisco.spec.input_versions import FileChanged, unchanged
+from peerdisco_common.local_paths import from_url_path, is_windows, with_slashes
 from peerdisco_common.rest.file_names import Part, file_name
 from peerdisco_common.urls import BLOB, DISCO, FILE, WEB, has_scheme
 
@@ -32,7 +33,10 @@ NamedFile = tuple[File, str]
 
 
 class SpooledInput(io.BufferedRandom):
-    """A temporary file, deleted with its last reference: Disco's callers do not close it."""
+    """A temporary file, deleted with its last reference: Disco's callers do not close it.
+
+    Unlike a `NamedTemporaryFile`, it can also be opened by its name on Windows.
+    """
 
     @classmethod
     def make(cls) -> SpooledInput:
@@ -44,8 +48,10 @@ class SpooledInput(io.BufferedRandom):
 
     def close(self) -> None:
         if not self.closed:
-            Path(self.name).unlink(missing_ok=True)
-            super().close()
+            try:
+                super().close()
+            finally:  # Windows cannot delete an open file.
+                Path(self.name).unlink(missing_ok=True)
 
     def __del__(self) -> None:
         self.close()
@@ -96,11 +102,13 @@ class UploadSource:
         if self.path is not None:
             yield whole(self.path)
             return
-        if isinstance(self.file, SpooledInput | tempfile._TemporaryFileWrapper):  # noqa: SLF001 - already a temporary file
+        if isinstance(self.file, SpooledInput) or (
+            isinstance(self.file, tempfile._TemporaryFileWrapper) and not is_windows()  # noqa: SLF001 - already a temporary file
+        ):
             self.file.flush()
             yield replace(whole(Path(self.file.name)), start=self.file.tell())
             return
-        with tempfile.NamedTemporaryFile(prefix="peerdisco-") as spool:
+        with SpooledInput.make() as spool:
             with self.open(cluster) as file:
                 while block := file.read(COPY_BYTES):
                     spool.write(block)
@@ -173,14 +181,14 @@ def _check_kind(file: object) -> None:
 def _source(file: File, blob_name: str | None = None) -> UploadSource:
     _check_kind(file)
     if isinstance(file, str) and file.startswith(FILE):
-        file = unquote(urlsplit(file).path)
+        file = from_url_path(unquote(urlsplit(file).path))
     name = _name(file)
     known = file_name([name]) if name.startswith((BLOB, DISCO)) else None
     if blob_name is None:
         # Unnamed streams are called <stdin>, /dev/fd/63, or by their descriptor.
         nameless = name.startswith(("<", "/dev/fd/", "/dev/stdin")) or name.isdecimal()
         # The query of a URL may hold a signature, and names of blobs are public.
-        place = urlsplit(name).path if name.startswith(WEB) else name
+        place = urlsplit(name).path if name.startswith(WEB) else with_slashes(name)
         blob_name = "" if nameless else place.rpartition("/")[2]
         if name.startswith((BLOB, DISCO)):  # such a URL may contain the file name
             blob_name = known.name if known is not None else ""

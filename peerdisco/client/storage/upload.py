@@ -9,6 +9,7 @@ from threading import Event
 
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.storage.chunks import Piece
+from peerdisco.client.waiting import SLICE_S
 from peerdisco_common.rest.messages import BlobView
 
 UPLOADS_MAX = 4
@@ -41,8 +42,11 @@ def upload(
     with ThreadPoolExecutor(UPLOADS_MAX, thread_name_prefix="peerdisco-upload") as pool:
         futures = [pool.submit(put, piece) for piece in listed]
         try:
-            for future in wait(futures, return_when=FIRST_EXCEPTION).done:
-                future.result()
+            pending = set(futures)
+            while pending:
+                done, pending = wait(pending, SLICE_S, FIRST_EXCEPTION)
+                for future in done:
+                    future.result()
         except BaseException:
             stopped.set()
             pool.shutdown(cancel_futures=True)

@@ -49,6 +49,9 @@ Body = bytes | Callable[[], AbstractContextManager[BinaryIO]]
 That file must not raise OSError, which would be mistaken for a network error.
 """
 
+CLOSED_BY_NODE = (BrokenPipeError, ConnectionResetError, ConnectionAbortedError)
+"""What sending raises after the node has closed the connection. Windows raises the last one."""
+
 NETWORK_ERRORS = (OSError, http.client.HTTPException)
 """What `http.client` raises when the peer or the network fails."""
 
@@ -177,7 +180,7 @@ class Connection(http.client.HTTPConnection):
         self, method: str, path: str, body: BinaryIO, headers: Mapping[str, str]
     ) -> http.client.HTTPResponse:
         # A node that refuses a body responds before it has read all of it.
-        with contextlib.suppress(BrokenPipeError, ConnectionResetError):
+        with contextlib.suppress(*CLOSED_BY_NODE):
             self.request(method, path, body, {**headers, "Content-Length": str(length_of(body))})
         return self.getresponse()
 
@@ -192,7 +195,7 @@ class Connection(http.client.HTTPConnection):
             raise ValueError("a header value must be a single line")
         head = "\r\n".join(lines).encode("latin-1") + b"\r\n\r\n"
         data = memoryview(head + body)
-        with contextlib.suppress(BrokenPipeError, ConnectionResetError):
+        with contextlib.suppress(*CLOSED_BY_NODE):
             self.sock.sendall(data)
         response = http.client.HTTPResponse(self.sock, method=method)
         try:

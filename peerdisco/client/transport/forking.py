@@ -71,3 +71,6 @@ def _renew_all() -> None:
 
 if hasattr(os, "register_at_fork"):  # Windows has no fork
     os.register_at_fork(after_in_child=_renew_all)
+
+PICKLING = ModuleLock()
+"""Held while pickling, since cloudpickle's registry of by-value modules is global."""

@@ -26,6 +26,8 @@ from typing import Any, NamedTuple
 
 from peerdisco.dataflow.errors import TRUST_HINT, UnsafeRecord
 from peerdisco.program import cloudpickle_internals as internals
+from peerdisco.program.windows import load_client_path, load_node_path
+from peerdisco_common.local_paths import is_windows
 
 SAFE_CLASSES = frozenset(
     [
@@ -66,7 +68,7 @@ CALL_ONLY = frozenset(
         ("ipaddress", "IPv6Address"),
         ("ipaddress", "IPv6Interface"),
         ("ipaddress", "IPv6Network"),
-        ("pathlib", "PosixPath"),
+        ("pathlib", "WindowsPath" if is_windows() else "PosixPath"),
         ("pathlib", "PurePosixPath"),
         ("pathlib", "PureWindowsPath"),
         ("time", "struct_time"),
@@ -101,6 +103,12 @@ class Constructor(NamedTuple):
     takes_objects: bool = False
 
 
+_PATHS_OF_OTHER_SYSTEMS = {
+    ("pathlib", "PosixPath"): Constructor(load_node_path),
+    ("peerdisco", "load_client_path"): Constructor(load_client_path),
+}
+
+
 def known_name(module: str, name: str) -> tuple[str, str]:
     """Normalise a pickled name to (top-level package, name), since submodules move.
 
@@ -128,7 +136,7 @@ def find_constructor(module: str, name: str) -> Constructor | None:
         return Constructor(kind, kind)
     if package == "builtins":
         return _find_builtin(name)
-    return _STANDARD.get((package, name))
+    return _STANDARD.get((package, name)) or _PATHS_OF_OTHER_SYSTEMS.get((package, name))
 
 
 def _find_in_library(package: str, name: str) -> Constructor | None:

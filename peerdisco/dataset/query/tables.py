@@ -20,6 +20,7 @@ from peerdisco.dataset.query.grammar import refuse, table_mentions, walk_syntax
 from peerdisco.dataset.sql.expressions import Tree
 from peerdisco.dataset.tables.schemas import UNKNOWN, lowercase_names
 from peerdisco.errors import BadQuery
+from peerdisco_common.local_paths import with_slashes
 
 
 class Tables:
@@ -93,7 +94,7 @@ class Tables:
         return replace(node) if is_cheap and not node.is_guessed else node
 
     def _read(self, name: str) -> Node:
-        if "/" not in name and "." not in name:
+        if "/" not in with_slashes(name) and "." not in name:
             self._report_missing(name)
         if name.lower() in self._nodes:
             refuse("paths that differ only in letter case", f"pass read({name!r}) as a table")
@@ -116,7 +117,7 @@ def _stem(source: str) -> str:
     """Return a file's name without folders and extensions, or an empty string for a pattern."""
     if re.search(r"[*?[]", source):
         return ""
-    return source.rpartition("/")[2].lstrip(".").partition(".")[0]
+    return with_slashes(source).rpartition("/")[2].lstrip(".").partition(".")[0]
 
 
 def _common_table_names(statement: Tree) -> frozenset[str]:

@@ -30,6 +30,7 @@ from peerdisco.spec.table_folders import (
     partition_values,
 )
 from peerdisco.stores.urls import locate
+from peerdisco_common.local_paths import with_slashes
 from peerdisco_common.range_file import RangeFile, ReadAt
 from peerdisco_common.rest.file_names import file_name, readable
 from peerdisco_common.urls import BLOB, FILE, WEB, file_path, is_foreign
@@ -92,7 +93,7 @@ def pin_files(cluster: Cluster, inputs: Sequence[Input]) -> Sequence[Input]:
     in_tables: set[str] = set()
     protected: list[str] = []
     places = find_inputs(cluster, inputs, protected=protected.append, in_table=in_tables.add)
-    names = (str(place) if isinstance(place, Path) else place[0] for place in places)
+    names = (with_slashes(place) if isinstance(place, Path) else place[0] for place in places)
     pairs = zip(places, names, strict=True)
     return (
         inputs
@@ -107,9 +108,10 @@ def list_files(cluster: Cluster, inputs: Iterable[Input], count: int | None = No
 
     def files_at(place: Any) -> Iterator[File]:
         for location in [place] if isinstance(place, Path) else expand(cluster, [place]):
-            name = str(
-                location if isinstance(location, Path) else file_name(location) or location[0]
-            )
+            if isinstance(location, Path):
+                name = with_slashes(location)
+            else:
+                name = str(file_name(location) or location[0])
             if name in in_tables:
                 yield File(TableFile(name), name_in_table(name), location)
             elif not is_marker(name):

@@ -36,6 +36,7 @@ from peerdisco.functions.readers import file_reader, json_reader
 from peerdisco.host.storage.folder_memo_store import FolderMemoStore, folder_of
 from peerdisco.spec.remembered import CODE
 from peerdisco.spec.written_output import shown
+from peerdisco_common.local_paths import with_slashes
 from peerdisco_common.plural import plural
 from peerdisco_common.urls import TAG, WEB, is_foreign
 
@@ -96,7 +97,9 @@ def build_source(
         tag = url.removeprefix("ddfs://").strip("/").replace("/", ":")
         raise BadInput(f"{url} is for other libraries: read the tag, as in 'tag://{tag}'")
     is_single = len(inputs) == 1 and isinstance(inputs[0], str | Path)
-    name = shown(str(inputs[0])).partition("?")[0] if is_single else plural(len(inputs), "input")
+    name = plural(len(inputs), "input")
+    if is_single:
+        name = shown(with_slashes(str(inputs[0]))).partition("?")[0]
     if file_format == DELTA or (is_single and not file_format and _is_delta(str(inputs[0]))):
         if dialect or encoding or not is_single:
             raise BadInput("read a Delta table from one folder, without an encoding or CSV options")

@@ -23,6 +23,7 @@ from peerdisco.spec.table_changes import (
     UPSERT,
 )
 from peerdisco.spec.written_output import EXTENSIONS, FORMATS, PARQUET, is_tag
+from peerdisco_common.local_paths import is_windows
 from peerdisco_common.urls import has_scheme
 
 _FOLDER_NAME = re.compile(r"[^\W_][\w .-]*")
@@ -146,9 +147,10 @@ def _check_target(request: Request) -> None:
             "replaces whole partitions"
         )
     if not has_scheme(target):
+        folder = "file:///folder" if is_windows() else Path(target).absolute().as_uri()
         raise BadJob(
             f"{what} needs a tag or a folder, and a path names one file: write to tag://name, or "
-            f"to {Path(target).absolute().as_uri()} if all nodes see that folder"
+            f"to {folder} if all nodes see that folder"
         )
     if request.format != PARQUET:
         raise BadJob(

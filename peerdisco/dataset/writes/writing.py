@@ -40,6 +40,7 @@ from peerdisco.dataset.writes.table import Table
 from peerdisco.messages import TableChange
 from peerdisco.spec.table_changes import APPEND, MERGES, REPLACE, kind_of
 from peerdisco.spec.written_output import PARQUET
+from peerdisco_common.local_paths import with_slashes
 from peerdisco_common.urls import has_scheme
 
 
@@ -76,7 +77,8 @@ def write(rows: Node, peer: Peer, request: Request, options: Mapping[str, Any]) 
 
 
 def _write_file(run: Run, rows: Node, target: str, form: str) -> Job:
-    if target.endswith("/") or Path(target).is_dir() or not Path(target).parent.is_dir():
+    is_folder = with_slashes(target).endswith("/") or Path(target).is_dir()
+    if is_folder or not Path(target).parent.is_dir():
         raise BadJob(
             f"cannot write {target}: a path names one file in an existing folder. For parts, write "
             "to tag://name, or to file:///folder if all nodes see it"

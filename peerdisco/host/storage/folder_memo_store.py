@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import fcntl
 import os
 import tempfile
 from collections.abc import Collection
@@ -49,6 +48,8 @@ class FolderMemoStore:
         return Listing()
 
     def try_lock(self, job: str, locks: ExitStack) -> str:
+        import fcntl  # Clients import this module, also on Windows, but only nodes take the lock.
+
         # A folder that is read-only, or whose file system has no locks, is used without one.
         with suppress(OSError), ExitStack() as opened:
             self._folder.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -95,7 +96,8 @@ class FolderMemoStore:
     async def read(self, run: str, offset: int, size: int) -> bytes:
         def read() -> bytes:
             with (self._folder / run).open("rb") as file:
-                return os.pread(file.fileno(), size, offset)
+                file.seek(offset)
+                return file.read(size)
 
         return await asyncio.to_thread(read)
 

@@ -18,8 +18,10 @@ def require_node_platform(feature: str) -> None:
     """
     if sys.platform not in NODES:
         raise ConfigurationError(
-            f"{feature} needs Linux or macOS; this is {sys.platform}. To use a cluster from "
-            "here, set PEERDISCO to the output of `peerdisco token create` on one of its nodes."
+            f"{feature} needs Linux or macOS; this is {sys.platform}. Jobs, maps, datasets, SQL, "
+            "files, runs and schedules work from here on a cluster: set PEERDISCO to the output of "
+            "`peerdisco token create` on one of its nodes. Without a cluster, start a node in WSL "
+            "or in a container, or test a job or a dataset on local files with runner='inline'."
         )
     for name, minimum, installed in outdated(installed_here):
         raise ConfigurationError(

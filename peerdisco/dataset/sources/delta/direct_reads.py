@@ -31,6 +31,7 @@ from peerdisco.dataset.sources.source import Source
 from peerdisco.spec.table_folders import is_marker, is_partition
 from peerdisco.spec.written_output import shown
 from peerdisco.stores.urls import locate
+from peerdisco_common.local_paths import with_slashes
 from peerdisco_common.urls import FILE, file_path, has_scheme, is_foreign, split_chain
 
 PROBES_MAX = 8
@@ -87,7 +88,7 @@ def _locations(inputs: Iterable[Input]) -> Iterator[str]:
         name = str(entry) if isinstance(entry, str | Path) else next(iter(entry), "")
         if name.startswith(FILE) or not has_scheme(name):
             folder, file = os.path.split(file_path(name) if name.startswith(FILE) else name)
-            yield os.path.join(resolve(folder), file)
+            yield with_slashes(os.path.join(resolve(folder), file))
         elif is_foreign(name) and not split_chain(name)[1]:
             yield name
 

@@ -18,6 +18,7 @@ from peerdisco.client.errors import BadInput
 from peerdisco.dataset.sources.delta.reader import DataFile, pack_deletions, stored_name
 from peerdisco.spec.written_output import shown
 from peerdisco.stores.urls import locate
+from peerdisco_common.local_paths import with_slashes
 from peerdisco_common.urls import FILE, file_path, has_scheme, is_foreign
 
 LOG_FOLDER = "_delta_log"
@@ -174,4 +175,8 @@ def _read_deletions(table: Any) -> Iterator[tuple[str, bytes]]:
 def _locate_file(location: str, path: str) -> str:
     if location.startswith(FILE):
         return Path(file_path(location), path).as_uri()
-    return f"{location.rstrip('/')}/{path}" if has_scheme(location) else str(Path(location, path))
+    return (
+        f"{location.rstrip('/')}/{path}"
+        if has_scheme(location)
+        else with_slashes(Path(location, path))
+    )

@@ -1,0 +1,55 @@
+"""Waits that Ctrl-C can interrupt on every platform.
+
+On Windows, Python handles a signal only after a wait for a lock, a queue or a future has ended. So
+long waits are cut into short ones there.
+"""
+
+from __future__ import annotations
+
+import math
+import sys
+import time
+from collections.abc import Iterator
+from concurrent.futures import Future
+from contextlib import suppress
+from queue import Empty, SimpleQueue
+from typing import TypeVar
+
+T = TypeVar("T")
+
+SLICE_S = 0.2 if sys.platform == "win32" else None
+"""The longest single wait; None where a signal interrupts any wait."""
+
+
+def slice_timeout(timeout_s: float | None = None) -> Iterator[float | None]:
+    """Yield the timeouts of consecutive waits that last `timeout_s` together, or without end."""
+    if SLICE_S is None:
+        yield timeout_s
+        return
+    deadline = time.monotonic() + (math.inf if timeout_s is None else timeout_s)
+    while (left_s := deadline - time.monotonic()) > SLICE_S:
+        yield SLICE_S
+    yield max(0.0, left_s)
+
+
+def wait_until_done(future: Future[T], timeout_s: float | None = None) -> None:
+    """Wait for a future. Raises TimeoutError and CancelledError, but not the future's own error."""
+    for slice_s in slice_timeout(timeout_s):
+        with suppress(TimeoutError):
+            Future.exception(future, slice_s)
+            return
+    raise TimeoutError
+
+
+def wait_for_result(future: Future[T]) -> T:
+    """Return the result of a future, or raise its error."""
+    wait_until_done(future)
+    return future.result()
+
+
+def take_next(queue: SimpleQueue[T], timeout_s: float | None) -> T:
+    """Remove and return the next item of a queue. Raises Empty after the timeout."""
+    for slice_s in slice_timeout(timeout_s):
+        with suppress(Empty):
+            return queue.get(timeout=slice_s)
+    raise Empty
