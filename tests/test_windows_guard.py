@@ -49,7 +49,7 @@ for package in ("peerdisco.cli", "peerdisco.client"):
 import peerdisco
 
 pathlib.Path("a.csv").write_text("k\\n1\\n2\\n")
-print(*peerdisco.read("a.csv").agg(n="sum(k)").collect(runner="inline"))
+print(*peerdisco.read("a.csv").group_by().agg(n="sum(k)").collect(runner="inline"))
 """
 
 

@@ -72,7 +72,9 @@ def test_windows_gets_the_results_of_linux(step, peer):
     assert expected == run_step(step, peer, HERE / "wine", "python")
 
 
-@pytest.mark.parametrize("step", ["windows_paths", "windows_interrupts", "offline_advice"])
+@pytest.mark.parametrize(
+    "step", ["windows_paths", "windows_spellings", "windows_interrupts", "offline_advice"]
+)
 def test_what_only_windows_has(step, peer):
     run_step(step, peer, HERE / "wine", "python")
 

@@ -14,6 +14,7 @@ import json
 import ntpath
 import os
 import os.path as paths
+import re
 import secrets
 import subprocess
 import sys
@@ -223,7 +224,12 @@ def queries():
     first = counted.collect(cache=True, single_task=False).jobs[0]
     second = counted.collect(cache=True, single_task=False).jobs[0]
     yield [sum(stage.reused for stage in job.status().stages) > 0 for job in (first, second)]
-    yield sorted(map(repr, counted.collect(resume=first.name, single_task=False)))
+    failing = read("table").group_by("day").agg(n="count(*)").select(x="error('stop' || n)")
+    error = error_of(lambda: failing.collect(single_task=False))
+    failed = re.search(r"dataset@[\w:]+", error)[0]
+    fixed = read("table").group_by("day").agg(n="count(*)").select(x="'go' || n")
+    resumed = fixed.collect(resume=failed, single_task=False)
+    yield sorted(map(repr, resumed)), resumed.jobs[0].status().stages[0].reused
 
 
 def files():
@@ -312,6 +318,23 @@ def windows_paths():
     yield from ()
 
 
+def windows_spellings():
+    write_table()
+    here = os.getcwd()
+    slashes = here.replace(os.sep, "/")
+    for folder in (here.lower(), slashes, here[:2], here[2:], f"\\\\?\\{here}\\"):
+        table = join(folder, "table")
+        assert 3 == len(rows(read(table))), table
+        assert ["day", "n"] == sorted(read(table).take(1)[0]), table
+        assert 3 == read(join(table, "*", "*.parquet")).count(), table
+    for url in (f"file://{slashes}", f"file:///{here}"):
+        DDFS().push(new_tag(), [f"{url}/table/day=1/a.parquet"])
+    # Consoles of editors give the main module a file name that Windows cannot open.
+    program = "__file__ = '<input>'; import peerdisco; print(*peerdisco.map(lambda n: -n, [1]))"
+    assert "-1" == python("-c", program).strip()
+    yield from ()
+
+
 def windows_interrupts():
     """Each call would end only after a minute, and without an interrupt."""
 
@@ -343,6 +366,11 @@ def windows_interrupts():
 def offline_inline():
     job = Job().run(input=[write("a.txt", TEXT)], map=lambda line, _: [(line, 1)], runner="inline")
     assert 3 == len(list(job.result()))
+
+    async def locate(row):
+        return {"path": str(len(RELATIVE.parts) + row["k"])}
+
+    yield list(peerdisco.from_items([{"k": 1}]).map(locate).collect(runner="inline"))
     write_table()
     yield list(read("table").group_by("day").agg(n="sum(n)").sort("day").collect(runner="inline"))
 
@@ -355,7 +383,14 @@ def offline_advice():
 
 
 COMMON = (tutorial, jobs, maps, own_package, datasets, queries, files, backups, commands, runs)
-STEPS = (*COMMON, windows_paths, windows_interrupts, offline_inline, offline_advice)
+STEPS = (
+    *COMMON,
+    windows_paths,
+    windows_spellings,
+    windows_interrupts,
+    offline_inline,
+    offline_advice,
+)
 
 
 def main(names):

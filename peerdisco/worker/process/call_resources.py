@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import _thread
-import resource
 import sys
 from contextlib import suppress
+
+with suppress(ImportError):  # Inline jobs also run on Windows, which has no such limits.
+    import resource
 
 OPEN_FILES_WANTED = (1 << 17, 10_240)
 """The second value is for macOS, which may refuse the first although it reports no hard limit."""
@@ -18,6 +20,8 @@ _changing = _thread.allocate_lock()
 
 def raise_open_file_limit() -> None:
     """Each call in flight may need a connection, and the usual soft limit is 256 or 1,024."""
+    if sys.platform == "win32":
+        return
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     for wanted in OPEN_FILES_WANTED:
         limit = _capped(wanted, hard)
@@ -29,9 +33,11 @@ def raise_open_file_limit() -> None:
 
 def exempt_thread_stack() -> None:
     """Raise the job's memory limit by one stack, which Linux counts whole though little is used."""
+    if sys.platform != "linux":
+        return
     with _changing:
         soft, hard = resource.getrlimit(resource.RLIMIT_DATA)
-        if sys.platform != "linux" or soft == resource.RLIM_INFINITY:
+        if soft == resource.RLIM_INFINITY:
             return
         size, _ = resource.getrlimit(resource.RLIMIT_STACK)
         if size == resource.RLIM_INFINITY:

@@ -32,7 +32,7 @@ def test_a_query_runs_with_the_python_of_the_nodes(cluster, monkeypatch):
     nodes_python = jobpack.PYTHON
     monkeypatch.setattr(jobpack, "PYTHON", "3.10")
     numbers = peerdisco.from_items([{"k": 1}, {"k": 2}], peer=cluster)
-    result = numbers.agg(n="sum(k)").collect()
+    result = numbers.group_by().agg(n="sum(k)").collect()
     assert [{"n": 3}] == list(result)
     spec = jobpack.parse(cluster.job_pack(result.jobs[0].name), python=None).spec
     assert (nodes_python, None) == (spec.python, spec.environment)
