@@ -27,11 +27,11 @@ POSIX_NAMES = re.compile(
 ONLY_ON_NODES = {
     "peerdisco/client/runs/journal.py": {"signal.SIGKILL"},
     "peerdisco/client/runs/main.py": {"os.register_at_fork"},
-    "peerdisco/spec/disk_space.py": {"os.fstatvfs"},
 }
 AFTER_A_CHECK = {
     "peerdisco/cli/signals.py": {"os.set_blocking", "signal.pthread_kill"},
     "peerdisco/client/transport/forking.py": {"os.register_at_fork"},
+    "peerdisco/spec/disk_space.py": {"os.fstatvfs"},
     "peerdisco/spec/input_versions.py": {"os.pread"},
 }
 
@@ -40,11 +40,14 @@ import asyncio, importlib, os, pathlib, pkgutil, signal, subprocess, sys
 
 for name in sys.argv[1:]:
     sys.modules[name] = None
-del os.pread, os.register_at_fork, signal.SIGKILL, signal.SIGHUP, signal.SIGPIPE
+del os.pread, os.pwrite, os.register_at_fork, os.fstatvfs, os.O_CLOEXEC, os.O_NONBLOCK, os.killpg
+for name in set(signal.Signals.__members__) - {"SIGABRT", "SIGINT", "SIGSEGV", "SIGTERM"}:
+    delattr(signal, name)
 
 for package in ("peerdisco.cli", "peerdisco.client"):
     for found in pkgutil.walk_packages(importlib.import_module(package).__path__, f"{package}."):
-        importlib.import_module(found.name)
+        if found.name != "peerdisco.client.runs.main":  # It starts a run's program on a node.
+            importlib.import_module(found.name)
 
 import peerdisco
 

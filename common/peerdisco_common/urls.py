@@ -19,7 +19,7 @@ from __future__ import annotations
 import re
 from urllib.parse import quote, unquote
 
-from peerdisco_common.local_paths import from_url_path
+from peerdisco_common.local_paths import from_url_path, is_windows
 
 BLOB = "blob:"
 TAG = "tag://"
@@ -63,7 +63,8 @@ RUN_TAG = "disco:job-run:"
 SCHEDULE_TAG = "disco:job-schedule:"
 """The prefix of the tags with the programs of schedules. It sorts like `REUSE_TAG`."""
 
-_SCHEME = re.compile(r"[a-z][a-z0-9+.\-]*://")
+# On Windows, `c://data` is a path.
+_SCHEME = re.compile(r"[a-z][a-z0-9+.\-]+://" if is_windows() else r"[a-z][a-z0-9+.\-]*://")
 _URL = re.compile(r"[a-z][a-z0-9+.\-]*:.")
 
 

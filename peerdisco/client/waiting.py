@@ -13,7 +13,7 @@ from collections.abc import Iterator
 from concurrent.futures import Future
 from contextlib import suppress
 from queue import Empty, SimpleQueue
-from typing import TypeVar
+from typing import Any, TypeVar
 
 T = TypeVar("T")
 
@@ -45,6 +45,23 @@ def wait_for_result(future: Future[T]) -> T:
     """Return the result of a future, or raise its error."""
     wait_until_done(future)
     return future.result()
+
+
+class InterruptibleFuture(Future[T]):
+    """A future whose waits are cut into short ones."""
+
+    def exception(self, timeout: float | None = None) -> BaseException | None:
+        wait_until_done(self, timeout)
+        return super().exception()
+
+    def result(self, timeout: float | None = None) -> T:
+        wait_until_done(self, timeout)
+        return super().result()
+
+
+def create_future() -> Future[Any]:
+    """Return a future that a user's program may wait for."""
+    return Future() if SLICE_S is None else InterruptibleFuture()
 
 
 def take_next(queue: SimpleQueue[T], timeout_s: float | None) -> T:

@@ -45,6 +45,8 @@ def reserve_of(total_bytes: int) -> int:
 
 def check_space(descriptor: int, size_bytes: int) -> None:
     """Raises OSError with ENOSPC if writing `size_bytes` more would use up part of the margin."""
+    if not hasattr(os, "fstatvfs"):
+        return  # an inline job on Windows, where no node needs the margin
     system = os.fstatvfs(descriptor)
     total = system.f_blocks * system.f_frsize
     if not total:

@@ -200,7 +200,8 @@ def required_files(name: str, files: Any) -> dict[str, bytes]:
     if isinstance(files, Mapping):
         for path, content in files.items():
             parts = PurePosixPath(with_slashes(path)).parts if isinstance(path, str) else ()
-            if not parts or parts[0] == "/" or ".." in parts or not isinstance(content, bytes):
+            is_relative = parts and parts[0] != "/" and not os.path.splitdrive(path)[0]
+            if not is_relative or ".." in parts or not isinstance(content, bytes):
                 raise BadOption(f"{name} must map relative paths to bytes; got {path!r:.100}")
         return {with_slashes(path): content for path, content in files.items()}
     try:

@@ -14,7 +14,6 @@ import json
 import ntpath
 import os
 import os.path as paths
-import re
 import secrets
 import subprocess
 import sys
@@ -221,12 +220,13 @@ def queries():
     read("table").write(tag, partition_by="day")
     items.select("n", "day").write(tag, mode="upsert", key="n")
     counted = read(tag).group_by("day").agg(n="count(*)")
-    first = counted.collect(cache=True, single_task=False).jobs[0]
-    second = counted.collect(cache=True, single_task=False).jobs[0]
-    yield [sum(stage.reused for stage in job.status().stages) > 0 for job in (first, second)]
+    results = [counted.collect(cache=True, single_task=False) for _ in range(2)]
+    assert any(stage.reused for stage in results[1].jobs[0].status().stages)
+    yield sorted(map(repr, results[1]))
     failing = read("table").group_by("day").agg(n="count(*)").select(x="error('stop' || n)")
-    error = error_of(lambda: failing.collect(single_task=False))
-    failed = re.search(r"dataset@[\w:]+", error)[0]
+    name = f"steps-{secrets.token_hex(4)}"
+    error_of(lambda: failing.collect(name=name, single_task=False))
+    failed = next(job.name for job in peerdisco.connect().jobs().jobs if name in job.name)
     fixed = read("table").group_by("day").agg(n="count(*)").select(x="'go' || n")
     resumed = fixed.collect(resume=failed, single_task=False)
     yield sorted(map(repr, resumed)), resumed.jobs[0].status().stages[0].reused
@@ -292,7 +292,7 @@ def runs():
     write("night.py", "print('night')\n")
     command("schedule", "add", "--cron", "0 3 * * *", "--timezone", "Asia/Tokyo", name, "night.py")
     assert "Asia/Tokyo" in command("schedule", "show", name)
-    yield command("schedule", "trigger", name, "--wait")
+    yield command("schedule", "trigger", name, "--wait").replace(name, "NAME")
     command("schedule", "rm", name)
 
 
@@ -308,6 +308,10 @@ def windows_paths():
         assert "cannot see" in error_of(lambda url=url: items.write(url))
     assert "cannot see" in error_of(lambda: read(here.as_uri(), "text").count())
     assert "tag://" in error_of(lambda: items.write(f"{here.parent}\\"))
+    sent = {str(here): b""}
+    assert "relative" in error_of(
+        lambda: Job().run(input=["raw://x"], map=max, required_files=sent)
+    )
     assert "--scratch" in command("map", "echo", ":::", "a", fails=True)
     names = ["C:/x", "a:b", "nul.txt", "dot.", "Same", "same", "why?"]
     tag = new_tag()
@@ -322,7 +326,14 @@ def windows_spellings():
     write_table()
     here = os.getcwd()
     slashes = here.replace(os.sep, "/")
-    for folder in (here.lower(), slashes, here[:2], here[2:], f"\\\\?\\{here}\\"):
+    for folder in (
+        here.lower(),
+        slashes,
+        slashes.lower().replace(":", ":/"),
+        here[:2],
+        here[2:],
+        f"\\\\?\\{here}\\",
+    ):
         table = join(folder, "table")
         assert 3 == len(rows(read(table))), table
         assert ["day", "n"] == sorted(read(table).take(1)[0]), table

@@ -25,7 +25,7 @@ from peerdisco.client.items.watched_calls import WatchedCalls, WatchedFuture
 from peerdisco.client.resolve import Peer, connect
 from peerdisco.client.runs.current import Steps
 from peerdisco.client.submitting.stages import RESOURCES, checked_resources
-from peerdisco.client.waiting import take_next
+from peerdisco.client.waiting import create_future, take_next
 from peerdisco.messages import Capacity, Resources
 from peerdisco.spec.resources import tasks_at_once
 
@@ -117,7 +117,7 @@ class Executor(futures.Executor):
         Steps.current.refuse_in_once("use an Executor")
         is_watched = Steps.current.work.is_watched
         future: futures.Future[T] = (
-            WatchedFuture(function_name(fn)) if is_watched else futures.Future()
+            WatchedFuture(function_name(fn)) if is_watched else create_future()
         )
         self._snapshots.submit(future, fn, args, kwargs)
         return future

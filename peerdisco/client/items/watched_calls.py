@@ -7,7 +7,6 @@ from typing import Any
 
 from peerdisco.client.items.dispatcher import INTERRUPTED
 from peerdisco.client.runs.current import Steps
-from peerdisco.client.waiting import wait_until_done
 
 
 class WatchedCalls:
@@ -44,8 +43,7 @@ class WatchedFuture(futures.Future[Any]):
         super().set_exception(exception)
 
     def exception(self, timeout: float | None = None) -> BaseException | None:
-        wait_until_done(self, timeout)
-        error = super().exception()
+        error = super().exception(timeout)
         self._calls.excuse()
         return error
 

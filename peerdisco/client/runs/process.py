@@ -20,7 +20,6 @@ from peerdisco.client.runs.output import FLUSH_S, OutputWriter
 from peerdisco.client.runs.stopping import is_stopped, mark_stopped
 from peerdisco.spec.run_logs import STOP_GRACE_S
 from peerdisco.worker.process.main_shim import PACK_VARIABLE
-from peerdisco.worker.process.stacks import showing_program
 
 PIPE_BYTES = 1 << 16
 DRAIN_S_MAX = 2.0
@@ -48,6 +47,8 @@ class ProgramProcess:
 
     def run(self, command: Sequence[str]) -> int:
         """Run the program to its end, and return its exit status. Raises Interrupted."""
+        from peerdisco.worker.process.stacks import showing_program  # It cannot load on Windows.
+
         with ExitStack() as stack:
             stacks, their_stacks = os.pipe()
             stack.callback(os.close, stacks)

@@ -99,7 +99,7 @@ def build_source(
     is_single = len(inputs) == 1 and isinstance(inputs[0], str | Path)
     name = plural(len(inputs), "input")
     if is_single:
-        name = shown(with_slashes(str(inputs[0]))).partition("?")[0]
+        name = shown(with_slashes(str(inputs[0]))).removeprefix("//?/").partition("?")[0]
     if file_format == DELTA or (is_single and not file_format and _is_delta(str(inputs[0]))):
         if dialect or encoding or not is_single:
             raise BadInput("read a Delta table from one folder, without an encoding or CSV options")
