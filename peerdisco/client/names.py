@@ -38,7 +38,7 @@ def owner() -> str:
         return attempt.owner
     try:
         user = getpass.getuser()
-    except (OSError, KeyError):  # no such user in the passwd file, as in many containers
+    except (ImportError, OSError, KeyError):  # no such user, as in many containers, or on Windows
         user = "unknown"
     name = f"{user}@{socket.gethostname()}"
     return "".join(one if one.isprintable() else "?" for one in name)  # a host may have any name
