@@ -317,6 +317,8 @@ def _is_query(plan: JobPlan) -> bool:
 def _has_no_code(plan: JobPlan) -> bool:
     from peerdisco.program.portable import is_portable  # Few programs need it.
 
+    if plan.functions.get("required_modules"):  # The pack will hold their code beside the plan.
+        return False
     with PICKLING:
         return is_portable(plan.functions)
 

@@ -5,12 +5,15 @@ import pickle
 import queue
 from concurrent.futures import Future
 from pathlib import PureWindowsPath
+from types import SimpleNamespace
 
 import pytest
 
 import peerdisco
 from peerdisco import jobpack
 from peerdisco.client import waiting
+from peerdisco.client.jobs.planning import JobPlan
+from peerdisco.client.packages import submitting
 from peerdisco.client.packages.submitting import Packages
 from peerdisco.client.storage import downloading
 from peerdisco.errors import ConfigurationError
@@ -36,6 +39,34 @@ def test_a_query_runs_with_the_python_of_the_nodes(cluster, monkeypatch):
     assert [{"n": 3}] == list(result)
     spec = jobpack.parse(cluster.job_pack(result.jobs[0].name), python=None).spec
     assert (nodes_python, None) == (spec.python, spec.environment)
+
+
+class FakeCluster:
+    """Reports the Python of the node that responds, and those of the nodes with slots."""
+
+    ends_with_us = False
+
+    def __init__(self, python, *pythons):
+        self.facts = SimpleNamespace(python=python, pythons=pythons, platforms=())
+
+    def status(self):
+        return self
+
+
+@pytest.fixture
+def choose_python(monkeypatch):
+    monkeypatch.setattr(submitting, "_is_query", lambda _: True)
+
+    def choose(cluster, **functions):
+        return Packages(cluster, {}, JobPlan((), {}, functions, splits=False)).python
+
+    return choose
+
+
+def test_a_query_that_sends_modules_keeps_the_python_of_its_program(choose_python):
+    cluster = FakeCluster("3.99", "3.99")
+    assert "3.99" == choose_python(cluster)
+    assert choose_python(cluster, required_modules=["own"]) == jobpack.PYTHON
 
 
 def test_only_data_and_stable_names_are_portable():
