@@ -46,6 +46,7 @@ NODES_KNOWN_S = 60.0
 
 class _Nodes(NamedTuple):
     pythons: tuple[str, ...]
+    pythons_with_slots: tuple[str, ...]
     platforms: tuple[str, ...]
     known_until: float
 
@@ -105,7 +106,7 @@ class Packages:
             return
         default, _ = read_default_packages()
         if plan is not None and _is_query(plan):
-            pythons = self._nodes().pythons
+            pythons = self._nodes().pythons_with_slots
             is_foreign = bool(pythons) and self.python not in pythons
             self._is_portable = bool(default or is_foreign) and _has_no_code(plan)
             if self._is_portable and is_foreign:
@@ -304,7 +305,7 @@ class Packages:
         if is_fresh or known is None or known.known_until < now:
             facts = self._cluster.status().facts
             pythons = tuple(sorted({facts.python, *facts.pythons} - {""}))
-            known = _Nodes(pythons, facts.platforms, now + NODES_KNOWN_S)
+            known = _Nodes(pythons, facts.pythons or pythons, facts.platforms, now + NODES_KNOWN_S)
             _nodes[self._cluster] = known
         return known
 

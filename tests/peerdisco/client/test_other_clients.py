@@ -69,6 +69,12 @@ def test_a_query_that_sends_modules_keeps_the_python_of_its_program(choose_pytho
     assert choose_python(cluster, required_modules=["own"]) == jobpack.PYTHON
 
 
+def test_a_query_does_not_take_the_python_of_a_node_without_slots(choose_python):
+    assert "3.99" == choose_python(FakeCluster("3.98", "3.99"))
+    assert "3.99" == choose_python(FakeCluster(jobpack.PYTHON, "3.99"))
+    assert "3.98" == choose_python(FakeCluster("3.98"))
+
+
 def test_only_data_and_stable_names_are_portable():
     class Own:
         pass
