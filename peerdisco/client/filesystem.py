@@ -56,7 +56,7 @@ from peerdisco.client.ddfs import DDFS, Urls
 from peerdisco.client.errors import BadInput, NotFound, Refused, TokenNeeded
 from peerdisco.client.resolve import configured_peer, connect
 from peerdisco.client.storage.chunks import whole
-from peerdisco.client.storage.downloading import check_local_name
+from peerdisco.client.storage.downloading import check_local_names
 from peerdisco.client.storage.entries import entry_of
 from peerdisco.client.storage.parquet_folders import EXTENSION, Folder, LongFolders, folder_of
 from peerdisco.client.storage.parts import PartCache, TagFile
@@ -326,8 +326,7 @@ class DDFSFileSystem(AbstractFileSystem, metaclass=_PinsCluster):  # type: ignor
                 represent. Nothing is downloaded in that case.
         """
         if is_windows() and not isinstance(lpath, list) and (recursive or has_magic(str(rpath))):
-            for name in self.expand_path(rpath, recursive=recursive, maxdepth=maxdepth):
-                check_local_name(name)
+            check_local_names(self.expand_path(rpath, recursive=recursive, maxdepth=maxdepth))
         if recursive and not isinstance(lpath, list):
             names = self.expand_path(rpath, recursive=True, maxdepth=maxdepth)
             for folder in sorted({self._parent(name) for name in names} & set(names) - {""}):
@@ -344,8 +343,10 @@ class DDFSFileSystem(AbstractFileSystem, metaclass=_PinsCluster):  # type: ignor
         """Download one file, or one tag that contains several Parquet files."""
         super().get_file(rpath, lpath, *args, **kwargs)
         if isinstance(lpath, str | os.PathLike) and os.path.isdir(lpath):
-            for file in self._files_in(folder := self._strip_protocol(rpath)):
-                check_local_name(name := file.removeprefix(f"{folder}/"))
+            folder = self._strip_protocol(rpath)
+            names = {file: file.removeprefix(f"{folder}/") for file in self._files_in(folder)}
+            check_local_names(names.values())
+            for file, name in names.items():
                 super().get_file(file, os.path.join(lpath, name))
 
     @_folders(shown=False)

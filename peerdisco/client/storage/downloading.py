@@ -11,7 +11,7 @@ import re
 import secrets
 import sys
 from collections import Counter
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from pathlib import Path
 from typing import IO, BinaryIO, cast
@@ -121,13 +121,18 @@ def _safe(name: str) -> tuple[str, ...]:
     return tuple(map(_fitted, parts[-DEPTH_MAX:])) or ("_",)
 
 
-def check_local_name(name: str) -> None:
-    """Raise OSError if this machine cannot store a file under a relative path from the cluster."""
-    if is_windows() and any(map(_UNSAFE_ON_WINDOWS.search, name.split("/"))):
-        raise OSError(
-            f"Windows cannot store a file named {printable_name(name)}. Get that file separately, "
-            "under another name"
-        )
+def check_local_names(names: Iterable[str]) -> None:
+    """Raise OSError if this machine cannot store files under relative paths from the cluster."""
+    advice = "Get that file separately, under another name"
+    seen: dict[str, str] = {}
+    for name in names if is_windows() else ():
+        shown = printable_name(name)
+        if any(map(_UNSAFE_ON_WINDOWS.search, name.split("/"))):
+            raise OSError(f"Windows cannot store a file named {shown}. {advice}")
+        if (earlier := seen.setdefault(name.casefold(), name)) != name:
+            raise OSError(
+                f"on Windows, {shown} would overwrite {printable_name(earlier)}. {advice}"
+            )
 
 
 def _fitted(name: str, mark: str = "") -> str:

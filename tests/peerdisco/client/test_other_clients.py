@@ -132,6 +132,16 @@ def test_downloads_get_names_that_windows_can_store(ddfs, tmp_path, monkeypatch)
     assert ["C_/x", "_nul.txt", "dot_", "A", "a~2", "null"] == names
 
 
+def test_files_that_windows_would_take_for_one_are_refused(monkeypatch):
+    downloading.check_local_names(["d/A", "d/a", "d/nul"])
+    monkeypatch.setattr(downloading, "is_windows", lambda: True)
+    downloading.check_local_names(["d/A", "d/A", "e/a"])
+    with pytest.raises(OSError, match="d/a would overwrite d/A"):
+        downloading.check_local_names(["d/A", "d/a"])
+    with pytest.raises(OSError, match="cannot store a file named d/nul"):
+        downloading.check_local_names(["d/nul"])
+
+
 def test_a_sliced_wait_keeps_its_timeout_and_the_error_of_its_future(monkeypatch):
     monkeypatch.setattr(waiting, "SLICE_S", 0.001)
     assert 0.001 == next(waiting.slice_timeout())
