@@ -49,7 +49,8 @@ ALL_STAMPS = $(DATA_STAMP) $(AXE_STAMP) $(MINIO_STAMP) $(AZURITE_STAMP) $(CLIENT
 export PYTHONDONTWRITEBYTECODE =
 
 .PHONY: demo test test-all test-releases test-deployments test-windows coverage measure-coverage \
-  planted-bugs check format docs reference screenshot simulate corpus swarm storms fuzz bench wheel lock clean
+  planted-bugs check format docs reference screenshot simulate corpus swarm storms fuzz bench \
+  wheel lock clean
 
 demo: $(STAMP)
 	@$(BIN)/peerdisco demo $(ARGS)

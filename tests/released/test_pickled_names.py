@@ -55,6 +55,7 @@ PLACES = {
     "peerdisco.functions.streams": ["gzip_reader", "plain_output_stream", "task_input_stream"],
     "peerdisco.functions.task": ["get", "put", "this_partition"],
     "peerdisco.jobpack": ["_cached"],
+    "peerdisco.program.windows": ["find_attribute", "load_client_path"],
     "peerdisco.util": ["kvgroup"],
 }
 
