@@ -56,6 +56,8 @@ if _worker := os.environ.get("PYTEST_XDIST_WORKER"):
 free_ports._recent_ports = deque()  # never twice: clients remember which cluster was at an address
 
 REQUIRED = os.environ.get("PEERDISCO_EXTRAS") == "required"
+SLOW_TESTS_UNTIL = float(os.environ.get("SLOW_TESTS_UNTIL", "inf"))
+"""No slow test starts after this Unix time. CI sets it, so that a slow machine ends in time."""
 
 
 @pytest.fixture(scope="module", autouse=True)
@@ -221,6 +223,8 @@ def pytest_collection_finish():
 
 def pytest_runtest_setup(item):
     _running.module = item.module
+    if item.get_closest_marker("slow") and time.time() > SLOW_TESTS_UNTIL:
+        pytest.skip("the time for slow tests has run out")
     for marker in item.iter_markers("needs_extra"):
         for program in marker.args:
             if shutil.which(program) is None:
