@@ -111,6 +111,7 @@ def _proposer(background):
     context = SimpleNamespace(
         me="a",
         layouts=_Keeper(),
+        members=SimpleNamespace(alive=lambda: ["a"]),
         background=background,
         make_unique_name=lambda: "session",
         rng=random.Random(1),
