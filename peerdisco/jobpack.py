@@ -231,6 +231,7 @@ def build(
             is_named(f"peerdisco.dataset.{one}", pickles[:1])
             for one in ("databases", "sources.delta")
         ),
+        Feature.SUMMARIES: is_named("NumericCells", pickles[:1]),
         Feature.SHOWN_RESULTS: is_named("peerdisco.dataflow.remembered", pickles[:1])
         and is_named("shown_rows", pickles[:1]),
         Feature.ENVIRONMENTS: spec.environment is not None,

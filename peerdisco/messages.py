@@ -129,11 +129,15 @@ class PlanStep(Message, frozen=True, array_like=True):
     Attributes:
         inputs: The indexes of the earlier steps that provide its rows, with the main input first.
         operators: The numbers of the operators whose counters describe it; see `spec/counters.py`.
+        stage: The stage that is planned to run the step. Another stage may take it over.
+        sql: In the last step, the SQL that the user wrote for the query, if any.
     """
 
     text: str
     inputs: tuple[int, ...]
     operators: tuple[int, ...]
+    stage: str = ""
+    sql: str = ""
 
 
 class StageSpec(Message, frozen=True, array_like=True):
@@ -461,6 +465,8 @@ class TableChange(Message, frozen=True, array_like=True):
             so that a later run would not add them again.
         keeps_all_rows: True if a scheduled run replaces a table with all its rows and further rows,
             which amounts to an append.
+        new_rows: For a merge, the number of rows that it adds, for the table's history.
+        replaced_rows: For a merge, the number of rows that it removes, if they were counted.
     """
 
     mode: str = "replace"
@@ -474,6 +480,8 @@ class TableChange(Message, frozen=True, array_like=True):
     database_table: str = ""
     is_repeatable: bool = False
     keeps_all_rows: bool = False
+    new_rows: int | None = None
+    replaced_rows: int | None = None
 
 
 class RunInfo(Message, frozen=True, array_like=True):

@@ -92,9 +92,10 @@ def skew(task: SlowTaskView) -> str:
 def listed_name(job: JobSummary) -> str:
     """Return a job's name for a job listing, followed by a hint about what the job does.
 
-    For a map, the hint is the function's name. For a query, it is the target or the sources.
+    For a map, the hint is the function's name. For a query, it is the target or the sources,
+    followed by the query's SQL or last steps.
     """
-    about = job.function or job.subject
+    about = job.function or ": ".join(filter(None, (job.subject, job.query)))
     return f"{job.name} ({about})" if about else job.name
 
 

@@ -321,7 +321,7 @@ def history(tag: str, files: DDFS, output: Printer) -> None:
             event.what,
             event.entries if event.what in ("append", "replace", "revert") else event.detail,
             "yes" if event.readable else "no",
-            _remarks(event),
+            _remarks(event, with_summary=output.fancy),
         )
         for event in found.events
     ]
@@ -465,9 +465,11 @@ def _indented(entries: list[list[str]], output: Printer) -> str:
     return "".join(f"\n\t{each}" for each in shown)
 
 
-def _remarks(event: TagEvent) -> str:
+def _remarks(event: TagEvent, *, with_summary: bool) -> str:
     remarks = [f"to version {event.detail}"] if event.what == "revert" else []
-    if event.removed:
+    if with_summary and event.summary:
+        remarks.append(event.summary)
+    elif event.removed:
         remarks.append(f"removed {event.removed}")
     if event.job:
         remarks.append(f"job {event.job}")

@@ -116,6 +116,11 @@ class LazyGroup(Group):
     def _group(self, ctx: click.Context, name: str) -> Mapping[str, click.Command]:
         return getattr(self.get_command(ctx, name), "commands", {})
 
+    def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        """List the commands before the options, which most readers of `--help` do not need."""
+        self.format_commands(ctx, formatter)
+        click.Command.format_options(self, ctx, formatter)
+
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         """List the commands in `--help` without importing them; plugins show their docstring."""
         del ctx

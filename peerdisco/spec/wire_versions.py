@@ -81,6 +81,7 @@ class Feature(enum.Enum):
     HOLDS = 7, "A schedule can be held, retried and backfilled, and keeps its previous program."
     NOTIFICATIONS = 7, "Nodes send the cluster's notifications to a webhook."
     RUN_MODULES = 7, "A run may execute a module, check its own restart, and keep file modes."
+    SUMMARIES = 7, "A dataset's tasks can compute the means and quartiles of all columns."
 
     def __init__(self, since: int, _description: str) -> None:
         self.since = since

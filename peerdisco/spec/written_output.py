@@ -46,6 +46,7 @@ _PART = re.compile(
 )
 _MARK = re.compile(r"[0-9a-f]{8}")
 _LOGIN = re.compile(r"(?<=://)(?:[^/]*|[^/:]*:[^@]*)@")
+_TAG_LOGIN = re.compile(r"tag://[^/\s']{0,1024}@[^/\s'@]{0,256}/")
 _QUERY = re.compile(r"\?.*?(?=::|$)")
 
 
@@ -119,7 +120,12 @@ def resumed_writers(spec: JobSpec) -> tuple[str, ...]:
 
 def shown(url: str) -> str:
     """A URL without its login and its query, which may be credentials."""
-    return url if is_tag(url) else _QUERY.sub("", _LOGIN.sub("", url))
+    return without_tag_tokens(url) if is_tag(url) else _QUERY.sub("", _LOGIN.sub("", url))
+
+
+def without_tag_tokens(text: str) -> str:
+    """Replace each `tag://USER:TOKEN@HOST/NAME` in a string with `tag://NAME`."""
+    return _TAG_LOGIN.sub("tag://", text)
 
 
 def without_credentials(text: str, url: str) -> str:

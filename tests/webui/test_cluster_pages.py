@@ -65,6 +65,16 @@ async def test_the_charts_of_ten_minutes_leave_out_what_is_older(whole_node, web
     assert 'href="/?nodes=tiles&amp;minutes=10"' in await page(web, "/?nodes=tiles")
 
 
+async def test_every_page_names_the_dead_nodes(others, web):
+    assert "See the cluster" not in await page(web, "/data")
+    others += [
+        node("<b>", state=MemberState.DEAD),
+        node("x", state=MemberState.DEAD, ephemeral=True),
+    ]
+    for path in ("/jobs", "/data", "/settings"):
+        assert "&lt;b&gt; is dead." in await page(web, path)
+
+
 async def test_the_table_has_zones_and_used_memory(others, web):
     assert ">Zone<" not in await page(web, "/")
     others.append(node("b", zone="<east>", memory_used_bytes=1500, memory_bytes=4500))

@@ -72,7 +72,7 @@ def timeline_of(times: JobTimeline, job: JobSummary) -> Timeline:
             for one in times.stages
             if one.tasks or one is times.stages[-1]
         ),
-        hues=tuple((hue(number), one.name) for number, one in enumerate(times.stages)),
+        hues=tuple((hue(number), one.name) for number, one in enumerate(times.stages) if one.tasks),
         parts=PHASES if any(span.timing for span in times.spans) else (),
     )
 

@@ -99,12 +99,14 @@ class PlanStepView(View, frozen=True, kw_only=True):
         inputs: The positions of the earlier steps that provide its rows, the main input first.
         rows: The number of rows that it has produced; null if they were not counted.
         method: For a join, `broadcast`, `shuffle` or `one task`; empty until the join has run.
+        stage: The stage that ran the step, or that is planned to run it; empty if unknown.
     """
 
     text: str
     inputs: tuple[int, ...] = ()
     rows: int | None = None
     method: str = ""
+    stage: str = ""
 
 
 class JobDescription(View, frozen=True, kw_only=True):
@@ -121,6 +123,7 @@ class JobDescription(View, frozen=True, kw_only=True):
         plan: The steps of a query. The last step produces the result.
         placeholders: How many of a query's inputs are not listed, because they contain no data and
             only serve to start a task.
+        sql: The SQL that the user passed to `query`, without the values of its parameters.
     """
 
     inputs: tuple[InputView, ...] = ()
@@ -130,3 +133,4 @@ class JobDescription(View, frozen=True, kw_only=True):
     output: str = ""
     plan: tuple[PlanStepView, ...] = ()
     placeholders: int = 0
+    sql: str = ""

@@ -173,6 +173,7 @@ class JobSummary(View, frozen=True, kw_only=True):
         function: The name of a map's function, or of the function of an Executor's first call.
         subject: For a dataset query, the target that it writes. Without a target, the sources that
             it reads.
+        query: For a dataset query, the beginning of its SQL, or else the last steps of its plan.
         commands_failed: Items of `peerdisco map` that have exited with a code other than 0. They
             have a result, and so are not among `items_failed`.
         bad_records: How many records the job has skipped, as `max_bad_records` allows.
@@ -197,6 +198,7 @@ class JobSummary(View, frozen=True, kw_only=True):
     commands_failed: int = 0
     bad_records: int = 0
     subject: str = ""
+    query: str = ""
 
 
 class CallsView(View, frozen=True, kw_only=True):

@@ -11,6 +11,7 @@ import enum
 
 import msgspec
 
+from peerdisco_common.terminal import escape_line
 from peerdisco_common.urls import blob_url
 
 PROOF_HEADER = "X-Peerdisco-Tag-Token"
@@ -280,6 +281,15 @@ class ClusterView(View, frozen=True, kw_only=True):
     slots: int
     slots_busy: int
 
+    def __repr__(self) -> str:
+        verdict = self.verdict
+        counts = (
+            f"Nodes: {self.alive} alive, {self.suspect} suspected, {self.dead} dead. "
+            f"Slots: {self.slots_busy} of {self.slots} busy."
+        )
+        lines = (verdict.headline, verdict.detail, verdict.caution, *self.facts.notices, counts)
+        return "\n".join(escape_line(line) for line in lines if line)
+
 
 class MemberList(View, frozen=True, kw_only=True):
     """The response to `GET /api/v1/members`."""
@@ -394,6 +404,7 @@ class TagEvent(View, frozen=True, kw_only=True):
         job: The job whose output has changed the entries; empty for other changes.
         removed: How many entries a replace or a revert removed.
         readable: Whether this version can still be read and restored.
+        summary: For a write of a dataset, what happened to the rows, such as `upserted 3 rows`.
     """
 
     version: int
@@ -405,6 +416,7 @@ class TagEvent(View, frozen=True, kw_only=True):
     job: str = ""
     removed: int = 0
     readable: bool = False
+    summary: str = ""
 
 
 class TagHistory(View, frozen=True, kw_only=True):

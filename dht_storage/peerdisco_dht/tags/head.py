@@ -97,6 +97,7 @@ class Event(Message, frozen=True, array_like=True):
             restored version.
         removed: The number of entries that were removed.
         creates: True if the change created the tag.
+        summary: The writer's description of the change, for display.
     """
 
     version: int
@@ -107,6 +108,7 @@ class Event(Message, frozen=True, array_like=True):
     detail: str = ""
     removed: int = 0
     creates: bool = False
+    summary: str = ""
 
 
 Range = tuple[int, int | None]
@@ -279,6 +281,7 @@ class Replace(Message, frozen=True, array_like=True, tag="replace"):
     Attributes:
         comparison: How the new entries differ from the old. Ignored if the tag has changed since.
         as_append: True if the history should show an append, provided that nothing is removed.
+        summary: A description of the change, for the tag's history.
     """
 
     items: tuple[Item, ...]
@@ -289,6 +292,7 @@ class Replace(Message, frozen=True, array_like=True, tag="replace"):
     comparison: Comparison | None = None
     as_append: bool = False
     is_internal: bool = False
+    summary: str = ""
 
 
 class DeleteTag(Message, frozen=True, array_like=True, tag="delete"):
@@ -527,6 +531,7 @@ def _replace(head: TagHead | None, version: int, request: Replace) -> Decision:
         detail=request.source,
         removed=removed,
         creates=head is None,
+        summary=request.summary[:DETAIL_CHARACTERS_MAX],
     )
     return _make_change(head or _make_head(request.claim), event, items=request.items)
 

@@ -451,6 +451,7 @@ def test_every_own_command_can_be_imported():
 @pytest.mark.quick
 def test_help_lists_all_commands_without_importing_them():
     output = CliRunner().invoke(peerdisco, ["--help"]).output
+    assert output.index("Commands:") < output.index("Options:")
     for name, (_, text) in COMMANDS.items():
         assert name in output
         assert text in output

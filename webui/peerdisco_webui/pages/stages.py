@@ -41,6 +41,7 @@ class Report:
         is_missing: Whether the job's nodes have not sent the timeline yet.
         problem: The error, if fetching the timeline has failed.
         plan: The tree of a query's steps; empty for other jobs.
+        sql: The SQL of a query, if the user wrote it in SQL.
     """
 
     job: str = ""
@@ -52,6 +53,7 @@ class Report:
     problem: str = ""
     diagnosis: str = ""
     plan: list[TreeRow] = field(default_factory=list)
+    sql: str = ""
 
     def skewed(self, only: int | None = None) -> list[tuple[int, SlowTaskView]]:
         """The tasks that stand out most, with the numbers of their stages; running ones first."""
@@ -85,7 +87,7 @@ class StageReports:
         if not any(stage.description for stage in job.stages):  # It cannot be a query.
             return report
         description = await self._details.description(job, first=0, limit=1)
-        return replace(report, plan=draw_tree(description.plan))
+        return replace(report, plan=draw_tree(description.plan), sql=description.sql)
 
 
 def _report(times: JobTimeline, job: JobView) -> Report:

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections import defaultdict
+from collections.abc import Callable, Iterator, Sequence
 
 from aiohttp import web
 
-from peerdisco.messages import GPU, JobSpec, RunOptions, StageSpec
+from peerdisco.messages import GPU, JobSpec, PlanStep, RunOptions, StageSpec
 from peerdisco.node.api.jobs.jobs import LIST_MAX, JobsApi, translate_job_errors
 from peerdisco.node.api.masking import mask_credentials
 from peerdisco.node.coordination.details.messages import DescriptionRequest
@@ -89,6 +90,7 @@ class JobDetailsApi:
             output=spec.output,
             plan=tuple(_describe_plan(spec, job)),
             placeholders=found.placeholders,
+            sql=mask_credentials("".join(step.sql for stage in spec.stages for step in stage.plan)),
         )
 
     def _describe_group(self, group: ErrorGroup) -> ErrorGroupView:
@@ -118,7 +120,8 @@ class JobDetailsApi:
 
 def _describe_plan(spec: JobSpec, job: JobView) -> Iterator[PlanStepView]:
     counts = summed(pair for stage in job.stages for pair in stage.step_counts.items())
-    for step in (step for stage in spec.stages for step in stage.plan):
+    steps = [step for stage in spec.stages for step in stage.plan]
+    for step, stage_name in zip(steps, _find_stages(steps, job), strict=True):
         facts = {
             fact: counts[f"{number} {fact}"]
             for number in reversed(step.operators)
@@ -130,7 +133,27 @@ def _describe_plan(spec: JobSpec, job: JobView) -> Iterator[PlanStepView]:
             inputs=step.inputs,
             rows=facts.get(ROWS),
             method=next((method for method in JOIN_METHODS if method in facts), ""),
+            stage=stage_name,
         )
+
+
+def _find_stages(steps: Sequence[PlanStep], job: JobView) -> list[str]:
+    """Return the stage of each step, which may differ from the plan after a broadcast.
+
+    A step ran in the first stage that counted it. An uncounted step ran with its consumer.
+    """
+    counted_in: dict[str, list[tuple[bool, int]]] = defaultdict(list)
+    for position, stage in enumerate(job.stages):
+        for counter, count in stage.step_counts.items():
+            counted_in[counter.partition(" ")[0]].append((count == 0, position))
+    actual: dict[int, str] = {}
+    for index, step in reversed(list(enumerate(steps))):
+        counts = [entry for number in step.operators for entry in counted_in[str(number)]]
+        if counts:
+            actual[index] = job.stages[min(counts)[1]].name
+        if index in actual:
+            actual.update(dict.fromkeys(step.inputs, actual[index]))
+    return [actual.get(index, step.stage) for index, step in enumerate(steps)]
 
 
 def _describe_inputs(spec: JobSpec) -> Iterator[InputView]:

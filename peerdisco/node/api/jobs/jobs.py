@@ -403,6 +403,7 @@ class JobsApi:
             commands_failed=job.commands_failed,
             function=job.function,
             subject=job.subject,
+            query=mask_credentials(job.query),
             outcome=OUTCOMES[job.status],
             reason=mask_credentials(job.reason),
             bytes=size,

@@ -376,6 +376,7 @@ class TagsApi:
                 job=event.detail if event.what in ("append", "replace") else "",
                 removed=event.removed,
                 readable=readable,
+                summary=event.summary,
             )
             for event, readable in history.versions
         )

@@ -10,6 +10,7 @@ from peerdisco.node.coordination.ports import Ports
 from peerdisco.node.coordination.state.parts.commit import list_written_blobs
 from peerdisco.node.coordination.state.state import JobState
 from peerdisco.spec.table_changes import REPLACE, Misfit, Write
+from peerdisco.spec.write_summaries import summarize_write
 from peerdisco.spec.written_output import PATHS, final_parts, part_names
 from peerdisco_common.codec import decode
 from peerdisco_common.rest.file_names import file_name, file_url, written_part_url
@@ -50,7 +51,7 @@ async def replace_output_tag(state: JobState, ports: Ports) -> TaskError | None:
         if spec.output_change is None:
             names = part_names(spec.name, spec.output_format, len(urls))
             await _replace_entries(
-                ports.tags, spec, make_entries(names), version=None, session=spec.name
+                ports.tags, state, make_entries(names), version=None, session=spec.name
             )
             return None
         (listing,) = (blob_id(blob.urls[0]) for blob in committed if blob.label == PATHS)
@@ -61,10 +62,10 @@ async def replace_output_tag(state: JobState, ports: Ports) -> TaskError | None:
             # In that case, try again below with this job's own id.
             with suppress(Denied, Limit):
                 await _compare_and_swap(
-                    ports.tags, spec, write, paths, make_entries, write.first_job
+                    ports.tags, state, write, paths, make_entries, write.first_job
                 )
                 return None
-        await _compare_and_swap(ports.tags, spec, write, paths, make_entries, spec.name)
+        await _compare_and_swap(ports.tags, state, write, paths, make_entries, spec.name)
     except (BadName, Denied, Limit, NoSuchBlob, Misfit) as error:
         return TaskError(ErrorKind.USER, f"cannot write the output {spec.output}: {error}")
     return None
@@ -72,7 +73,7 @@ async def replace_output_tag(state: JobState, ports: Ports) -> TaskError | None:
 
 async def _compare_and_swap(
     tags: Tags,
-    spec: JobSpec,
+    state: JobState,
     write: Write,
     paths: Sequence[str],
     make_entries: Callable[[Sequence[str]], Entries],
@@ -83,6 +84,8 @@ async def _compare_and_swap(
     The version check ensures that no concurrent write is lost, and that the write was validated
     against the entries that it actually replaces.
     """
+    spec = state.spec
+    assert spec is not None
     tag = tag_name(spec.output)
     for _ in range(RACES_MAX):
         version, entries = await tags.entries(tag)
@@ -101,7 +104,7 @@ async def _compare_and_swap(
         kept = [entry for entry, name in zip(entries, names, strict=True) if name not in removed]
         new = make_entries(added) if added else ()
         with suppress(Conflict):
-            await _replace_entries(tags, spec, [*kept, *new], version=version, session=session)
+            await _replace_entries(tags, state, [*kept, *new], version=version, session=session)
             return
     raise Conflict(f"tag {tag}: other writes keep changing it")
 
@@ -115,8 +118,10 @@ async def _has_written(tags: Tags, name: str, job: str) -> bool:
 
 
 async def _replace_entries(
-    tags: Tags, spec: JobSpec, entries: Entries, version: int | None, session: str
+    tags: Tags, state: JobState, entries: Entries, version: int | None, session: str
 ) -> None:
+    spec = state.spec
+    assert spec is not None
     await tags.replace(
         tag_name(spec.output),
         entries,
@@ -125,4 +130,14 @@ async def _replace_entries(
         caller=Caller(name=spec.rerun_by or spec.owner),
         source=spec.name,
         as_append=spec.output_change is not None and spec.output_change.mode != REPLACE,
+        summary=_summarize(state, spec),
     )
+
+
+def _summarize(state: JobState, spec: JobSpec) -> str:
+    """Describe a query's write in terms of rows. For other jobs, return an empty string."""
+    if not spec.stages[0].plan:
+        return ""
+    totals = state.totals(len(state.stages) - 2)
+    # A task whose output was taken from another job may not report its number of rows.
+    return summarize_write(spec.output_change, None if totals.reused else totals.records_out)

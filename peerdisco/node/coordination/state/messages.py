@@ -233,6 +233,7 @@ class JobStatus(Message, frozen=True, array_like=True):
     parent_run: str = ""
     run_need: Resources | None = None
     appends: bool = False
+    query: str = ""
 
 
 class DoneBatch(Message, frozen=True, array_like=True, gc=False):
@@ -721,6 +722,7 @@ class ListedJob(Message, frozen=True, array_like=True, gc=False):
     function: str = ""
     commands_failed: int = 0
     subject: str = ""
+    query: str = ""
 
 
 class JobChange(Message, frozen=True, array_like=True):

@@ -32,6 +32,7 @@ from peerdisco.node.coordination.state.tasks import TaskKey
 from peerdisco.spec.call_limits import CallCounts
 from peerdisco.spec.counters import INTERNAL, STEP, named
 from peerdisco.spec.error_groups import commands_failed
+from peerdisco.spec.query_labels import label_query
 from peerdisco.spec.sampling import STAGE_NAMES
 from peerdisco.spec.table_changes import APPEND
 
@@ -82,6 +83,7 @@ def job_status(
         commands_failed=commands_failed(state.history.errors),
         findings=collect_findings(state, len(state.stages)),
         subject=spec.stages[0].subject if spec and spec.stages else "",
+        query=label_query(spec.stages[0].plan) if spec and spec.stages else "",
         run=spec.run if spec else None,
         parent_run=spec.parent_run if spec else "",
         run_need=state.resources(0) if spec and spec.run else None,
@@ -160,6 +162,7 @@ def job_summary(status: JobStatus) -> ListedJob:
         stages=tuple(map(_summarize_stage, status.stages)),
         function=status.function,
         subject=status.subject,
+        query=status.query,
         commands_failed=status.commands_failed,
     )
 

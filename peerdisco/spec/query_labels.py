@@ -1,0 +1,31 @@
+"""The line that tells a query apart from other queries in a list of jobs. Pure."""
+
+from __future__ import annotations
+
+import textwrap
+from collections.abc import Sequence
+
+from peerdisco.messages import PlanStep
+
+LABEL_CHARACTERS_MAX = 120
+STEPS_MAX = 3
+
+_WRAPPER = textwrap.TextWrapper(
+    LABEL_CHARACTERS_MAX, max_lines=1, placeholder=" ...", break_on_hyphens=False
+)
+
+
+def label_query(plan: Sequence[PlanStep]) -> str:
+    """Return the beginning of a query's SQL, or else the last steps of its plan.
+
+    Words are never cut, so that credentials can still be recognized and masked.
+    """
+    if plan and plan[-1].sql:
+        lines = plan[-1].sql.splitlines()
+        parts = [line for line in lines if not line.lstrip().startswith("--")]
+        text = " ".join(parts)[: LABEL_CHARACTERS_MAX * 10]
+    else:
+        # Queries on the same sources tend to differ in their last steps.
+        parts = [step.text for step in plan if step.inputs and not step.text.endswith("each task")]
+        text = "; ".join(parts[-STEPS_MAX:])
+    return _WRAPPER.fill(" ".join(text.split()))
