@@ -1,4 +1,5 @@
 import sys
+from contextlib import suppress
 from peerdisco import Job, result_iterator
 
 def map(line, params):
@@ -12,5 +13,6 @@ def reduce(iter, params):
 
 if __name__ == '__main__':
     job = Job().run(input=sys.argv[1:] or [__file__], map=map, reduce=reduce)
-    for word, count in result_iterator(job.wait(show=True)):
-        print(word, count)
+    with suppress(BrokenPipeError), sys.stdout:  # The reader may stop early, as `head` does.
+        for word, count in result_iterator(job.wait(show=True)):
+            print(word, count)

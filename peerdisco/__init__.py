@@ -149,6 +149,16 @@ _HOMES = {
     "shared": "peerdisco.items.shared",
 }
 
+_HINTS = (
+    (("read_database",), ": use read_sql(query, connection)"),
+    (("read_", "scan_"), ': use read("sales.csv"), which chooses the format from the name'),
+    (("from_", "DataFrame"), ": use from_items(data), which takes rows, columns or a data frame"),
+    (("col", "lit"), ': name columns in SQL, as in ds.filter("amount > 1")'),
+    (("concat",), ": use first.union(second)"),
+    (("execute",), ': use query("select * from t", t=ds)'),
+)
+"""The beginnings of other libraries' function names, with advice for users who try them."""
+
 
 def __dir__() -> list[str]:
     from importlib.util import find_spec
@@ -162,7 +172,8 @@ if not TYPE_CHECKING:  # hidden from type checkers, so that they still report un
 
     def __getattr__(name: str) -> object:
         if name not in (*__all__, *_NOT_STARRED):
-            raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+            hint = next((text for start, text in _HINTS if name.startswith(start)), "")
+            raise AttributeError(f"module {__name__!r} has no attribute {name!r}{hint}")
         home = _HOMES.get(name, "peerdisco.client")
         value: object = getattr(import_module(home), name)
         globals()[name] = value

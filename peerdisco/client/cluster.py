@@ -28,6 +28,7 @@ from peerdisco.client.transport.session import RESPONSE_TIMEOUT_S, Session
 from peerdisco.client.webhook import Webhook
 from peerdisco.messages import Block
 from peerdisco.worker.process.waits import WAITS
+from peerdisco_common.addresses import format_address
 from peerdisco_common.rest.bad_records import BadRecordList
 from peerdisco_common.rest.cache import CacheList, Dropped
 from peerdisco_common.rest.jobs import (
@@ -120,6 +121,12 @@ class Cluster:
         self.tokens = Tokens(session)
         self.renew()
         renew_in_children(self)
+
+    def __repr__(self) -> str:
+        if self.ends_with_us:
+            return "<Cluster: an embedded node, which stops when this program exits>"
+        address = format_address(self.session.addresses[0])
+        return f"<Cluster at {address}: call status() to see its nodes and health>"
 
     def renew(self) -> None:
         """Generate a new client ID, which the cluster uses to recognize retried requests.

@@ -28,7 +28,7 @@ from peerdisco.client.errors import (
 from peerdisco.client.jobs.bad_records import BadRecords, skipping_warnings
 from peerdisco.client.jobs.future import POLL_S, Future, JobHost, Outages, follow
 from peerdisco.client.jobs.inputs import Input
-from peerdisco.client.jobs.left_running import how_to_stop
+from peerdisco.client.jobs.left_running import announce_interrupt, how_to_stop
 from peerdisco.client.jobs.links import linked
 from peerdisco.client.jobs.output import check_target
 from peerdisco.client.jobs.packing import packed, worker_pack
@@ -285,7 +285,8 @@ class Job(Future):
                 raise StillRunning(f"job {self.name} is still running after {timeout} s")
         with self._noting_interrupts(), display(show, self._job_host) as shown:
             is_shown = shown is not None
-            for job in follow(self._job_host, outages, is_shown, deadline, poll_interval):
+            poll_s = min(poll_interval, shown.poll_s) if shown else poll_interval
+            for job in follow(self._job_host, outages, is_shown, deadline, poll_s):
                 if shown is not None:
                     shown.update(job)
                 show_forecasts(job, self._shown_forecasts)
@@ -472,6 +473,7 @@ class Job(Future):
             if self._inline_job is None:
                 advice = how_to_stop(self.name, is_embedded=self._job_host.ends_with_us)
                 interrupt.add_note(f"{advice}.")
+                announce_interrupt(interrupt)
             raise
 
     def _finish(self, job: JobView, *, is_shown: bool) -> ResultUrls:

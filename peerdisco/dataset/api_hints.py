@@ -12,8 +12,9 @@ P = ParamSpec("P")
 T = TypeVar("T")
 
 DATASET_HINTS = {
-    "head first show display glimpse take_all": "take(10) gives a list of the first rows, and "
-    "limit(10) a dataset; print(ds.limit(10).collect()) shows them as a table",
+    "first display glimpse preview": "use show() or head()",
+    "take_all fetchall": "use list(ds.collect())",
+    "fetchone item": "use take(1)[0]",
     "tail": 'use sort("t desc").take(10)',
     "slice offset": "use limit(10, offset=20)",
     "top_k nlargest nsmallest": 'use sort("x desc").limit(10)',
@@ -45,16 +46,24 @@ DATASET_HINTS = {
     "random_split train_test_split": "use split(0.8, 0.2, seed=1)",
     "random_sample": "use sample(0.1, seed=1)",
     "shuffle random_shuffle": 'use sort("random()")',
-    "to_pandas compute": "use collect().to_pandas()",
-    "to_polars": "use collect().to_polars()",
-    "to_arrow": "use collect().to_arrow()",
+    "compute df to_df fetchdf": "use to_pandas()",
+    "pl": "use to_polars()",
+    "arrow to_arrow_table": "use to_arrow()",
+    "to_numpy to_dict to_list values plot hist style": "call it on the result of to_pandas()",
+    "lazy": "a dataset is already lazy",
+    "reset_index set_index index": "a dataset has no index",
+    "isna isnull null_count": "describe() counts the nulls of each column",
+    "corr quantile": 'use group_by().agg(r="corr(x, y)", q="quantile_cont(x, 0.9)")',
+    "melt unpivot": "use with_columns(name=\"unnest(['a', 'b'])\", value=\"unnest([a, b])\")",
+    "resample group_by_dynamic": "use group_by(month=\"date_trunc('month', t)\")",
+    "sql create_or_replace_temp_view": 'use peerdisco.query("select * from t", t=ds)',
     "iterrows iter_rows to_dicts to_pylist": "iterate over collect()",
     "batches iter_batches iter_slices": 'use collect().batches(1024, "numpy")',
     "to_csv write_csv sink_csv to_parquet write_parquet sink_parquet to_json save": "use "
     'write("tag://name"), or write("file.csv")',
     "to_sql write_database jdbc": 'use write_sql("table", secret("NAME"))',
     "dtypes print_schema collect_schema": "use schema",
-    "summary info": "use describe()",
+    "info": "use describe() or summary()",
     "shape height": "use count() and columns",
     "cache materialize": "use persist(), or pass cache=True to an action",
     "repartition coalesce": "tasks are sized by their data; an action takes partitions=",
@@ -67,6 +76,15 @@ GROUPS_HINTS = {
     'filter("row_number() over (partition by key order by t) <= 3"), on the dataset',
     "transform rank cumsum shift": "use a window on the dataset, as in "
     'with_columns(total="sum(x) over (partition by shop order by t)")',
+}
+ROWS_HINTS = {
+    "filter select with_columns group_by sort join limit distinct write describe summary": "these "
+    "rows are already computed. Call the method on the dataset, where limit(n) replaces head(n)",
+    "collect": "these rows are already computed. Use them directly, or call to_pandas()",
+    "columns": "use schema.names",
+    "shape height count": "use len(rows)",
+    "df to_df fetchdf": "use to_pandas()",
+    "fetchall to_dicts to_list to_pylist": "use list(rows)",
 }
 ARGUMENT_HINTS = {
     "columns labels axis subset by": "pass the names of the columns by themselves",

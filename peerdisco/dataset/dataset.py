@@ -11,7 +11,6 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from functools import cached_property, reduce
 from inspect import isasyncgenfunction
-from itertools import islice
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal, NoReturn
 from weakref import WeakSet
@@ -21,10 +20,12 @@ import pyarrow as pa
 from peerdisco.client.call_limits import limits_of
 from peerdisco.client.errors import BadJob
 from peerdisco.client.job import Job
+from peerdisco.client.jobs.first_rows import Preview
 from peerdisco.client.jobs.inline import LazyCluster
 from peerdisco.client.jobs.inputs import Input
 from peerdisco.client.resolve import Peer
 from peerdisco.client.submitting.stages import accepts, checked_resources
+from peerdisco.client.tracebacks import with_short_traceback, with_short_tracebacks
 from peerdisco.client.warnings import warn
 from peerdisco.dataflow.columns.json_types import has_json
 from peerdisco.dataflow.remembered import remembered_rows, shown_rows
@@ -50,10 +51,11 @@ from peerdisco.dataset.databases.address import Secret
 from peerdisco.dataset.databases.reading import database_source
 from peerdisco.dataset.databases.target import build_target
 from peerdisco.dataset.databases.writing import write_to_database
-from peerdisco.dataset.execution.planning import map_sources
+from peerdisco.dataset.execution.head import compute_head
 from peerdisco.dataset.execution.running import Run, pin_listings
+from peerdisco.dataset.execution.streams import reuse_or_collect
 from peerdisco.dataset.plan.binding import build_node
-from peerdisco.dataset.plan.nodes import Node, has_unsampled_column, is_from_csv, rewrite_plan, walk
+from peerdisco.dataset.plan.nodes import Node, is_from_csv, rewrite_plan, walk
 from peerdisco.dataset.plan.order import break_ties, check_sort_lasts, plan_limit
 from peerdisco.dataset.plan.python_steps import (
     BatchFunction,
@@ -83,7 +85,6 @@ from peerdisco.dataset.plan.windows import plan_filter, plan_projection
 from peerdisco.dataset.results import Rows
 from peerdisco.dataset.sources.declared import Columns, declared_schema, types_of
 from peerdisco.dataset.sources.filenames import with_filename
-from peerdisco.dataset.sources.files import list_files
 from peerdisco.dataset.sources.items import items_source
 from peerdisco.dataset.sources.json_lines import is_json
 from peerdisco.dataset.sources.reading import build_source, remembered_source
@@ -97,7 +98,7 @@ from peerdisco.dataset.sql.expressions import (
     order_terms,
     split_aggregates,
 )
-from peerdisco.dataset.summary import Cells, Summary, summarize
+from peerdisco.dataset.summary import Cells, NumericCells, Summary, describe_cells, summarize_cells
 from peerdisco.dataset.tables.schemas import (
     HIDDEN,
     UNKNOWN,
@@ -114,11 +115,13 @@ from peerdisco.spec.call_options import CALL_OPTIONS
 from peerdisco.spec.job_options import BadOption
 from peerdisco.spec.option_checks import check_not_async
 
+if TYPE_CHECKING:
+    import pandas as pd
+    import polars as pl
+
 RESOURCES = ("cpus", "gpus", "memory", "labels")
 STEPS_MAX = 100
 """The maximum number of chained steps. Each step deepens a task's SQL and call stack."""
-TAKE_GROWTH = 8
-"""The factor by which `take` increases the number of files when it needs more rows."""
 
 _IN_SQL = 'columns are named in SQL, as in select("a") or filter("a > 1")'
 
@@ -126,6 +129,7 @@ _EXECUTED_NODES: WeakSet[Node] = WeakSet()
 """The plan nodes that an action has run, used to warn when a random step runs again."""
 
 
+@with_short_traceback
 def read(
     source: Input | Iterable[Input],
     format: Literal["text", "csv", "json", "jsonl", "parquet", "files", "delta"] | None = None,
@@ -207,6 +211,7 @@ def read(
     return _dataset_from_source(resolved, peer, schema if resolved.schema is None else None)
 
 
+@with_short_traceback
 def read_sql(
     query: str,
     connection: str | Secret | Callable[[], Any],
@@ -248,6 +253,7 @@ def read_sql(
     return _dataset_from_source(source, options.get("peer"))
 
 
+@with_short_traceback
 def from_items(
     items: Iterable[Any], *, schema: Columns | None = None, tasks: int = 8, peer: Peer = None
 ) -> Dataset:
@@ -256,8 +262,9 @@ def from_items(
     The data is sent with every job that uses the dataset, so prefer `read` for large inputs.
 
     Args:
-        items: An iterable of rows, or a PyArrow, pandas or Polars table. The keys of a dictionary
-            become columns. Any other value goes into the column `value`.
+        items: An iterable of rows, a dictionary of columns, a pandas or Polars frame, or any object
+            that exports an Arrow stream. If a row is a dictionary, its keys become columns. Any
+            other row goes into the column `value`.
         schema: Column names and types. By default, they are inferred from the items, which is not
             possible for an empty list.
         tasks: The maximum number of tasks among which the items are divided.
@@ -267,8 +274,8 @@ def from_items(
         A lazy dataset with one row per item.
 
     Raises:
-        TypeError: If `items` is a string, a bytes object, a single dictionary, or a lazy data
-            frame such as Dask's.
+        TypeError: If `items` is a string, a bytes object, a dictionary of single values, or a
+            Dask or Spark frame.
 
     Example:
         >>> import peerdisco
@@ -286,6 +293,7 @@ def _dataset_from_source(source: Source, peer: Peer, schema: Columns | None = No
     return Dataset(_node(Tabulate(declared_schema(schema)), node), peer)
 
 
+@with_short_tracebacks
 class Dataset:
     """A lazy, immutable table whose rows are computed on the cluster.
 
@@ -296,10 +304,13 @@ class Dataset:
     A Python function receives each row as a dictionary. If the only column is `value`, it receives
     the value itself. The function may be a `per_process` object.
 
-    The actions `write`, `collect`, `take`, `count`, `describe` and `persist` run a job and wait for
-    it. They accept `name`, `peer`, `show`, and the execution options of `Job.run`, such as `cache`,
-    `resume`, `memory`, `packages`, `partitions`, `max_bad_records` and `runner`. A query over
-    little data runs as one task, unless you pass `single_task=False`.
+    Actions such as `write`, `collect`, `show`, `to_pandas`, `count` and `persist` run a job and
+    wait for it. They accept `name`, `peer`, `show`, and the execution options of `Job.run`, such as
+    `cache`, `resume`, `memory`, `packages`, `partitions`, `max_bad_records` and `runner`. A query
+    over little data runs as one task, unless you pass `single_task=False`.
+
+    A dataset also exports an Arrow stream, so PyArrow, Polars, DuckDB and Narwhals accept it. The
+    first request runs the query. Later requests reuse its rows until a file or a function changes.
 
     Example:
         >>> import peerdisco
@@ -847,7 +858,7 @@ class Dataset:
             {'id': [1, 2]}
         """
         _warn_if_random_step_repeats(self._table)
-        return _collect(Run(self._peer, options), self._table)
+        return Run(self._peer, options).result(self._table).rows()
 
     def take(self, count: int, **options: Any) -> list[Any]:
         """Return the first `count` rows as a list, reading as few files as possible.
@@ -861,26 +872,70 @@ class Dataset:
         Returns:
             A list of dictionaries, or of plain values if the only column is `value`.
         """
+        return list(self.head(count, **options)) if check_integer("count", count, 0) else []
+
+    def head(self, count: int = 5, **options: Any) -> Rows:
+        """Like `take`, but return the rows as `collect` does, which a notebook shows as a table.
+
+        This is an action. To continue a query with the first rows, use `limit`.
+
+        Args:
+            count: The maximum number of rows to return.
+            options: The job options that all actions accept. See `Dataset`.
+
+        Returns:
+            A `Rows` object with at most `count` rows.
+        """
         count = check_integer("count", count, 0)
-        if not count:
-            return []
         check_sort_lasts(self._node, "take", Window)
         _warn_if_random_step_repeats(self._table)
-        root = _node(Limit(count), self._node)
+        root = _node(Limit(max(count, 1)), self._node)  # One row is needed to infer the columns.
         if not root.is_typed:
             root = _add_schema_step(root, self._table.schema)
-        run = Run(self._peer, options)
-        for partial_query in _queries_on_first_files(root, run.cluster):
-            try:
-                rows = list(islice(_collect(run, partial_query), count))
-            except BadQuery:
-                # A missing column may exist only in the files that have not been read yet.
-                if not any(_depends_on_inference(node) for node in walk(partial_query)):
-                    raise
-            else:
-                if len(rows) == count:
-                    return rows
-        return list(islice(_collect(run, root), count))
+        return compute_head(Run(self._peer, options), root, count)
+
+    def show(self, count: int = 10, **options: Any) -> None:
+        """Print the first `count` rows as a table, reading as few files as possible.
+
+        Args:
+            count: The maximum number of rows to print.
+            options: The job options that all actions accept. See `Dataset`.
+
+        Example:
+            >>> import peerdisco
+            >>> peerdisco.from_items({"shop": ["north", "south"], "amount": [3, 5]}).show()
+            shop   amount
+            north  3
+            south  5
+            (2 rows)
+        """
+        count = check_integer("count", count, 0)
+        # Another row would tell whether there are more, but might cost a paid call.
+        is_free = not any(node.limits for node in walk(self._node))
+        rows = self.head(count + is_free, **options)
+        print(rows._preview(count, may_continue=not is_free))
+
+    def to_pandas(self, **options: Any) -> pd.DataFrame:
+        """Run the query and return a pandas DataFrame, like `collect(**options).to_pandas()`."""
+        return self.collect(**options).to_pandas()
+
+    def to_polars(self, **options: Any) -> pl.DataFrame:
+        """Run the query and return a Polars DataFrame, like `collect(**options).to_polars()`."""
+        return self.collect(**options).to_polars()
+
+    def to_arrow(self, **options: Any) -> pa.Table:
+        """Run the query and return an Arrow table, like `collect(**options).to_arrow()`."""
+        return self.collect(**options).to_arrow()
+
+    def __arrow_c_stream__(self, requested_schema: object = None) -> object:
+        return self._streamed_rows().__arrow_c_stream__(requested_schema)
+
+    def __arrow_c_schema__(self) -> object:
+        # DuckDB would otherwise trust `schema`, whose types a later row of a CSV file can widen.
+        return self._streamed_rows().schema.__arrow_c_schema__()
+
+    def _streamed_rows(self) -> Rows:
+        return reuse_or_collect(self._table, LazyCluster(self._peer), self.collect)
 
     def count(self, **options: Any) -> int:
         """Run the query and count its rows.
@@ -914,7 +969,7 @@ class Dataset:
         return _dataset_from_source(source, options.get("peer") or self._peer)
 
     def describe(self, **options: Any) -> Summary:
-        """Compute exact summary statistics for every column, in one pass over the data.
+        """Count the values of every column and find their range. `summary` adds more statistics.
 
         Args:
             options: The job options that all actions accept. See `Dataset`.
@@ -924,7 +979,27 @@ class Dataset:
             `type`, `count` (of non-null values), `nulls`, `distinct`, `min` and `max`. The minimum
             and maximum are strings, or None for lists and structs.
         """
-        return summarize(self._then(Cells()), options)
+        return describe_cells(self._then(Cells()), options)
+
+    def summary(self, **options: Any) -> Summary:
+        """Like `describe`, but add the mean, standard deviation and quartiles of numbers.
+
+        These statistics are computed from all rows, and ignore nulls and NaNs as in pandas.
+
+        Args:
+            options: The job options that all actions accept. See `Dataset`.
+
+        Returns:
+            The list that `describe` returns, with the additional keys `mean`, `std`, `25%`, `50%`
+            and `75%`. Their values are floats, or None if the column is not numeric.
+
+        Example:
+            >>> import peerdisco
+            >>> (numbers,) = peerdisco.from_items([1, 2, 3, 10]).summary()
+            >>> numbers["mean"], numbers["50%"]
+            (4.0, 2.5)
+        """
+        return summarize_cells(self._then(NumericCells()), options)
 
     @cached_property
     def schema(self) -> pa.Schema:
@@ -967,6 +1042,13 @@ class Dataset:
             return "<Dataset: its columns are known when it has run>"
         columns = (f"{name} {schema.field(name).type}" for name in visible_names(schema))
         return f"<Dataset: {', '.join(columns) or 'no columns'}>"
+
+    def _repr_html_(self) -> str:
+        schema = self._table.schema
+        fields = [] if schema is None else list(map(schema.field, visible_names(schema)))
+        lines = [[field.name for field in fields], [str(field.type) for field in fields]]
+        caption = "not computed yet. Call head() or show() to see its first rows."
+        return Preview(caption, lines if fields else ()).html("Dataset")
 
     def __bool__(self) -> NoReturn:
         raise TypeError("a dataset has not been computed: call count(), take(n) or collect()")
@@ -1044,6 +1126,7 @@ class Dataset:
         return other._table
 
 
+@with_short_tracebacks
 class Groups:
     """The grouped rows of a dataset, as returned by `Dataset.group_by`.
 
@@ -1128,6 +1211,10 @@ class Groups:
         grouped = _node(Group((*self._keys, *self._named)), self._keyed._table)
         return self._rows._add_function(step, grouped, schema, resources)
 
+    def __repr__(self) -> str:
+        keys = ", ".join((*self._keys, *self._named)) or "no key"
+        return f"<Groups by {keys}: call agg() or map_groups() to get a dataset>"
+
     if not TYPE_CHECKING:
 
         def __getattr__(self, name: str) -> NoReturn:
@@ -1141,11 +1228,6 @@ class _Text(str):
     """A string that a REPL or notebook displays without quotes or escaped newlines."""
 
     __repr__ = str.__str__
-
-
-def _collect(run: Run, root: Node) -> Rows:
-    result = run.result(root)
-    return Rows(result.urls, result.schema, result.job)
 
 
 def _node(step: Step, *inputs: Node, **fields: Any) -> Node:
@@ -1194,17 +1276,6 @@ def _with_shown_rows(node: Node, inputs: tuple[Node, ...]) -> Node:
     return node.over(*inputs)
 
 
-def _depends_on_inference(node: Node) -> bool:
-    """Return True for a SQL step whose input types may change if more files are read.
-
-    Such a step could fail just because too few files were read to infer the types.
-    """
-    is_sql = isinstance(node.step, SqlStep)
-    return is_sql and (
-        has_unsampled_column(node) or any(upstream.is_inferring for upstream in walk(node))
-    )
-
-
 def _warn_if_random_step_repeats(root: Node) -> None:
     """Warn if the query has a random expression that an earlier action already evaluated."""
     for node in walk(root):
@@ -1227,28 +1298,3 @@ def _check_unsorted(node: Node, method: str, remedy: str) -> None:
         node = node.inputs[0]
     if isinstance(node.step, Sort):
         raise BadQuery(f"{method} would not see the order of a sort: leave that out, and {remedy}")
-
-
-def _queries_on_first_files(root: Node, cluster: LazyCluster) -> Iterable[Node]:
-    """Yield copies of the query that read only its first 1, 8, 64, ... files.
-
-    The complete query is never yielded. Nothing is yielded if the query has a shuffle.
-    """
-    read, *later = walk(root)
-    if any(len(node.inputs) != 1 or node.step.shuffle_keys(0) is not None for node in later):
-        return
-    assert read.source is not None
-    source = read.source.with_fixed_files(cluster)
-    count = 1
-    while True:
-        inputs = source.inputs[: count + 1]
-        if source.is_files:
-            inputs = [file.job_input for file in list_files(cluster, source.inputs, count + 1)]
-        if len(inputs) <= count:
-            return
-        yield _with_source(root, replace(source, inputs=inputs[:count]))
-        count *= TAKE_GROWTH
-
-
-def _with_source(root: Node, source: Source) -> Node:
-    return map_sources(root, lambda _: source)

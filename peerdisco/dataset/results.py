@@ -3,25 +3,34 @@
 from __future__ import annotations
 
 import atexit
+import operator
+import threading
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from itertools import chain
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NoReturn
 
 import pyarrow as pa
 
 from peerdisco.client.job import Job
-from peerdisco.client.jobs.first_rows import FirstRows
+from peerdisco.client.jobs.first_rows import ROWS_MAX, FirstRows, build_preview
 from peerdisco.client.jobs.records import COLUMNS, Records
 from peerdisco.client.results import ResultUrls, result_iterator
 from peerdisco.dataflow.columns.frames import with_exact_floats
 from peerdisco.dataflow.records import result_tables
 from peerdisco.dataflow.writing.cells import with_columns
+from peerdisco.dataset.api_hints import ROWS_HINTS, refuse_attribute
 from peerdisco.dataset.arguments import Format, check_format, check_integer
 from peerdisco.dataset.tables.batches import FORMATS
 from peerdisco.dataset.tables.data_frames import to_traced_frame
 from peerdisco.dataset.tables.rows import column_values, iter_rows, rebatch
-from peerdisco.dataset.tables.schemas import VALUE, conformed, empty_table, visible_schema
+from peerdisco.dataset.tables.schemas import (
+    VALUE,
+    conformed,
+    empty_table,
+    find_field,
+    visible_schema,
+)
 
 if TYPE_CHECKING:
     import pandas as pd
@@ -34,12 +43,19 @@ the GIL. If the interpreter is already shutting down, the process aborts.
 """
 atexit.register(time.sleep, EXIT_WAIT_S)  # noqa: TID251 - no event loop runs by then
 
+HEAD_SHOWN_MAX = 100
+"""The number of rows up to which a notebook displays the whole result of `head`."""
+
 
 class Rows(Records):
-    """The result of `Dataset.collect`.
+    """The result of `Dataset.collect` or `Dataset.head`.
 
     Iterating yields each row as a dictionary, or as a plain value if the only column is `value`.
-    The methods of `Records`, such as `to_pandas`, are also available.
+    `rows[0]` is a row, `rows[2:5]` is a list of rows, and `rows["city"]` is a list with the values
+    of a column. Use `len(rows)` to test for an empty result, because the object is always true.
+
+    The methods of `Records`, such as `to_pandas`, are also available. Libraries that accept an
+    Arrow stream, such as DuckDB and Polars, can read the rows batch by batch.
 
     Attributes:
         schema: The column names and types, as an Arrow schema.
@@ -49,13 +65,35 @@ class Rows(Records):
 
     _is_exact = True
 
-    def __init__(self, urls: ResultUrls, schema: pa.Schema, job: Job) -> None:
+    def __init__(
+        self,
+        urls: ResultUrls,
+        schema: pa.Schema,
+        job: Job,
+        count: int | None = None,
+        limit: int | None = None,
+    ) -> None:
+        # `count` is the number of rows, if it is known. Stored rows beyond `limit` are ignored.
         super().__init__(job.cluster, lambda _: map(iter_rows, self._tables()))
         self._urls = urls
+        self._count = count
+        self._limit = limit
+        self._cursor = _Cursor()
         self.schema = visible_schema(schema)
         self.jobs = (job,)
-        is_bare = self.schema.names == [VALUE]
-        self._first_rows = FirstRows(lambda _: [({VALUE: row} if is_bare else row for row in self)])
+        shown = ROWS_MAX if limit is None else min(limit, HEAD_SHOWN_MAX)
+        self._first_rows = FirstRows(lambda _: [self._named_rows()], shown, self.schema.names)
+
+    def head(self, count: int = 5) -> Rows:
+        """Return the first `count` rows, without running another job."""
+        limit = check_integer("count", count, 0)
+        limit = limit if self._limit is None else min(limit, self._limit)
+        known_count = None if self._count is None else min(limit, self._count)
+        return Rows(self._urls, self.schema, self.jobs[0], known_count, limit)
+
+    def show(self, count: int = ROWS_MAX) -> None:
+        """Print the first `count` rows as a table."""
+        print(self._preview(check_integer("count", count, 0)))
 
     def rows(self, columns: Sequence[str] = COLUMNS) -> Iterator[tuple[Any, ...]]:
         """Iterate over the rows as tuples.
@@ -107,7 +145,91 @@ class Rows(Records):
         convert = to_traced_frame if format == "pandas" else FORMATS[check_format(format)]
         return map(convert, rebatch(filter(len, self._tables()), count))
 
+    def __arrow_c_stream__(self, requested_schema: object = None) -> object:
+        batches = (batch for table in self._tables() for batch in table.to_batches())
+        reader = pa.RecordBatchReader.from_batches(self.schema, batches)
+        return reader.__arrow_c_stream__(requested_schema)
+
+    def __len__(self) -> int:
+        if self._count is None:
+            self._count = sum(map(len, self._tables()))
+        return self._count
+
+    def __bool__(self) -> bool:
+        return True  # Results had no length before 0.7.0, and programs may rely on their truth.
+
+    def __getitem__(self, key: int | slice | str) -> Any:
+        if isinstance(key, str):
+            name = find_field(self.schema, key).name
+            return [value for table in self._tables() for value in column_values(table, name)]
+        if isinstance(key, slice):
+            positions = range(len(self))[key]
+            if not positions:
+                return []
+            first, last = sorted((positions[0], positions[-1]))
+            tables = _slice_tables(self._tables(), first, last + 1)
+            return list(chain.from_iterable(map(iter_rows, tables)))[:: positions.step]
+        position = operator.index(key)
+        if not -len(self) <= position < len(self):
+            raise IndexError(f"there is no row {position}, because the length is {len(self)}")
+        return self._cursor.read_row(self._tables(), position % len(self))
+
+    def __reversed__(self) -> Iterator[Any]:
+        return reversed(list(self))
+
+    if not TYPE_CHECKING:  # With `__getattr__`, a type checker would accept any attribute.
+
+        def __getattr__(self, name: str) -> NoReturn:
+            refuse_attribute(self, name, ROWS_HINTS, "")
+
+    def _preview(self, count: int, *, may_continue: bool = False) -> str:
+        names = self.schema.names
+        preview = build_preview(self._named_rows(), count, names, may_continue=may_continue)
+        return preview.plain_text()
+
+    def _named_rows(self) -> Iterator[dict[str, Any]]:
+        is_bare = self.schema.names == [VALUE]
+        return ({VALUE: row} if is_bare else row for row in self)
+
     def _tables(self) -> Iterator[pa.Table]:
         stored = result_iterator(self._urls, reader=result_tables)
-        tables = (conformed(part.table, self.schema) for part in stored if part)
+        tables: Iterator[pa.Table] = (conformed(part.table, self.schema) for part in stored if part)
+        if self._limit is not None:
+            tables = _slice_tables(tables, 0, self._limit)
         return chain(tables, [empty_table(self.schema)])
+
+
+class _Cursor:
+    """Keeps the last indexed table, so that a loop over positions reads each table once."""
+
+    def __init__(self) -> None:
+        self._lock = threading.Lock()
+        self._following: Iterator[pa.Table] = iter(())
+        self._table: pa.Table | None = None
+        self._start = 0
+
+    def read_row(self, all_tables: Iterator[pa.Table], position: int) -> Any:
+        """Return a row. `all_tables` is consumed only if the reading must start again."""
+        with self._lock:
+            # If reading fails, the table stays None, so the next call starts again.
+            table, self._table = self._table, None
+            if table is None or position < self._start:
+                self._following = all_tables
+                self._start = 0
+                table = next(all_tables)
+            while position >= self._start + len(table):
+                self._start += len(table)
+                table = next(self._following)
+            self._table = table
+            return next(iter_rows(table.slice(position - self._start, 1)))
+
+
+def _slice_tables(tables: Iterable[pa.Table], start: int, stop: int) -> Iterator[pa.Table]:
+    """Yield the rows from `start` to `stop` of consecutive tables, and read no later table."""
+    offset = 0
+    for table in tables:
+        if offset + len(table) > start:
+            yield table[max(0, start - offset) : stop - offset]
+        offset += len(table)
+        if offset >= stop:
+            return

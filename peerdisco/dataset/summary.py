@@ -1,27 +1,54 @@
-"""The query behind `Dataset.describe`, which summarizes all columns in one pass."""
+"""The queries behind `Dataset.describe` and `Dataset.summary`, which read the data once."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+import math
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from operator import itemgetter
 from typing import Any
 
 import pyarrow as pa
 
-from peerdisco.client.jobs.first_rows import whole_table
+from peerdisco.client.jobs.first_rows import build_preview, whole_table
 from peerdisco.dataset.plan.sql_steps import EVERY, FIRST, SqlStep
 from peerdisco.dataset.sql.engine import Engine, literal, quoted
 from peerdisco.dataset.sql.expressions import Expression
 from peerdisco.dataset.sql.types import to_duckdb_type
 from peerdisco.dataset.tables.schemas import HIDDEN, RequiredColumns, visible_names
 
+QUARTILES = {"25%": 0.25, "50%": 0.5, "75%": 0.75}
+SIGNIFICANT_DIGITS = 6
+"""The precision with which means and quartiles are displayed."""
+
+_COLUMN = "place", "name", "type"
+_EXTREME = "({}({{'key': key, 'text': text}}) filter (key is not null)).text"
+_COUNTS = {
+    "count": "coalesce(sum(rows) filter (key is not null), 0)",
+    "nulls": "sum(rows) filter (key is null)",
+    "distinct": "count(key)",
+}
+_RANGE = {"min": _EXTREME.format("min"), "max": _EXTREME.format("max")}
+
 
 class Summary(list[dict[str, Any]]):
     """The result of `Dataset.describe`: one dictionary per column, printed as a table."""
 
     def __repr__(self) -> str:
-        return "\n".join(whole_table(self))
+        return "\n".join(whole_table(self._rounded()))
+
+    def _repr_html_(self) -> str:
+        return build_preview(iter(self._rounded()), len(self)).html("Summary of the columns")
+
+    def _rounded(self) -> list[dict[str, Any]]:
+        return [{name: _round(value) for name, value in row.items()} for row in self]
+
+
+def _round(value: object) -> object:
+    if not isinstance(value, float):
+        return value
+    is_long = math.isfinite(value) and abs(value) >= 10**SIGNIFICANT_DIGITS
+    return round(value) if is_long else float(f"{value:.{SIGNIFICANT_DIGITS}g}")
 
 
 @dataclass(frozen=True)
@@ -50,6 +77,14 @@ class Cells(SqlStep):
 
     def statement(self, _engine: Engine, *schemas: pa.Schema) -> str:
         fields = list(map(schemas[0].field, visible_names(schemas[0])))
+        lists = self._list_terms(fields).items()
+        terms = (f"unnest([{', '.join(items)}]) AS {name}" for name, items in lists)
+        weight = quoted(f"{HIDDEN}weight")
+        rows = f"SELECT *, 1 AS {weight} FROM {FIRST} UNION ALL BY NAME SELECT 0 AS {weight}"
+        return f"SELECT {', '.join(terms)}, {weight} AS weight FROM ({rows}) AS cell"
+
+    def _list_terms(self, fields: Sequence[pa.Field]) -> dict[str, Iterable[str]]:
+        """Return the SQL of each output column, with one term for each input column."""
         values = [f"cell.{quoted(field.name)}" for field in fields]
         has_text = [
             not (field.type.num_fields or to_duckdb_type(field.type) != field.type)
@@ -57,7 +92,7 @@ class Cells(SqlStep):
         ]
         # The empty string prevents DuckDB from encoding a short sort key as an integer.
         key = "if({0} IS NULL, NULL, create_sort_key(sortable({0}), {1}, '', {1}))"
-        lists = {
+        return {
             "place": map(str, range(len(fields))),
             "name": (literal(field.name) for field in fields),
             "type": (literal(str(field.type)) for field in fields),
@@ -67,23 +102,67 @@ class Cells(SqlStep):
                 for value, is_printable in zip(values, has_text, strict=True)
             ),
         }
-        terms = (f"unnest([{', '.join(items)}]) AS {name}" for name, items in lists.items())
-        weight = quoted(f"{HIDDEN}weight")
-        rows = f"SELECT *, 1 AS {weight} FROM {FIRST} UNION ALL BY NAME SELECT 0 AS {weight}"
-        return f"SELECT {', '.join(terms)}, {weight} AS weight FROM ({rows}) AS cell"
 
 
-def summarize(cells: Any, options: Mapping[str, Any]) -> Summary:
+@dataclass(frozen=True)
+class NumericCells(Cells):
+    """Like `Cells`, with the extra column `number`, which is null for NaN and for other types."""
+
+    def _list_terms(self, fields: Sequence[pa.Field]) -> dict[str, Iterable[str]]:
+        numbers = (
+            f"nullif(cell.{quoted(field.name)}::DOUBLE, 'NaN'::DOUBLE)"
+            if _is_numeric(field.type)
+            else "NULL::DOUBLE"
+            for field in fields
+        )
+        return {**super()._list_terms(fields), "number": numbers}
+
+
+def _is_numeric(data_type: pa.DataType) -> bool:
+    checks = pa.types.is_integer, pa.types.is_floating, pa.types.is_decimal
+    return any(check(data_type) for check in checks) and to_duckdb_type(data_type) == data_type
+
+
+def describe_cells(cells: Any, options: Mapping[str, Any]) -> Summary:
     """Compute per-column statistics from a dataset that `Cells` has unpivoted."""
-    column = "place", "name", "type"
-    values = cells.group_by(*column, "key").agg(rows="sum(weight)", text="min(text)")
-    extreme = "({}({{'key': key, 'text': text}}) filter (key is not null)).text"
-    statistics = values.group_by(column).agg(
-        count="coalesce(sum(rows) filter (key is not null), 0)",
-        nulls="sum(rows) filter (key is null)",
-        distinct="count(key)",
-        min=extreme.format("min"),
-        max=extreme.format("max"),
+    values = cells.group_by(*_COLUMN, "key").agg(rows="sum(weight)", text="min(text)")
+    return _collect(values.group_by(_COLUMN).agg(**_COUNTS, **_RANGE), options)
+
+
+def summarize_cells(cells: Any, options: Mapping[str, Any]) -> Summary:
+    """Compute per-column statistics from a dataset that `NumericCells` has unpivoted."""
+    values = cells.group_by(*_COLUMN, "key").agg(
+        rows="sum(weight)", text="min(text)", number="min(number)"
     )
+    numbers = "if(number is null, 0, rows)"
+    in_order = "over (partition by place order by key rows between unbounded preceding and {})"
+    whole = in_order.format("unbounded following")
+    ranked = values.with_columns(
+        total=f"sum({numbers}) {whole}",
+        reached=f"sum({numbers}) {in_order.format('current row')}",
+        average=f"sum(number * rows) {whole} / sum({numbers}) {whole}",
+    )
+    squares = "fsum(rows * (number - average) * (number - average) order by key)"
+    statistics = ranked.group_by(_COLUMN).agg(
+        **_COUNTS,
+        mean="min(average)",
+        std=f"sqrt({squares} / nullif(min(total) - 1, 0))",
+        min=_RANGE["min"],
+        **{name: _quantile(fraction) for name, fraction in QUARTILES.items()},
+        max=_RANGE["max"],
+    )
+    return _collect(statistics, options)
+
+
+def _quantile(fraction: float) -> str:
+    """Return the SQL that interpolates between the two numbers around a position in their order."""
+    position = f"({fraction}::double * (total - 1))"
+    below = f"min(number) filter (reached > floor({position}))"
+    above = f"min(number) filter (reached > ceil({position}))"
+    part = f"min({position} - floor({position}))"
+    return f"if({below} = {above}, {below}, {below} * (1 - {part}) + {above} * {part})"
+
+
+def _collect(statistics: Any, options: Mapping[str, Any]) -> Summary:
     rows = sorted(statistics.rename(column="name").collect(**options), key=itemgetter("place"))
     return Summary({key: row[key] for key in row if key != "place"} for row in rows)

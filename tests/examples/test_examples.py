@@ -3,6 +3,7 @@
 import csv
 import re
 import runpy
+import sys
 from collections import Counter, defaultdict
 from math import dist
 from pathlib import Path
@@ -28,6 +29,14 @@ def test_every_example_is_tested():
 def test_wordcount(run, tmp_path):
     (tmp_path / "text").write_text("the cat and the dog\n")
     assert "and 1\ncat 1\ndog 1\nthe 2\n" == run(EXAMPLES / "wordcount.py", "text")
+
+
+def test_wordcount_ends_quietly_if_its_reader_stops(run, tmp_path):
+    (tmp_path / "text").write_text(" ".join(map(str, range(50_000))))
+    script = 'set -o pipefail; "$@" 2>errors | head -n 1'
+    command = ["bash", "-c", script, "bash", sys.executable, str(EXAMPLES / "wordcount.py"), "text"]
+    assert run("-c", f"import subprocess; subprocess.run({command}, check=True)") == "0 1\n"
+    assert "Error" not in (tmp_path / "errors").read_text()
 
 
 def test_sweep(run):
@@ -56,7 +65,9 @@ def test_join(run, tmp_path):
         for order in csv.DictReader(file):
             country, product = example["COUNTRIES"][order["customer"]], order["product"]
             sales[country, product] += int(order["pieces"]) * example["PRICES"][product]
-    header, *rows = map(str.split, run(EXAMPLES / "join.py").splitlines())
+    printed = run(EXAMPLES / "join.py")
+    assert f"```text\n{printed}```" in (EXAMPLES.parent / "README.md").read_text(encoding="utf-8")
+    header, *rows = map(str.split, printed.splitlines())
     assert ["Japan", "Norway", "Switzerland"] == [country for country, *_ in rows]
     for country, *amounts in rows:
         assert [sales[country, product] for product in header] == [*map(int, amounts)]

@@ -10,13 +10,14 @@ import re
 import sys
 import threading
 import warnings
+from collections.abc import Sequence
 from contextlib import suppress
 from typing import Any
 
 from peerdisco.client.jobs.progress import is_interactive, printed_in
 from peerdisco.spec.call_warnings import CALL_WARNING, CALL_WARNS, CallWarning
 from peerdisco_common.bounded import BoundedDict
-from peerdisco_common.rest.jobs import DoneBatches
+from peerdisco_common.rest.jobs import DoneBatches, Said
 from peerdisco_common.terminal import escape_line, escape_text
 
 LINES_MAX = 1000
@@ -37,12 +38,18 @@ class Echo:
         after: The number of the last event seen.
     """
 
-    def __init__(self, job: str, show_output: bool | None = False) -> None:
+    def __init__(
+        self,
+        job: str,
+        show_output: bool | None = False,
+        how_to_see_more: str = "show_output=True shows further ones",
+    ) -> None:
         if not (show_output is None or isinstance(show_output, bool)):
             raise TypeError(f"show_output takes True, False or None; got {show_output!r:.100}")
         self.show_output = show_output
         self.after = 0
         self._job = job
+        self._how_to_see_more = how_to_see_more
         self._lines = 0
         self._lock = threading.RLock()
 
@@ -56,13 +63,17 @@ class Echo:
 
     def show(self, page: DoneBatches) -> None:
         """Show a page's new warnings and lines. Never raises, so that no result gets lost."""
-        if not page.said:
+        self.show_events(page.said, lacks_lines=page.lacks_lines)
+
+    def show_events(self, events: Sequence[Said], *, lacks_lines: bool) -> None:
+        """Show the new events. With `lacks_lines`, earlier printed lines have been dropped."""
+        if not events:
             return
         with self._lock:
-            new = [event for event in page.said if event.number > self.after]
-            self.after = max(self.after, page.said[-1].number)
+            new = [event for event in events if event.number > self.after]
+            self.after = max(self.after, events[-1].number)
             lines = []
-            if page.lacks_lines and len(new) == len(page.said):
+            if lacks_lines and len(new) == len(events):
                 lines.append("(lines of output omitted here)")
             for event in new:
                 if (line := printed_in(event)) is None:
@@ -82,8 +93,8 @@ class Echo:
         text = "".join(f"{_as_seen(line)}\n" for line in lines[:allowed])
         if len(lines) > allowed:
             text += (
-                f"peerdisco: job {self._job}: its calls have printed {LINES_MAX:,} lines; "
-                "show_output=True shows further ones\n"
+                f"peerdisco: job {self._job}: its functions have printed {LINES_MAX:,} lines; "
+                f"{self._how_to_see_more}\n"
             )
         with suppress(Exception):
             sys.stderr.write(text)

@@ -455,6 +455,7 @@ class Map(Generic[T]):
         except KeyboardInterrupt as interrupt:
             if advice := self._advice():
                 interrupt.add_note(advice)
+                left_running.announce_interrupt(interrupt)
             raise
         except NotFound:
             self.job.status()  # if the job was purged, that is the clearer error

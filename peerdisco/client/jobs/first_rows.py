@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import Future
 from dataclasses import dataclass
 from html import escape
-from itertools import chain, islice
+from itertools import chain, islice, repeat
 from typing import Any, BinaryIO
 
 from peerdisco.client.opening import Reader
@@ -26,7 +26,7 @@ _Parts = Callable[[Reader], Iterable[Iterable[Any]]]
 
 
 @dataclass(frozen=True, slots=True)
-class Rows:
+class Preview:
     """A caption and the cells of a table, whose first line is its header."""
 
     caption: str
@@ -35,24 +35,30 @@ class Rows:
     def text(self) -> str:
         return "\n".join([f"<Records: {self.caption}>", *_aligned(self.lines)])
 
-    def html(self) -> str:
+    def plain_text(self) -> str:
+        """Return the table, followed by its caption."""
+        return "\n".join([*_aligned(self.lines), f"({self.caption})"])
+
+    def html(self, title: str = "Records") -> str:
         rows = "".join(
             f"<tr>{''.join(f'<{tag}>{escape(cell)}</{tag}>' for cell in line)}</tr>"
-            for tag, line in zip(["th", *["td"] * ROWS_MAX], self.lines, strict=False)
+            for tag, line in zip(chain(["th"], repeat("td")), self.lines, strict=False)
         )
         # Without these classes, Jupyter typesets what stands between two dollar signs.
         table = f'<table class="tex2jax_ignore mathjax_ignore">{rows}</table>'
-        return f"<div>{table}<small>Records: {escape(self.caption)}</small></div>"
+        return f"<div>{table}<small>{title}: {escape(self.caption)}</small></div>"
 
 
 class FirstRows:
     """Reads the first rows in a thread: once, unless that fails."""
 
-    def __init__(self, parts: _Parts) -> None:
+    def __init__(self, parts: _Parts, count: int = ROWS_MAX, columns: Sequence[str] = ()) -> None:
         self._parts = parts
-        self._reading: Future[Rows] | None = None
+        self._count = count
+        self._columns = columns
+        self._reading: Future[Preview] | None = None
 
-    def get(self) -> Rows:
+    def get(self) -> Preview:
         """The rows, or a caption that says why there are none. Only the first call waits."""
         if (reading := self._reading) is None:
             reading = self._reading = Future()
@@ -60,15 +66,16 @@ class FirstRows:
             thread.start()
             thread.join(WAIT_S)
         if not reading.done():
-            return Rows("the first rows have not arrived yet")
+            return Preview("the first rows have not arrived yet")
         if (error := reading.exception()) is not None:
             self._reading = None
-            return Rows(f"cannot show the rows: {escape_line(str(error))}")
+            return Preview(f"cannot show the rows: {escape_line(str(error))}")
         return reading.result()
 
-    def _read(self, reading: Future[Rows]) -> None:
+    def _read(self, reading: Future[Preview]) -> None:
         try:
-            reading.set_result(_table(chain.from_iterable(self._parts(_named_rows))))
+            rows = chain.from_iterable(self._parts(_named_rows))
+            reading.set_result(build_preview(rows, self._count, self._columns))
         except Exception as error:
             reading.set_exception(error)
 
@@ -90,16 +97,30 @@ def _named_rows(file: BinaryIO, size: int, url: str) -> Iterator[dict[str, Any]]
             yield {"record": record.removesuffix("\n") if isinstance(record, str) else record}
 
 
-def _table(rows: Iterator[dict[str, Any]]) -> Rows:
-    if not (first := list(islice(rows, ROWS_MAX))):
-        return Rows("no rows")
-    caption = ("" if next(rows, None) is None else "the first ") + plural(len(first), "row")
-    names = list(dict.fromkeys(chain.from_iterable(first)))
+def build_preview(
+    rows: Iterator[dict[str, Any]],
+    count: int,
+    columns: Sequence[str] = (),
+    *,
+    may_continue: bool = False,
+) -> Preview:
+    """Format the first `count` rows. `columns` are the names to show even if there are no rows.
+
+    Set `may_continue` if `rows` was cut off after `count` rows.
+    """
+    first = list(islice(rows, count))
+    if next(rows, None) is not None or (may_continue and len(first) == count):
+        caption = f"the first {plural(len(first), 'row')}"
+    else:
+        caption = plural(len(first), "row") if first else "no rows"
+    names = list(dict.fromkeys(chain(columns, *first)))
+    if not names:
+        return Preview(caption)
     if len(names) > COLUMNS_MAX:
         caption += f", {COLUMNS_MAX} of {len(names)} columns"
         del names[COLUMNS_MAX:]
     lines: list[Iterable[object]] = [names, *(map(row.get, names) for row in first)]
-    return Rows(caption, [list(map(_cell, line)) for line in lines])
+    return Preview(caption, [list(map(_cell, line)) for line in lines])
 
 
 def whole_table(rows: Sequence[dict[str, Any]]) -> Iterator[str]:

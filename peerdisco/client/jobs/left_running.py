@@ -6,8 +6,10 @@ import atexit
 import sys
 from collections import deque
 from contextlib import suppress
+from functools import partial
 
 from peerdisco.client.cluster import Cluster
+from peerdisco.client.jobs.progress import is_at_prompt
 from peerdisco.client.runs.current import peeking
 from peerdisco.errors import PeerdiscoError
 
@@ -23,6 +25,15 @@ def how_to_stop(job: str, *, is_embedded: bool) -> str:
     if is_embedded:
         return f'The job continues until this program exits; peerdisco.Job("{job}").kill() stops it'
     return f"The job continues in the cluster; `peerdisco job kill {job}` stops it"
+
+
+def announce_interrupt(interrupt: KeyboardInterrupt) -> None:
+    """At a prompt, print an interrupt's notes first, and let IPython omit the traceback."""
+    if not is_at_prompt():
+        return
+    sys.stderr.write("".join(f"{note}\n" for note in interrupt.__notes__))
+    sys.stderr.flush()
+    interrupt.__dict__["_render_traceback_"] = partial(list, ["KeyboardInterrupt"])
 
 
 def report_if_running(cluster: Cluster, job: str) -> None:

@@ -31,10 +31,6 @@ if TYPE_CHECKING:
 
     from peerdisco_common.rest.jobs import EventView, JobView, Said, StageView
 
-Show = bool | str | None
-"""False: nothing. True: text. "nocolor": lines. "json": JSON. None: as PEERDISCO_SHOW says,
-or else Disco's DISCO_EVENTS."""
-
 ITEM_LINES_PAUSE_S = 5.0
 """Minimum time between two lines about items, whose counts change all the time."""
 
@@ -49,12 +45,24 @@ _PRINTED = re.compile(r"MSG: \[[^]]*\] (.*)", re.DOTALL)
 class Display:
     """Shows the statuses of one job."""
 
+    poll_s = math.inf
+    """The longest time between two updates that the display needs, even if nothing changes."""
+
     def update(self, job: JobView) -> None:
         """Show a newer status."""
         raise NotImplementedError
 
     def stop(self, *, erase: bool = False) -> None:
         """Hand the terminal back to the program until the next update."""
+
+    def erase(self) -> None:
+        """Remove the display for good, if the terminal or notebook allows that."""
+        self.stop(erase=True)
+
+
+Show = bool | str | Display | None
+"""False: nothing. True: text. "nocolor": lines. "json": JSON. None: as PEERDISCO_SHOW says,
+or else Disco's DISCO_EVENTS. Datasets may also pass a ready-made display."""
 
 
 @contextmanager
@@ -70,6 +78,8 @@ def display(show: Show, host: object = None) -> Iterator[Display | None]:
 
 def new_display(show: Show, host: object = None, *, default: bool = False) -> Display | None:
     """Make the display that `show` asks for; None defers to the environment, then to `default`."""
+    if isinstance(show, Display):
+        return show
     configured = os.environ.get("PEERDISCO_SHOW", os.environ.get("DISCO_EVENTS", default))
     wanted = configured if show is None else show
     if not wanted:
@@ -85,6 +95,11 @@ def new_display(show: Show, host: object = None, *, default: bool = False) -> Di
 def is_interactive() -> bool:
     """Whether standard error is a terminal, or the program runs in a notebook."""
     return _in_notebook() or (sys.stderr is not None and sys.stderr.isatty())
+
+
+def is_at_prompt() -> bool:
+    """Return True if a user has typed the running code, in a notebook or an interactive shell."""
+    return is_interactive() and (hasattr(sys, "ps1") or _ipython_shell() is not None)
 
 
 def show_step(text: str) -> None:
@@ -241,6 +256,10 @@ class Notebook(Display):
         else:
             self._shown.update(content, raw=True)
 
+    def erase(self) -> None:
+        if self._shown is not None:
+            self._shown.update({"text/plain": "", "text/html": ""}, raw=True)
+
 
 class _Pace:
     """The rate of a job's items since this program first saw it run, and the time that is left.
@@ -379,8 +398,11 @@ def _row(bar: _Bar) -> str:
 
 
 def _in_notebook() -> bool:
-    shell = getattr(sys.modules.get("IPython"), "get_ipython", lambda: None)()
-    return hasattr(shell, "kernel")
+    return hasattr(_ipython_shell(), "kernel")
+
+
+def _ipython_shell() -> object:
+    return getattr(sys.modules.get("IPython"), "get_ipython", lambda: None)()
 
 
 def _hint(job: JobView) -> str:

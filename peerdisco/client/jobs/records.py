@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     import pyarrow as pa
 
     from peerdisco.client.cluster import Cluster
-    from peerdisco.client.jobs.first_rows import FirstRows, Rows
+    from peerdisco.client.jobs.first_rows import FirstRows, Preview
 
 FETCHED_RECORDS = 1024
 """Batch size of `async for`, which reads in a thread."""
@@ -82,11 +82,11 @@ class Records:
     def _repr_html_(self) -> str:
         return self._shown().html()
 
-    def _shown(self) -> Rows:
-        from peerdisco.client.jobs.first_rows import FirstRows, Rows
+    def _shown(self) -> Preview:
+        from peerdisco.client.jobs.first_rows import FirstRows, Preview
 
         if self._is_stream:
-            return Rows("iterate to get them as they become ready")
+            return Preview("iterate to get them as they become ready")
         self._first_rows = self._first_rows or FirstRows(self._parts)
         return self._first_rows.get()
 

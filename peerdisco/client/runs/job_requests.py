@@ -57,6 +57,8 @@ def describe_job(cluster: Cluster, plan: JobPlan) -> Parts:
     if "surroundings" in values:  # A Disco job sends the module search path of its machine.
         modules, environment = values["surroundings"].__reduce__()[1]
         values["surroundings"] = modules, {**environment, "PYTHONPATH": ""}
+    if change := values.get("output_change"):  # These counts serve only the table's history.
+        values["output_change"] = replace(change, new_rows=None, replaced_rows=None)
     # The texts of a stage may mention temporary files.
     values["pipeline"] = [
         repr(replace(stage, description="", subject="", decisions=(), plan=()))

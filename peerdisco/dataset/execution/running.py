@@ -20,6 +20,7 @@ from peerdisco.client.job import Job
 from peerdisco.client.jobs.inline import LazyCluster
 from peerdisco.client.jobs.planning import collect_arguments
 from peerdisco.client.jobs.progress import show_warnings
+from peerdisco.client.jobs.prompt import choose_display
 from peerdisco.client.jobs.side_results import findings_of, values_of_job
 from peerdisco.client.resolve import Peer
 from peerdisco.client.results import ResultUrls
@@ -38,7 +39,7 @@ from peerdisco.dataset.execution.planning import (
 )
 from peerdisco.dataset.execution.session import Session
 from peerdisco.dataset.execution.tasks import Process
-from peerdisco.dataset.plan.describing import Description
+from peerdisco.dataset.plan.describing import Description, shorten
 from peerdisco.dataset.plan.exchanges import Exchange, Sharing
 from peerdisco.dataset.plan.nodes import Node, walk
 from peerdisco.dataset.plan.order import push_limit_before_calls
@@ -46,6 +47,7 @@ from peerdisco.dataset.plan.programs import NO_ROWS
 from peerdisco.dataset.plan.python_steps import Read, RowFunction
 from peerdisco.dataset.plan.sql_steps import Group
 from peerdisco.dataset.plan.stages import PhysicalPlan, Stage
+from peerdisco.dataset.results import Rows
 from peerdisco.dataset.sources import decoding
 from peerdisco.dataset.sources.listing import Lister, Listing, table_id
 from peerdisco.dataset.sources.source import Source
@@ -75,11 +77,19 @@ SUBJECT_CHARACTERS_MAX = 60
 
 
 class Result(NamedTuple):
-    """A finished query: its job, the URLs of its stored rows, and their schema."""
+    """A finished query: its job, the URLs of its stored rows, and their schema.
+
+    `row_count` is the number of stored rows, or None if the job's status does not prove it.
+    """
 
     job: Job
     urls: ResultUrls
     schema: pa.Schema
+    row_count: int | None = None
+
+    def rows(self) -> Rows:
+        """Return the stored rows, for the user to read."""
+        return Rows(self.urls, self.schema, self.job, self.row_count)
 
     def source(self) -> Source:
         """Return a source from which another query can read the stored rows."""
@@ -129,6 +139,7 @@ class Run:
         self._is_inline = "runner" in self._options
         self.cluster = LazyCluster(self._peer)
         self._limits: dict[int, CallLimits] = {}
+        self._sql = ""
         self._previous_job: Any = self._options.get("resume")
         """The previous job, whose calls count towards the `max_calls` limit of the next job."""
         packages = self._options.get("packages")
@@ -144,6 +155,7 @@ class Run:
         `is_reused` if the user will run further queries on the result. Raises BadQuery, or any
         exception that `Job.result` raises.
         """
+        self._sql = "\n\n".join(dict.fromkeys(node.sql for node in walk(query) if node.sql))
         query = self._with_limits(self._prepare(query), output.get("output", ""))
         choices = replace(self._choices(), keeps_parts=is_reused or "output" in output)
         if not self._is_inline:
@@ -153,13 +165,22 @@ class Run:
         arguments = self._arguments(plan, output.get("output", ""), layout) | output
         job._submit_job(collect_arguments(job, arguments))  # noqa: SLF001 - for internal options
         self._previous_job = None if self._is_inline else job
-        job.result(show=self._show)
+        job.result(
+            show=self._show
+            if self._is_inline
+            else choose_display(self._show, job.cluster, job.name)
+        )
         if not self._is_inline:
             show_warnings(job.cluster.events(job.name))
         notes = partial(values_of_job, job)
         schema_updates = partial(findings_of, job)
         schema = Bindings(planning_engine(), [plan.root], notes, schema_updates).schema(plan.root)
-        return Result(job, job.results()[1], schema)
+        status = job.status()
+        urls = ResultUrls(status.results, job.cluster, shown(output.get("output", "")))
+        last = status.stages[-1]
+        # A task whose output was taken from another job may not report its number of rows.
+        is_counted = last.records_out and not (last.reused or output.get("output"))
+        return Result(job, urls, schema, last.records_out if is_counted else None)
 
     def explain(self, query: Node) -> str:
         """Plan a query as `result` would, and return a readable description of its stages."""
@@ -222,7 +243,7 @@ class Run:
                 "beside": tuple(sorted(stage.beside)),
                 "divides": _may_divide(stage),
                 "subject": _subject(plan, target) if is_first else "",
-                "plan": description.steps() if is_first else (),
+                "plan": description.steps(self._sql) if is_first else (),
                 "calls": tuple(self._limits[number] for number in _limited_steps(stage)),
             }
             job_stage = pipelines.Stage(
@@ -272,10 +293,7 @@ def _subject(plan: PhysicalPlan, target: str) -> str:
     paths = (name.rstrip("/").split("/") for name in names)
     short = dict.fromkeys("/".join(parts[-2 if "*" in parts[-1] else -1 :]) for parts in paths)
     text = f"to {shown(target).partition('?')[0]}" if target else f"of {', '.join(short)}"
-    text = text.encode(errors="backslashreplace").decode()
-    return (
-        text if len(text) <= SUBJECT_CHARACTERS_MAX else f"{text[: SUBJECT_CHARACTERS_MAX - 3]}..."
-    )
+    return shorten(text, SUBJECT_CHARACTERS_MAX)
 
 
 def _stage_inputs(stage: Stage, inputs: Mapping[str, Source]) -> Iterator[StageInput]:

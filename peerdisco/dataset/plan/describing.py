@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from msgspec.structs import replace
+
 from peerdisco.dataset.plan.exchanges import (
     Exchange,
     JoinSide,
@@ -19,9 +21,11 @@ from peerdisco.dataset.plan.python_steps import Read, Settle
 from peerdisco.dataset.plan.sql_steps import KEY, Project, describe_keys
 from peerdisco.dataset.plan.stages import PhysicalPlan, Stage
 from peerdisco.messages import Decision, PlanStep
+from peerdisco.spec.written_output import without_tag_tokens
 from peerdisco_common.units import format_size
 
 STEP_CHARACTERS_MAX = 200
+SQL_CHARACTERS_MAX = 20_000
 
 
 class Description:
@@ -73,7 +77,7 @@ class Description:
             elif isinstance(node.step, Exchange) and not stage.nodes:
                 yield f"pass on the rows of stage {self._homes[node]}"
 
-    def steps(self) -> tuple[PlanStep, ...]:
+    def steps(self, sql: str = "") -> tuple[PlanStep, ...]:
         """Return the plan as a graph without exchanges, for the tree on the job's page."""
         steps: list[PlanStep] = []
         positions: dict[Operator, int] = {}
@@ -82,17 +86,16 @@ class Description:
             if isinstance(node.step, Join) and node.step.how == "inner":  # The large side leads.
                 children.sort(key=lambda child: isinstance(child.step, SmallSide))
             inputs = tuple(positions[child] for child in children)
-            text = self._step_text(node).encode(errors="backslashreplace").decode()
-            if len(text) > STEP_CHARACTERS_MAX:
-                text = f"{text[: STEP_CHARACTERS_MAX - 3]}..."
+            text = shorten(self._step_text(node), STEP_CHARACTERS_MAX)
             if text:
                 positions[node] = len(steps)
-                steps.append(PlanStep(text, inputs, (node.number,)))
+                steps.append(PlanStep(text, inputs, (node.number,), self._homes.get(node, "")))
                 continue
             # A step without a text only passes rows on, so its count belongs to its input.
             positions[node] = inputs[0]
             shown = steps[inputs[0]]
-            steps[inputs[0]] = PlanStep(shown.text, shown.inputs, (*shown.operators, node.number))
+            steps[inputs[0]] = replace(shown, operators=(*shown.operators, node.number))
+        steps[-1] = replace(steps[-1], sql=shorten(without_tag_tokens(sql), SQL_CHARACTERS_MAX))
         return tuple(steps)
 
     def _step_text(self, node: Operator) -> str:
@@ -135,6 +138,12 @@ class Description:
         if isinstance(step, LargeSide) and step.limits.rows is not None:
             return f"after a broadcast, run as one with {stage}; else {shuffle}"
         return f"{shuffle} to {stage}"
+
+
+def shorten(text: str, characters_max: int) -> str:
+    """Truncate a string, and escape any invalid Unicode in it."""
+    text = text.encode(errors="backslashreplace").decode()
+    return text if len(text) <= characters_max else f"{text[: characters_max - 3]}..."
 
 
 def _name(number: int, stage: Stage) -> str:

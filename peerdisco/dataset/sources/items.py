@@ -11,7 +11,9 @@ from typing import Any
 
 import pyarrow as pa
 
+from peerdisco.client.jobs.records import Records
 from peerdisco.dataflow.columns import is_table
+from peerdisco.dataflow.columns.arrays import values_of
 from peerdisco.dataflow.columns.json_types import JSON
 from peerdisco.dataflow.columns.tables import as_table, copied
 from peerdisco.dataflow.snapshot_records import copied as snapshot
@@ -26,16 +28,27 @@ from peerdisco.dataset.tables.data_frames import (
     from_traced_frame,
     is_pandas_frame,
 )
-from peerdisco.dataset.tables.rows import chunk_to_table, rows_to_chunk
+from peerdisco.dataset.tables.rows import chunk_to_table, column_name, infer_array, rows_to_chunk
 from peerdisco.dataset.tables.schemas import unify_schemas
 from peerdisco.errors import BadQuery
+
+_SCALAR_COLUMNS: tuple[set[type], ...] = (set(), {bool}, {int}, {float}, {str})
+"""The sets of Python types that an Arrow column holds exactly."""
 
 
 def items_source(items: Iterable[Any], schema: Columns | None, tasks: int) -> Source:
     """Copy rows or a table into a source. Raises TypeError for an object that is neither."""
-    if isinstance(items, str | bytes | Mapping):
-        raise TypeError(f"from_items takes a list of rows, or a table; got {items!r:.100}")
-    if is_table(items):
+    if isinstance(items, Mapping) and items and all(map(_is_column, items.values())):
+        items = _combine_columns(items)
+    elif isinstance(items, str | bytes | Mapping):
+        raise TypeError(
+            "from_items takes a list of rows, a dictionary of columns, or a table; got "
+            f"{items!r:.100}"
+        )
+    if type(items).__module__.startswith("polars.") and hasattr(items, "collect"):
+        items = items.collect()
+    # The rows of a result have always been items, whose types are inferred again.
+    if is_table(items) and not isinstance(items, Records):
         if is_pandas_frame(items):
             return _source_from_frame(items, schema, tasks)
         return _build_source(copied(as_table(items)), tasks)
@@ -46,6 +59,42 @@ def items_source(items: Iterable[Any], schema: Columns | None, tasks: int) -> So
             "compute() or collect() first, or convert it to a PyArrow table"
         )
     return _build_source(list(map(snapshot, items)), tasks)
+
+
+def _is_column(values: object) -> bool:
+    is_array = hasattr(values, "__array__") and getattr(values, "ndim", 1) > 0
+    return is_array or isinstance(values, list | tuple | range)
+
+
+def _combine_columns(columns: Mapping[str, Any]) -> Any:
+    """Turn a dictionary of columns into a table, or into rows if it contains Python objects."""
+    (first_name, first), *others = columns.items()
+    for name, values in others:
+        if len(values) != len(first):
+            raise ValueError(
+                f"all columns must have the same length, but {first_name!r} has {len(first)} "
+                f"values and {name!r} has {len(values)}"
+            )
+    indexes = [values.index for values in columns.values() if hasattr(values, "reset_index")]
+    if not all(index.equals(indexes[0]) for index in indexes):
+        raise ValueError("the Series have different indexes. Align them in a DataFrame first")
+    objects = {name: values for name, values in columns.items() if _has_objects(values)}
+    arrays = {
+        column_name(name): infer_array(name, values)
+        for name, values in columns.items()
+        if name not in objects
+    }
+    if not objects:
+        return pa.table(arrays)
+    # As rows, the objects are treated like any other items. For example, documents stay intact.
+    lists = [objects[name] if name in objects else values_of(arrays[name]) for name in columns]
+    return [dict(zip(columns, row, strict=True)) for row in zip(*lists, strict=True)]
+
+
+def _has_objects(values: Any) -> bool:
+    """Return True for a column that contains Python objects which Arrow might change."""
+    is_typed = hasattr(values, "__array__") and str(getattr(values, "dtype", "")) != "object"
+    return not is_typed and set(map(type, values)) - {type(None)} not in _SCALAR_COLUMNS
 
 
 def _source_from_frame(frame: Any, schema: Columns | None, tasks: int) -> Source:

@@ -248,7 +248,9 @@ def _shape_of_class(name: str, value_type: type, values: Sequence[Any]) -> Shape
     if value_type is ReturnedJson:
         return Shape(returned=_summarize_returned(name, values))
     if value_type is np.ndarray and not any(value.dtype.hasobject for value in values):
-        values = list({(value.dtype, value.ndim): value for value in values}.values())
+        # Only the length of a one-dimensional array does not affect its type.
+        by_type = {(value.dtype, value.ndim == 1 or value.shape): value for value in values}
+        values = list(by_type.values())
     return Shape(others={_encode_type(infer_array(name, values).type)})
 
 

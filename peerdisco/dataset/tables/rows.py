@@ -5,6 +5,7 @@ from __future__ import annotations
 import pickle
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 from itertools import chain, compress, repeat
 from typing import Any
 
@@ -33,6 +34,7 @@ from peerdisco.dataset.tables.schemas import (
     unify_schemas,
     visible_names,
 )
+from peerdisco.dataset.tables.tensors import convert_tensors, has_tensors
 from peerdisco.errors import BadQuery
 from peerdisco.native import types_of
 from peerdisco.program import enums
@@ -221,10 +223,15 @@ def infer_array(name: str, values: Any) -> Any:
     if isinstance(values, pa.Array | pa.ChunkedArray):
         return values
     if isinstance(values, np.ndarray) and values.ndim > 1:
-        inner = infer_array(name, values.reshape(-1, *values.shape[2:]))
+        count, length, *inner_shape = values.shape
+        inner = infer_array(name, values.reshape(count * length, *inner_shape))
+        if not length:  # SQL has no arrays of size 0.
+            return pa.ListArray.from_arrays(np.zeros(count + 1, "int32"), inner)
         return pa.FixedSizeListArray.from_arrays(inner, values.shape[1])
     if isinstance(values, np.ndarray) and not values.dtype.hasobject:
         return pa.array(values)
+    if hasattr(values, "to_series") and hasattr(values, "get_loc"):  # a pandas Index
+        values = values.to_series().reset_index(drop=True)
     if hasattr(values, "to_frame"):  # a Series
         return as_table(values.to_frame(VALUE))[VALUE]
     if isinstance(values, str | bytes | Mapping) or not isinstance(values, Iterable):
@@ -237,6 +244,8 @@ def infer_array(name: str, values: Any) -> Any:
         classes = types_of(values)
         if JsonText in classes:
             return array_as(values, JSON)
+        if np.ndarray in classes and has_tensors(values):
+            return convert_tensors(name, values, partial(infer_array, name))
         return pa.array(values, pa.string()) if classes == {str} else array_of(values)
     except ValueError as error:
         kinds = " and ".join(

@@ -12,7 +12,6 @@ from peerdisco.client.jobs.resumed_job import ended_job_spec
 from peerdisco.client.resolve import Peer
 from peerdisco.dataset.execution.running import Result, Run
 from peerdisco.dataset.plan.nodes import Node
-from peerdisco.dataset.results import Rows
 from peerdisco.errors import CommError
 from peerdisco.messages import TableChange
 from peerdisco.spec.job_names import PREFIX_CHARACTERS_MAX
@@ -60,7 +59,7 @@ class WriteJobs:
 
     def compute(self, suffix: str, query: Node) -> pa.Table:
         result = self.run(suffix).result(query, output_change=self.label)
-        table = Rows(result.urls, result.schema, result.job).to_arrow()
+        table = result.rows().to_arrow()
         self.discard(result.job.name)
         return table
 

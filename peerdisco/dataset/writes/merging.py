@@ -14,6 +14,7 @@ affected folders. The client then looks into those parts. If none can match, it 
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from typing import Any
@@ -21,7 +22,7 @@ from typing import Any
 import msgspec
 import pyarrow as pa
 
-from peerdisco.client.errors import WriteConflict
+from peerdisco.client.errors import BadJob, WriteConflict
 from peerdisco.client.job import Job
 from peerdisco.client.resolve import Peer
 from peerdisco.client.warnings import warn
@@ -50,6 +51,7 @@ from peerdisco.errors import BadQuery
 from peerdisco.functions.readers import parquet_reader
 from peerdisco.messages import TableSnapshot
 from peerdisco.spec.table_changes import in_partitions, parsed
+from peerdisco.spec.written_output import is_tag
 
 COMMITS_MAX = 8
 """The maximum number of commit attempts while other writes are changing unrelated files."""
@@ -123,6 +125,8 @@ class _Merge:
         self._order = order
         self._layout, self._change = table.plan_change(request, staged.schema)
         self._schema = _new_schema(request, self._layout, staged.schema)
+        self._replaced_rows: int | None = None
+        """The number of rows that match, for the history of a tag."""
 
     def run(self, read: TableSnapshot | None) -> Job:
         """Commit the merge, retrying after conflicts with unrelated writes.
@@ -140,11 +144,16 @@ class _Merge:
             matching = (table.parts[path] for path in rewritten)
             check_history_is_kept(self._jobs.cluster, self._request.target, matching)
             suffix = first_load_suffix()
+        new_rows = len(self._staged.rows())
         tries = 1
         while True:
             snapshot = TableSnapshot(tuple(table.parts), (), rewritten, match.folders(table))
             change = msgspec.structs.replace(
-                self._change, earlier=self._jobs.earlier, snapshot=snapshot
+                self._change,
+                earlier=self._jobs.earlier,
+                snapshot=snapshot,
+                new_rows=new_rows,
+                replaced_rows=self._replaced_rows,
             )
             try:
                 run = self._jobs.run(suffix)
@@ -173,7 +182,9 @@ class _Merge:
         """Return the part files to remove, and the query for the rows that replace them."""
         paths = match.candidates(self._table, self._table.paths_with_rows)
         rows = match.new_rows
-        if not match.takes_whole_parts(self._table):
+        if match.takes_whole_parts(self._table):
+            self._replaced_rows = self._count_rows(paths)
+        else:
             paths = self._find(match, paths)
             if paths:
                 self._check_columns(paths)
@@ -183,6 +194,13 @@ class _Merge:
         if self._order is not None:
             rows = build_node(self._order, rows)
         return tuple(paths), add_partition_step(rows, self._layout.partition_by)
+
+    def _count_rows(self, paths: Sequence[str]) -> int | None:
+        """Count the rows of a tag's parts. A folder has no history, so nothing is read there."""
+        if is_tag(self._request.target):
+            with suppress(BadJob):  # A restarted run may have removed the parts already.
+                return sum(footer.num_rows for footer in self._table.footers(paths))
+        return None
 
     def _check_columns(self, paths: Sequence[str]) -> None:
         """Raise BadQuery if rewriting one of these parts would drop a column."""
@@ -198,11 +216,13 @@ class _Merge:
 
     def _find(self, match: Match, paths: Sequence[str]) -> list[str]:
         """Scan the candidate files, and return those that really contain a matching row."""
+        self._replaced_rows = 0
         if not paths:
             return []
         source = with_filename(self._source(paths), _FILE)
         matches = match.matching(build_node(source.read, source=source))
         counts = self._jobs.compute(_FIND, aggregate(matches, (_FILE,), {"rows": "count(*)"}))
+        self._replaced_rows = sum(counts["rows"].to_pylist())
         names = {file.rpartition("/")[2] for file in counts[_FILE].to_pylist()}
         return [path for path in paths if path.rpartition("/")[2] in names]
 

@@ -135,12 +135,12 @@ def test_batches_have_their_size_across_tasks():
 @pytest.mark.parametrize(
     ("name", "way"),
     [
-        ("head", r"take\(10\)"),
+        ("glimpse", r"show\(\)"),
         ("withColumn", "with_columns"),
         ("groupby", "group_by"),
         ("fillna", "coalesce"),
         ("explode", "unnest"),
-        ("to_pandas", r"collect\(\).to_pandas\(\)"),
+        ("compute", r"to_pandas\(\)"),
         ("dropDuplicates", "distinct"),
         ("selct", "did you mean select"),
         ("shop", "named in SQL"),

@@ -272,7 +272,5 @@ class FrameLikeDasks:
 
 
 def test_a_lazy_frame_is_not_mistaken_for_its_column_names():
-    polars = pytest.importorskip("polars")
-    for frame in (FrameLikeDasks(), polars.LazyFrame({"city": ["Oslo"]})):
-        with pytest.raises(TypeError, match=r"cannot take the rows .* compute\(\) or collect"):
-            from_items(frame)
+    with pytest.raises(TypeError, match=r"cannot take the rows .* compute\(\) or collect"):
+        from_items(FrameLikeDasks())

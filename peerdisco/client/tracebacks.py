@@ -1,0 +1,55 @@
+"""Shortens the tracebacks of users' mistakes, so that they end at the user's own line."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable
+from functools import wraps
+from inspect import isfunction
+from traceback import walk_tb
+from typing import ParamSpec, TypeVar
+
+from peerdisco.errors import PeerdiscoError
+
+P = ParamSpec("P")
+T = TypeVar("T")
+
+
+def with_short_traceback(function: Callable[P, T]) -> Callable[P, T]:
+    """Decorate a public function so that expected errors omit peerdisco's internal frames.
+
+    An unexpected exception keeps its whole traceback, which a bug report needs.
+    """
+
+    @wraps(function)
+    def call(*arguments: P.args, **named: P.kwargs) -> T:
+        try:
+            return function(*arguments, **named)
+        except BaseException as error:
+            if _is_expected(error) and not _has_foreign_frame(error):
+                error.__traceback__ = None
+            raise
+
+    return call
+
+
+def with_short_tracebacks(cls: type[T]) -> type[T]:
+    """Apply `with_short_traceback` to every public method of a class."""
+    for name, member in list(vars(cls).items()):
+        if isfunction(member) and not name.startswith("_"):
+            setattr(cls, name, with_short_traceback(member))
+    return cls
+
+
+def _is_expected(error: BaseException) -> bool:
+    if isinstance(error, KeyboardInterrupt):
+        return hasattr(error, "__notes__")  # The notes name the job that the program waited for.
+    # A function's exception from a node has the JobError as its cause.
+    return isinstance(error, PeerdiscoError) or isinstance(error.__cause__, PeerdiscoError)
+
+
+def _has_foreign_frame(error: BaseException) -> bool:
+    """Return True if the error has passed through a user's function, as in an inline job."""
+    modules = (frame.f_globals.get("__name__", "") for frame, _ in walk_tb(error.__traceback__))
+    packages = {module.partition(".")[0] for module in modules} - sys.stdlib_module_names
+    return not all(package.startswith("peerdisco") for package in packages)

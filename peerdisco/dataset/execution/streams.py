@@ -1,0 +1,107 @@
+"""Keeps the rows behind a dataset's Arrow stream, since consumers ask for a stream repeatedly.
+
+DuckDB, for example, asks once for the schema and once for every scan. The rows are reused until one
+of the query's files or functions changes, so that a long-lived program never sees outdated rows.
+"""
+
+from __future__ import annotations
+
+import threading
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
+from typing import NamedTuple
+from weakref import WeakKeyDictionary
+
+from peerdisco.client.cluster import Cluster
+from peerdisco.client.errors import NotFound
+from peerdisco.client.runs.current import peeking
+from peerdisco.client.transport.forking import PICKLING
+from peerdisco.dataset.plan.nodes import Node, walk
+from peerdisco.dataset.plan.python_steps import Function
+from peerdisco.dataset.results import Rows
+from peerdisco.dataset.sources.files import File, list_files
+from peerdisco.program.fingerprint import Fingerprint, Unkeyable
+from peerdisco.program.modules import own_modules_by_value
+from peerdisco.stores.urls import locate
+from peerdisco_common.rest.file_names import readable
+from peerdisco_common.urls import BLOB, JOB, RAW
+
+CHANGE_MARKS = (
+    "mtime",
+    "LastModified",
+    "Last-Modified",
+    "last_modified",
+    "updated",
+    "ETag",
+    "etag",
+)
+"""The entries of fsspec's `info` that reveal a changed file, as the various stores name them."""
+UNCHECKED_S = 5.0
+"""How long rows are reused if their inputs cannot be checked. That suffices for one statement."""
+
+
+class _Kept(NamedTuple):
+    rows: Rows
+    state: object
+    collected_at: float
+
+
+_kept: WeakKeyDictionary[Node, _Kept] = WeakKeyDictionary()
+_lock = threading.RLock()
+
+
+def reuse_or_collect(query: Node, cluster: Cluster, collect: Callable[[], Rows]) -> Rows:
+    """Return the rows of the query's previous stream if they are current, or else `collect()`."""
+    with _lock:
+        state = _describe_state(query, cluster)
+        kept = _kept.get(query)
+        if kept is None or not _is_current(kept, state) or _is_purged(kept.rows):
+            kept = _kept[query] = _Kept(collect(), state, time.monotonic())
+        return kept.rows
+
+
+def _is_current(kept: _Kept, state: object) -> bool:
+    if state is None:
+        return time.monotonic() < kept.collected_at + UNCHECKED_S
+    return state == kept.state
+
+
+def _describe_state(query: Node, cluster: Cluster) -> object:
+    """Return a value that changes with the query's files and functions, or None if unknown."""
+    nodes = walk(query)
+    sources = [node.source for node in nodes if node.source and node.source.is_files]
+    files = [file for source in sources for file in list_files(cluster, source.inputs)]
+    marks = list(map(_describe_file, files))
+    functions = [node.step.function for node in nodes if isinstance(node.step, Function)]
+    if None not in marks:
+        with suppress(Unkeyable), PICKLING, own_modules_by_value():
+            return [file.name for file in files], marks, Fingerprint(functions).digest
+    return None
+
+
+def _describe_file(file: File) -> object:
+    """Return a value that changes with the file, or None if changes cannot be detected."""
+    if isinstance(file.place, Path):
+        status = file.place.stat()
+        return status.st_size, status.st_mtime_ns, status.st_ino
+    url = readable(file.place)[0]
+    if url.startswith((BLOB, RAW, JOB)):  # These contents never change.
+        return url
+    with suppress(Exception):  # Some files are accessible only from the nodes.
+        system, path = locate(url)
+        system.invalidate_cache()
+        facts = system.info(path)
+        if marks := [facts[name] for name in CHANGE_MARKS if facts.get(name)]:
+            return facts.get("size"), marks
+    return None
+
+
+def _is_purged(rows: Rows) -> bool:
+    try:
+        with peeking():
+            rows.jobs[0].status()
+    except NotFound:
+        return True
+    return False

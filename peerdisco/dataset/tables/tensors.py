@@ -1,0 +1,40 @@
+"""Converts a column of NumPy arrays with several dimensions, such as images, to nested lists.
+
+The type is that of a stack of these arrays in `map_batches`. If shapes differ, the type is widened
+by the rule that also merges the types of different tasks, so the division into tasks has no effect.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Callable, Sequence
+from itertools import chain
+from typing import Any
+
+import numpy as np
+import pyarrow as pa
+
+from peerdisco.dataflow.columns.conversion import converted
+from peerdisco.dataset.tables.schemas import common_column_type
+
+
+def has_tensors(values: Sequence[Any]) -> bool:
+    """Return True if a column contains a NumPy array that does not have exactly one dimension."""
+    return any(type(value) is np.ndarray and value.ndim != 1 for value in values)
+
+
+def convert_tensors(name: str, values: Sequence[Any], convert: Callable[[Any], Any]) -> pa.Array:
+    """Convert a column with arrays. `convert` converts a stack of arrays, or a list of values."""
+    positions: dict[object, list[int]] = defaultdict(list)
+    for position, value in enumerate(values):
+        is_array = type(value) is np.ndarray
+        positions[(value.shape, value.dtype) if is_array else None].append(position)
+    stacks = []
+    for kind, group in positions.items():
+        similar = [values[position] for position in group]
+        stacks.append(convert(similar if kind is None else np.stack(similar)))
+    if len(stacks) == 1:
+        return stacks[0]
+    common = common_column_type(name, (stack.type for stack in stacks))
+    whole = pa.concat_arrays([converted(stack, common) for stack in stacks])
+    return whole.take(np.argsort(list(chain(*positions.values()))))
