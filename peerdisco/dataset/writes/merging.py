@@ -199,7 +199,7 @@ class _Merge:
         """Count the rows of a tag's parts. A folder has no history, so nothing is read there."""
         if is_tag(self._request.target):
             with suppress(BadJob):  # A restarted run may have removed the parts already.
-                return sum(footer.num_rows for footer in self._table.footers(paths))
+                return sum(int(footer.num_rows) for footer in self._table.footers(paths))
         return None
 
     def _check_columns(self, paths: Sequence[str]) -> None:

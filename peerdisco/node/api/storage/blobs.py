@@ -206,7 +206,10 @@ class BlobsApi:
                 raise
             # The client would mistake an error message at this point for part of the blob.
             is_bug = not isinstance(error, OSError | ApiError)
-            log.warning(f"blob_stream_broken id={blob.id} error={error!r}", exc_info=is_bug)
+            # A client that needs only the first rows closes its connection early.
+            has_client_left = request.transport is None or request.transport.is_closing()
+            report = log.debug if has_client_left and not is_bug else log.warning
+            report(f"blob_stream_broken id={blob.id} error={error!r}", exc_info=is_bug)
             if request.transport is not None:
                 request.transport.abort()
         return response
