@@ -13,10 +13,12 @@ from collections.abc import Iterator
 from typing import BinaryIO
 
 from peerdisco.dataflow.errors import BadRow
-from peerdisco.dataflow.texts.streams import READ_BYTES
+from peerdisco.dataflow.texts.streams import READ_BYTES, rewound
 
 START_BYTES = 1 << 16
 """How much of a text `is_document` needs."""
+FIRST_LINE_BYTES_MAX = 1 << 24
+"""An object whose first line is longer than this is taken for the first of JSON lines."""
 ITEM_CHARACTERS_MAX = 1 << 28
 TOKEN_CHARACTERS_MAX = 16
 """This close to the end of the buffer, a number, a keyword or an escape may be incomplete."""
@@ -27,7 +29,38 @@ _NOT_SPACE = re.compile(r"[^ \t\r\n]")
 
 def is_document(start: bytes) -> bool:
     """Whether a UTF-8 text that starts like this is a document rather than JSON lines."""
-    return _DOCUMENT_START.match(start) is not None
+    if _DOCUMENT_START.match(start):
+        return True
+    text = start.decode(errors="replace").lstrip()
+    if not text.startswith("{"):
+        return False
+    # JSON lines whose first line is broken stay JSON lines, so that the line can be skipped.
+    try:
+        _, end = json.JSONDecoder().raw_decode(text)
+    except json.JSONDecodeError as error:
+        is_cut = len(start) >= START_BYTES and _may_continue(error)
+        end = error.pos if is_cut else 0
+    except (ValueError, RecursionError):
+        return False
+    return "\n" in text[:end].rstrip()
+
+
+def peek_start(file: BinaryIO) -> tuple[bytes, BinaryIO]:
+    """The start of a text for `is_document`, and a file to use in its place."""
+    start = file.read(START_BYTES)
+    while start.lstrip().startswith(b"{") and len(start) < FIRST_LINE_BYTES_MAX:
+        # Only the lines after the first show whether an object continues.
+        has_later_lines = b"\n" in start.lstrip()[: len(start) // 2]
+        if has_later_lines or not (more := file.read(len(start))):
+            break
+        start += more
+    return start, rewound(start, file)
+
+
+def _may_continue(error: json.JSONDecodeError) -> bool:
+    """Whether more text might make the text valid that has caused this error."""
+    is_at_end = error.pos > len(error.doc) - TOKEN_CHARACTERS_MAX
+    return is_at_end or error.msg.startswith("Unterminated string")
 
 
 class DocumentItems:
@@ -94,8 +127,7 @@ class DocumentItems:
         try:
             _, end = self._parser.raw_decode(self._buffer, self._position)
         except json.JSONDecodeError as error:
-            may_continue = error.pos > certain_end or error.msg.startswith("Unterminated string")
-            if may_continue and not self._is_all_read:
+            if _may_continue(error) and not self._is_all_read:
                 return None
             self._position = error.pos
             raise self._error(error.msg.removesuffix(" starting at")) from None

@@ -20,8 +20,7 @@ from peerdisco.dataflow.errors import BadRow
 from peerdisco.dataflow.formats import text_of
 from peerdisco.dataflow.reader_kinds import ReaderKind, reads
 from peerdisco.dataflow.texts.decoding import origin_of, utf8
-from peerdisco.dataflow.texts.json_documents import START_BYTES, DocumentItems, is_document
-from peerdisco.dataflow.texts.streams import peek
+from peerdisco.dataflow.texts.json_documents import DocumentItems, is_document, peek_start
 from peerdisco.dataset.sources.files import File, inspect_files
 from peerdisco.dataset.sources.long_decimals import LongDecimals
 from peerdisco.dataset.sources.source import Source
@@ -99,7 +98,7 @@ def _values(file: BinaryIO, url: str, encoding: str | None = None) -> BinaryIO |
     name, lines_before = origin_of(url)
     if lines_before:
         return file
-    start, text = peek(utf8(text_of(file, name), encoding), START_BYTES)
+    start, text = peek_start(utf8(text_of(file, name), encoding))
     if not is_document(start):
         return text
     if name != url:

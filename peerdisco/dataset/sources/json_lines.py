@@ -144,7 +144,9 @@ def _blocks(fd: BinaryIO, url: str, convert: Callable[[list[bytes]], T]) -> Iter
                         waiting += block[half:], block[:half]
                         continue
                     is_invalid_value = isinstance(error, BadRow)
-                    problem, remedy = (str(error), "") if is_invalid_value else _problem(error)
+                    problem, remedy = (
+                        (str(error), "") if is_invalid_value else _problem(error, name)
+                    )
                     if watcher is None:
                         message = f"{name}, {unit} {before + 1}: {problem}. {remedy}"
                         raise (BadQuery if is_invalid_value else BadRow)(
@@ -156,11 +158,13 @@ def _blocks(fd: BinaryIO, url: str, convert: Callable[[list[bytes]], T]) -> Iter
                 before += len(block)
 
 
-def _problem(error: Exception) -> tuple[str, str]:
+def _problem(error: Exception, name: str) -> tuple[str, str]:
     problem, remedy = json_problem(error)
-    if not isinstance(error, UnicodeDecodeError):
-        remedy = "JSON lines have a whole value on each line; the format 'json' also reads an array"
-    return problem, remedy
+    if isinstance(error, UnicodeDecodeError):
+        return problem, "If the text has another encoding, pass it to read, as in encoding='cp1252'"
+    remedy = "JSON lines have a whole value on each line"
+    is_detected = ".json." in f"{name.lower()}."  # Such a file already has the format 'json'.
+    return problem, remedy if is_detected else f"{remedy}; the format 'json' also reads an array"
 
 
 class _Parser:

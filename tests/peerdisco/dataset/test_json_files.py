@@ -87,3 +87,27 @@ def test_items_are_found_wherever_a_read_ends_and_before_the_file_is_read(monkey
         first = next(items)
         assert file.tell() < 100
         assert values == [first, *items]
+
+
+@pytest.mark.quick
+@pytest.mark.parametrize("first_line", [10, 3 * json_documents.START_BYTES])
+@pytest.mark.parametrize("count", [1, 40])
+def test_an_object_may_have_line_breaks_anywhere(tmp_path, first_line, count):
+    feed = {"title": "x" * first_line, "rows": count * ROWS}
+    text = json.dumps(feed).replace('"rows": [', '"rows": [\n').replace("}, {", "},\n{")
+    (path := tmp_path / "feed.json").write_text(text)
+    assert [feed] == rows(read(path))
+
+
+@pytest.mark.parametrize("first", ['{"id": 0, "city":', '{"id": 0, "city": "Z', '{"id": 0'])
+def test_a_broken_first_line_is_one_bad_record(tmp_path, first):
+    (path := tmp_path / "lines.json").write_text(f"{first}\n{LINES}")
+    assert ROWS == rows(read(path), max_bad_records=1)
+
+
+def test_the_format_json_is_advised_only_to_a_file_that_lacks_it(tmp_path):
+    for name in "a.json", "a.jsonl":
+        (tmp_path / name).write_text('{"n": 1,}')
+        with pytest.raises(BadRow) as refusal:
+            rows(read(tmp_path / name))
+        assert (name == "a.jsonl") == ("the format 'json'" in str(refusal.value))
