@@ -72,7 +72,7 @@ def converted(column: Any, kind: Any) -> Any:
     except _FAILURES as error:
         one, reason = _first_misfit(column, lambda some: _converted(some, kind), error)
     try:
-        value = shown(values_of(one)[0])
+        value = shown(values_of(pa.chunked_array([one]))[0])
     except _FAILURES:  # Python cannot hold it either
         value = one.to_string(skip_new_lines=True)
     raise Misfit(value, str(column.type), reason)
@@ -118,7 +118,10 @@ def _converted(array: Any, kind: Any) -> Any:
     if array.null_count == len(array):
         return pa.nulls(len(array), kind)
     if types.is_dictionary(own):
-        return _converted(array.dictionary_decode(), kind)
+        values = array.dictionary
+        if values.type == pa.string_view():  # as Polars writes it. Arrow cannot decode it.
+            values = values.cast(pa.large_string())
+        return _converted(values.take(array.indices), kind)
     if is_extension(kind) and own == kind.storage_type and kind != JSON:
         return pa.ExtensionArray.from_storage(kind, array)
     if isinstance(own, JsonType) and own != JSON:  # Polars stores JSON as large strings.
