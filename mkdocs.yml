@@ -77,6 +77,7 @@ nav:
       - docs/reference/deployment.md
       - docs/reference/disco-differences.md
       - docs/reference/environment.md
+      - docs/reference/excel.md
       - docs/reference/function-rules.md
       - docs/reference/inputs.md
       - docs/reference/job-options.md

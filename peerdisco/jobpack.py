@@ -232,6 +232,10 @@ def build(
             for one in ("databases", "sources.delta")
         ),
         Feature.SUMMARIES: is_named("NumericCells", pickles[:1]),
+        Feature.MORE_FORMATS: any(
+            is_named(f"peerdisco.dataset.sources.{one}", pickles[:1])
+            for one in ("arrow", "csv.nulls", "excel")
+        ),
         Feature.SHOWN_RESULTS: is_named("peerdisco.dataflow.remembered", pickles[:1])
         and is_named("shown_rows", pickles[:1]),
         Feature.ENVIRONMENTS: spec.environment is not None,

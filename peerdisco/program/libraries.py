@@ -27,6 +27,7 @@ _ARROW = ("numpy", "pyarrow")
 IMPORTED_BY_OURS = {
     "parquet_reader": _ARROW,
     "arrow_reader": _ARROW,
+    "excel_tables": ("openpyxl", "xlrd"),
     "Columns": _ARROW,
     **dict.fromkeys(("DatasetStage", "Process", "by_sort_key"), ("duckdb", *_ARROW)),
     **dict.fromkeys(("ReadTask", "WriteTask"), ("duckdb", *_ARROW, "psycopg", "psycopg_binary")),

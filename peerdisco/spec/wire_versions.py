@@ -82,6 +82,7 @@ class Feature(enum.Enum):
     NOTIFICATIONS = 7, "Nodes send the cluster's notifications to a webhook."
     RUN_MODULES = 7, "A run may execute a module, check its own restart, and keep file modes."
     SUMMARIES = 7, "A dataset's tasks can compute the means and quartiles of all columns."
+    MORE_FORMATS = 7, "Datasets read Excel and Arrow files, and CSV with `null_values`."
 
     def __init__(self, since: int, _description: str) -> None:
         self.since = since

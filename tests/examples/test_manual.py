@@ -79,6 +79,8 @@ def test_the_examples_print_what_the_page_shows(run, environment, page, request)
         pytest.importorskip("duckdb")
     if "deltalake" in examples:
         pytest.importorskip("deltalake", reason="needs deltalake")
+    if "openpyxl" in examples:
+        pytest.importorskip("openpyxl", reason="needs openpyxl")
     if "$SHOP_URL" in examples:
         environment["SHOP_URL"] = request.getfixturevalue("shop_url")
     environment["PATH"] = os.pathsep.join([str(Path(sys.executable).parent), os.environ["PATH"]])

@@ -92,6 +92,9 @@ def submit_datasets():
         "select id, rank() over (order by amount) from orders where id in (select id from delta)"
     )
     query(ranks, orders=orders, delta=read("delta")).collect()
+    orders.collect().to_pandas().to_excel("orders.xlsx", index=False)
+    orders.collect().to_pandas().to_feather("orders.arrow")
+    read("orders.xlsx", null_values="-").union(read("orders.arrow")).count()
     orders.write("tag://orders", partition_by="day", mode="append")
     orders.write("tag://orders", mode="upsert", key="id")
     read("tag://orders").write(Path("copy").absolute().as_uri(), "csv")

@@ -1,4 +1,4 @@
-"""Writes records as text, CSV, JSON lines or Parquet to one file: a path, a tag or a URL.
+"""Writes records as text, CSV, JSON or Parquet to one file: a path, a tag or a URL.
 
 The file is written to a temporary directory while the records are read, and replaces the target
 only when it is complete. Next: `dataflow/writing/`, whose writers tasks use too.
@@ -32,7 +32,7 @@ from peerdisco.dataflow.writing.cells import with_columns
 from peerdisco.dataflow.writing.content import Content, write_parquet, write_text
 from peerdisco.dataflow.writing.exact_csv import ExactCsv
 from peerdisco.dataflow.writing.formulas import Formulas
-from peerdisco.dataflow.writing.texts import TextWriter
+from peerdisco.dataflow.writing.texts import JSON, TextWriter
 from peerdisco.spec.written_output import EXTENSIONS, FORMATS, PARQUET
 from peerdisco.stores.urls import open_store
 from peerdisco_common.local_paths import from_url_path, with_slashes
@@ -67,19 +67,19 @@ def save(
     if name.startswith(FILE):
         name = from_url_path(unquote(urlsplit(name).path))
     extension, compression = _extension(name)
-    form = form or EXTENSIONS.get(extension, "")
-    if form not in FORMATS:
+    form = form or (JSON if extension == JSON else EXTENSIONS.get(extension, ""))
+    if form not in (*FORMATS, JSON):
         reason = f"unknown format {form!r}" if form else "its name does not end with a known format"
         raise BadInput(
-            f"cannot save to {name}: {reason}; pass format='text', 'csv', 'jsonl' or 'parquet', or "
-            "end the name with .txt, .csv, .jsonl or .parquet"
+            f"cannot save to {name}: {reason}; pass format='text', 'csv', 'json', 'jsonl' or "
+            "'parquet', or end the name with .txt, .csv, .json, .jsonl or .parquet"
         )
     if compression in OTHER_COMPRESSIONS and form != "parquet":
         raise BadInput(
             f"cannot save to {name}: .{compression} is not supported; end the name with one of "
             f".{', .'.join(COMPRESSIONS)}"
         )
-    if form in ("jsonl", "parquet") and len(set(columns)) < len(columns):
+    if form in (JSON, "jsonl", "parquet") and len(set(columns)) < len(columns):
         raise BadInput(f"cannot save to {name}: the columns {', '.join(columns)} need unique names")
     if spreadsheet and form != "csv":
         raise BadInput(f"cannot save to {name}: spreadsheet=True is for CSV, not for {form}")
@@ -159,13 +159,13 @@ def _delivered(cluster: Cluster, name: str, form: str) -> Iterator[Path]:
 
 
 def _store(cluster: Cluster, tag: str, path: Path) -> None:
-    """Make a file the only content of a tag. Text is chunked, for the tasks of later jobs."""
+    """Make a file the only content of a tag. Lines are chunked, for the tasks of later jobs."""
     from peerdisco.client.ddfs import DDFS  # these load zstandard
     from peerdisco.client.storage.chunk_contents import Chunking
     from peerdisco.client.storage.chunking import store
 
     ref = parse_tag(tag)
-    if path.suffix == ".parquet":
+    if path.suffix in (".parquet", ".json"):
         [blob] = upload(cluster, [whole(path)], tag=ref.name)
         urls = [entry_of(blob, path.name)]
     else:

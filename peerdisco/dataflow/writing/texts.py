@@ -27,6 +27,9 @@ ROWS_MAX = 2048
 ROWS_BYTES = 4 << 20
 """The most rows of a table, and the most bytes, that become Python objects at a time."""
 
+JSON = "json"
+"""The format of one array of objects, which only a single file can have."""
+
 _JSON = json.JSONEncoder(ensure_ascii=False, allow_nan=False)
 
 
@@ -58,7 +61,7 @@ class TextWriter:
         self._size = 0
         self.counts: list[int] = []
         self.exact: ExactCsv | None = None
-        self.errors = "backslashreplace" if form == "jsonl" else "surrogateescape"
+        self.errors = "backslashreplace" if form in (JSON, "jsonl") else "surrogateescape"
 
     def add_records(self, records: Sequence[Any], columns: Sequence[str]) -> None:
         has_lines = not isinstance(records, PairColumns) and str in set(map(type, records))
@@ -80,6 +83,8 @@ class TextWriter:
 
     def finish(self) -> None:
         """End the current file."""
+        if self._form == JSON and self._file is not None:
+            self._file.write(b"\n]\n" if self.counts[-1] else b"[]\n")
         self._file = None
 
     def abandon(self) -> None:
@@ -89,7 +94,7 @@ class TextWriter:
         if self._form == "csv":
             cells = list(map(self._cells, values))
             text = self.exact.rows(values, cells) if self.exact else _csv(cells)
-        elif self._form == "jsonl":
+        elif self._form in (JSON, "jsonl"):
             text = "".join(map(_json_line, zip(*values, strict=True), repeat(columns)))
         else:
             fields = zip(*(texts_of(one, "None") for one in values), strict=True)
@@ -107,6 +112,8 @@ class TextWriter:
             if self._form == "csv":
                 names = [self._cells([name]) for name in columns]
                 text = (self.exact.header(columns) if self.exact else _csv(names)) + text
+        if self._form == JSON and count:
+            text = (",\n" if self.counts[-1] else "[\n") + text[:-1].replace("\n", ",\n")
         data = text.encode(errors=self.errors)
         self._file.write(data)
         self._size += len(data)

@@ -14,7 +14,7 @@ from urllib.parse import unquote
 
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import BadInput
-from peerdisco.client.jobs.inputs import Input, TableFile, find_inputs
+from peerdisco.client.jobs.inputs import Input, Location, TableFile, find_inputs
 from peerdisco.client.jobs.output import is_external
 from peerdisco.client.jobs.splitting import opened_in_ranges
 from peerdisco.client.opening import open_any
@@ -23,6 +23,7 @@ from peerdisco.client.tagging.walking import expand
 from peerdisco.client.warnings import warn
 from peerdisco.dataflow.errors import BadRow, CorruptRecords, NoText, UnreadableKind
 from peerdisco.dataflow.texts.decoding import origin_of
+from peerdisco.dataset.sources.folders import expand_folders, is_plain_folder
 from peerdisco.spec.table_folders import (
     is_marker,
     name_in_table,
@@ -92,7 +93,7 @@ def pin_files(cluster: Cluster, inputs: Sequence[Input]) -> Sequence[Input]:
     """
     in_tables: set[str] = set()
     protected: list[str] = []
-    places = find_inputs(cluster, inputs, protected=protected.append, in_table=in_tables.add)
+    inputs, places = _find(cluster, inputs, protected=protected.append, in_table=in_tables.add)
     names = (with_slashes(place) if isinstance(place, Path) else place[0] for place in places)
     pairs = zip(places, names, strict=True)
     return (
@@ -100,6 +101,19 @@ def pin_files(cluster: Cluster, inputs: Sequence[Input]) -> Sequence[Input]:
         if protected
         else [TableFile(name) if name in in_tables else place for place, name in pairs]
     )
+
+
+def _find(
+    cluster: Cluster, inputs: Sequence[Input], **callbacks: Any
+) -> tuple[Sequence[Input], list[Location]]:
+    """Locate the inputs, and return them with any plain folders expanded, and their places."""
+    try:
+        return inputs, find_inputs(cluster, inputs, **callbacks)
+    except BadInput:  # Trying this first saves a second listing of each table.
+        if not any(map(is_plain_folder, inputs)):
+            raise
+    inputs = expand_folders(inputs)
+    return inputs, find_inputs(cluster, inputs, **callbacks)
 
 
 def list_files(cluster: Cluster, inputs: Iterable[Input], count: int | None = None) -> list[File]:
@@ -117,7 +131,7 @@ def list_files(cluster: Cluster, inputs: Iterable[Input], count: int | None = No
             elif not is_marker(name):
                 yield File(location, name, location)
 
-    places = find_inputs(cluster, inputs, in_table=in_tables.add)
+    _, places = _find(cluster, list(inputs), in_table=in_tables.add)
     return list(islice((file for place in places for file in files_at(place)), count))
 
 

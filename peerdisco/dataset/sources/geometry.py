@@ -1,4 +1,4 @@
-"""Detection of geometry columns in Parquet files, which datasets read as plain values."""
+"""Detection of geometry columns in Parquet and Arrow files, which datasets read as plain values."""
 
 from __future__ import annotations
 
@@ -31,16 +31,29 @@ def mark_geometries(schema: pa.Schema, footer: Any) -> pa.Schema:
     return schema.with_metadata({_MARK: json.dumps(names)}) if names else schema
 
 
+def mark_geoarrow(schema: pa.Schema) -> pa.Schema:
+    """Like `mark_geometries`, for an Arrow file, in which each column names its extension type."""
+    names = [
+        field.name
+        for field in schema
+        if (field.metadata or {}).get(b"ARROW:extension:name", b"").startswith(b"geoarrow.")
+    ]
+    return schema.with_metadata({_MARK: json.dumps(names)})
+
+
 def warn_of_geometries(
     source: str, schemas: Iterable[pa.Schema], declared: Collection[str]
 ) -> None:
     """Warn of the columns that `mark_geometries` has marked, unless their types are declared."""
+    schemas = list(schemas)
     marks = {(schema.metadata or {}).get(_MARK, b"[]") for schema in schemas}
     names = sorted({name for mark in marks for name in json.loads(mark)} - set(declared))
     if names:
+        kind = next(field.type for schema in schemas for field in schema if field.name == names[0])
+        example = "bytes" if "binary" in str(kind) else "type"
         warn(
             f"reading {source} loses the geometry type of {', '.join(map(repr, names))}: the "
             "values are plain data, usually bytes in WKB format, and are written without their "
             "geometry type and coordinate system. In SQL, convert them with st_geomfromwkb. To "
-            f"accept this, declare their type, as in read(..., schema={{{names[0]!r}: bytes}})"
+            f"accept this, declare their type, as in read(..., schema={{{names[0]!r}: {example}}})"
         )

@@ -1,16 +1,18 @@
-"""Conversion of the arguments of `read` to a `Source`, including format detection.
+"""Conversion of the arguments of `read` to a `Source`.
 
 Parquet and CSV schemas are combined from all files, so that every task uses the same schema.
 """
 
 from __future__ import annotations
 
+import glob
+import os
+from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import Any
-from urllib.parse import urlsplit
 
 import pyarrow as pa
 
@@ -21,14 +23,27 @@ from peerdisco.client.resolve import Peer, connect
 from peerdisco.dataflow.remembered import remembered_rows
 from peerdisco.dataset.plan.python_steps import Read
 from peerdisco.dataset.sources import decoding
+from peerdisco.dataset.sources.arrow import arrow_source
 from peerdisco.dataset.sources.csv.source import csv_source
 from peerdisco.dataset.sources.declared import Columns, declared_schema, types_of
 from peerdisco.dataset.sources.delta.direct_reads import check_direct_read
 from peerdisco.dataset.sources.delta.source import delta_source, is_delta_table
+from peerdisco.dataset.sources.excel.source import excel_source
 from peerdisco.dataset.sources.files import File, list_files, warn_of_folders
+from peerdisco.dataset.sources.folders import is_plain_folder
+from peerdisco.dataset.sources.formats import (
+    ARROW,
+    DELTA,
+    EXCEL,
+    FORMATS,
+    detect_format,
+    format_from_name,
+    formats_from_names,
+)
 from peerdisco.dataset.sources.json_files import sample_rows, with_documents
 from peerdisco.dataset.sources.json_lines import json_tables
 from peerdisco.dataset.sources.listing import list_version
+from peerdisco.dataset.sources.options import check_options_fit
 from peerdisco.dataset.sources.parquet import parquet_source
 from peerdisco.dataset.sources.source import Source
 from peerdisco.dataset.tables.schemas import VALUE
@@ -38,19 +53,7 @@ from peerdisco.spec.remembered import CODE
 from peerdisco.spec.written_output import shown
 from peerdisco_common.local_paths import with_slashes
 from peerdisco_common.plural import plural
-from peerdisco_common.urls import TAG, WEB, is_foreign
-
-DELTA = "delta"
-FORMATS = {
-    "text": ("txt", "text", "log", "md"),
-    "csv": ("csv", "tsv"),
-    "json": ("json",),
-    "jsonl": ("jsonl", "ndjson"),
-    "parquet": ("parquet", "parq", "pq"),
-    "files": (),
-    DELTA: (),
-}
-"""The file name extensions of each format."""
+from peerdisco_common.urls import TAG, is_foreign
 
 
 def remembered_source(location: object, peer: Peer) -> Source | None:
@@ -92,6 +95,7 @@ def build_source(
     Raises BadInput, BadQuery or NotFound, as described in `read`.
     """
     inputs: list[Input] = [location] if isinstance(location, str | Path) else list(location)
+    inputs = list(map(_expand_home, inputs))
     url = next((text for text in map(str, inputs) if text.startswith("ddfs://")), None)
     if url:
         tag = url.removeprefix("ddfs://").strip("/").replace("/", ":")
@@ -112,23 +116,49 @@ def build_source(
         name = f"{name} (version {version})"
         if not entries:  # A table's first version is empty, so no file tells the format.
             file_format = file_format or "parquet"
+    folders = [with_slashes(str(entry)) for entry in inputs if is_plain_folder(entry)]
+    for folder in folders if file_format != "files" else ():
+        _check_folder(folder, list_files(cluster, [folder]))
     files = list_files(cluster, inputs, 1 if file_format in ("text", "jsonl", "files") else None)
-    file_format = file_format or _detect_format(name, files)
+    file_format = file_format or detect_format(cluster, name, files)
     if file_format not in FORMATS:
-        raise BadInput(f"unknown format {file_format!r}: use one of {', '.join(FORMATS)}")
-    if dialect and file_format != "csv":
+        meant = format_from_name(f"a.{file_format}")
         raise BadInput(
-            f"{' and '.join(dialect)} is for the format csv, and {name} is {file_format}"
+            f"unknown format {file_format!r}: use "
+            + (repr(meant) if meant else f"one of {', '.join(FORMATS)}")
         )
+    check_options_fit(name, file_format, dialect)
+    source = Source(
+        name,
+        inputs,
+        Read(decoding.as_read, True),
+        encoding=encoding or "",
+        is_stored=not any(isinstance(file.place, Path) for file in files),
+        is_folder=bool(folders),
+        listings=listings,
+    )
+    return _with_reader(cluster, source, files, file_format, columns, dialect, peer)
+
+
+def _with_reader(
+    cluster: Cluster,
+    source: Source,
+    files: Sequence[File],
+    file_format: str,
+    columns: Columns | None,
+    dialect: Mapping[str, Any],
+    peer: Peer,
+) -> Source:
+    """Return the source with the reader and the schema for its format."""
     if dialect.get("header") is True:
         dialect = {"skip": 0} | {key: value for key, value in dialect.items() if key != "header"}
-    source = Source(
-        name, inputs, Read(decoding.as_read, True), encoding=encoding or "", listings=listings
-    )
-    source = replace(source, is_stored=not any(isinstance(file.place, Path) for file in files))
     declared = types_of({} if columns is None else columns)
     if file_format == "csv":
         return csv_source(cluster, source, files, declared, dialect)
+    if file_format == EXCEL:
+        return excel_source(cluster, replace(source, encoding=None), files, declared, dialect)
+    if file_format == ARROW:
+        return arrow_source(cluster, replace(source, encoding=None), files, declared)
     if file_format == "parquet":
         source = check_direct_read(source, files)
         return parquet_source(cluster, replace(source, encoding=None), files, declared)
@@ -136,6 +166,7 @@ def build_source(
         warn_of_folders(source.name, files, declared)
         source = _json_lines_source(source, columns)
         if files and columns is None:
+            encoding = source.encoding or None
             source = replace(source, sample_rows=partial(sample_rows, peer, files[0], encoding))
         return with_documents(cluster, source, files) if file_format == "json" else source
     if declared:
@@ -144,6 +175,12 @@ def build_source(
         return replace(source, read=Read(decoding.lines, True), schema=pa.schema({VALUE: "string"}))
     schema = pa.schema({"name": "string", "content": "binary"})
     return replace(source, read=Read(decoding.files, True), reader=file_reader, schema=schema)
+
+
+def _expand_home(entry: Input) -> Input:
+    """Replace a leading `~` with the home folder, as pandas and DuckDB do."""
+    is_in_home = isinstance(entry, str | Path) and with_slashes(entry).startswith("~/")
+    return os.path.expanduser(str(entry)) if is_in_home and not os.path.exists("~") else entry
 
 
 def _is_delta(location: str) -> bool:
@@ -162,25 +199,14 @@ def _json_lines_source(source: Source, columns: Columns | None) -> Source:
     return replace(source, read=read, reader=reader, schema=schema, selects=True)
 
 
-def _detect_format(name: str, files: Sequence[File]) -> str:
-    detected = set()
-    for file in files:
-        path = urlsplit(file.name).path if file.name.startswith(WEB) else file.name
-        extensions = reversed(path.rpartition("/")[2].lower().split(".")[1:])
-        candidates = [
-            file_format
-            for extension in extensions
-            for file_format in FORMATS
-            if extension in FORMATS[file_format]
-        ]
-        # Prefer other extensions, because earlier releases read app.log.json as text.
-        candidates.sort(key=lambda file_format: file_format == "json")
-        detected.add(candidates[0] if candidates else "")
-    if detected == {"json", "jsonl"}:
-        return "json"
-    if len(detected) != 1 or "" in detected:
+def _check_folder(folder: str, files: Sequence[File]) -> None:
+    """Raise BadInput if the files of a plain folder have several formats."""
+    formats = formats_from_names(files)
+    if len(formats) > 1:
+        [(extension, _)] = Counter(Path(file.name).suffix for file in files).most_common(1)
+        examples = " and ".join([*formats.values()][:2])
+        pattern = f"{glob.escape(folder.rstrip('/'))}/**/*{extension}"
         raise BadInput(
-            f"the names of the files in {name} do not tell one format: pass it, as in "
-            f"read(..., 'csv'). There are {', '.join(FORMATS)}; jsonl has one row in each line"
+            f"{folder} has files of several formats, such as {examples}: choose the files with a "
+            f"pattern, as in read({pattern!r})"
         )
-    return detected.pop()

@@ -15,6 +15,7 @@ from peerdisco.client.jobs.inputs import Input
 from peerdisco.client.jobs.output import is_external
 from peerdisco.client.warnings import warn
 from peerdisco.dataflow.formats import text_of
+from peerdisco.dataflow.reader_kinds import ReaderKind, kind_of
 from peerdisco.dataflow.texts.decoding import utf8
 from peerdisco.dataset.plan.python_steps import Read
 from peerdisco.dataset.sources import decoding
@@ -45,6 +46,7 @@ class Source:
         spellings: Variants of the column names, in another letter case, that some files use.
         is_files: Whether `inputs` come from the user, and may be patterns, folders or tags.
         is_stored: Whether the files are read in place, instead of being uploaded for each action.
+        is_folder: Whether the user passed a plain folder, and so has not chosen the files.
         statistics: Size estimates, which are collected only if a join needs them.
         bounds: Comparisons that all rows used by the query satisfy.
         folders: The partition values of each file, keyed by file name.
@@ -52,7 +54,7 @@ class Source:
         may_widen: Whether some types were inferred from only a sample of the rows.
         drift: Detects whether the files' columns have changed since `read` was called.
         listings: The table versions that the rows come from, once the file list is fixed.
-        is_from_csv: Whether some types were inferred from CSV.
+        is_from_csv: Whether some types were inferred from CSV or Excel.
         with_strings: For CSV, a function that rebuilds the source with the named columns as
             strings.
         with_documents: For a data frame with dictionaries, a function that rebuilds the source with
@@ -71,6 +73,7 @@ class Source:
     spellings: Sequence[str] = ()
     is_files: bool = True
     is_stored: bool = False
+    is_folder: bool = False
     statistics: Statistics | None = None
     bounds: Sequence[tuple[str, str, Any]] = ()
     folders: Mapping[str, Mapping[str, Any]] = field(default_factory=dict)
@@ -141,6 +144,8 @@ class Source:
                 self.with_statistics(cluster, ()).statistics if self.is_files else self.statistics
             )
             return known.rows if known and known.is_counted else 0
+        if kind_of(self.reader) is ReaderKind.STORED:  # Such files have no lines to count.
+            return 0
         files = list_files(cluster, self.inputs)
         return len(files) if self.read.decode is decoding.files else estimate_lines(cluster, files)
 
@@ -149,6 +154,8 @@ class Source:
         first = list_files(cluster, self.inputs, 1) if self.is_files else self.inputs
         if not first or not isinstance(first[0], File) or not isinstance(first[0].place, Path):
             return not first
+        if kind_of(self.reader) is ReaderKind.STORED:  # Each file is a task.
+            return False
         if is_external(first[0].place):
             return True  # A run may have removed the file before it restarted, so do not open it.
         try:

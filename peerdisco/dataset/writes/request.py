@@ -10,6 +10,7 @@ from typing import Any
 
 from peerdisco.client.errors import BadJob
 from peerdisco.client.warnings import did_you_mean
+from peerdisco.dataflow.writing.texts import JSON
 from peerdisco.dataset.arguments import check_column_names
 from peerdisco.dataset.sql.expressions import Expression, Sql, expression
 from peerdisco.dataset.tables.schemas import lowercase_names
@@ -89,10 +90,19 @@ def _choose_format(target: str, requested: str | None) -> str:
     extensions = target.rstrip("/").rpartition("/")[2].lower().split(".")[:0:-1] or [PARQUET]
     file_format = str(requested or "") or next(
         (EXTENSIONS[extension] for extension in extensions if extension in EXTENSIONS),
-        extensions[0],
+        JSON if JSON in extensions else extensions[0],
     )
-    if file_format not in FORMATS:
-        raise BadJob(f"unknown format {file_format!r}: pass one of {', '.join(FORMATS)}")
+    formats = list(FORMATS) if has_scheme(target) else [*FORMATS, JSON]
+    if file_format == JSON and file_format not in formats:
+        raise BadJob(
+            "a JSON array is one file, but a tag or a folder receives several parts: pass the "
+            "format 'jsonl', or write to the path of a local file"
+        )
+    if file_format not in formats:
+        raise BadJob(
+            f"unknown format {file_format!r}: write supports {', '.join(formats)}. End the name "
+            "with one of their extensions, such as .csv, or pass the format"
+        )
     return file_format
 
 

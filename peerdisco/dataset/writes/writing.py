@@ -7,6 +7,7 @@
 from __future__ import annotations
 
 import dataclasses
+import os
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
@@ -77,12 +78,17 @@ def write(rows: Node, peer: Peer, request: Request, options: Mapping[str, Any]) 
 
 
 def _write_file(run: Run, rows: Node, target: str, form: str) -> Job:
-    is_folder = with_slashes(target).endswith("/") or Path(target).is_dir()
-    if is_folder or not Path(target).parent.is_dir():
+    if with_slashes(target).startswith("~/") and not Path("~").exists():
+        target = os.path.expanduser(target)
+    if with_slashes(target).endswith("/") or Path(target).is_dir():
         raise BadJob(
-            f"cannot write {target}: a path names one file in an existing folder. For parts, write "
-            "to tag://name, or to file:///folder if all nodes see it"
+            f"cannot write {target}: a path names one file, not a folder. For parts, write to "
+            "tag://name, or to file:///folder if all nodes see it"
         )
+    try:
+        Path(target).parent.mkdir(parents=True, exist_ok=True)
+    except OSError as error:
+        raise BadJob(f"cannot create the folder of {target}: {error.strerror}") from None
     result = run.result(rows)
     Rows(result.urls, result.schema, result.job).save(target, form)
     return result.job

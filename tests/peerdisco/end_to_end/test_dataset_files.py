@@ -12,8 +12,9 @@ pytest.importorskip("duckdb")
 import pyarrow as pa
 from pyarrow import parquet
 
-from peerdisco import DDFS, BadInput, from_items, read
+from peerdisco import DDFS, BadInput, from_items, jobpack, read
 from peerdisco.client.cluster import Cluster
+from peerdisco.spec.wire_versions import Feature, supports
 
 ROWS = [{"n": number} for number in range(300)]
 
@@ -76,3 +77,28 @@ def test_json_lines_are_cut_but_an_array_is_not(cluster, tmp_path, monkeypatch):
         files.chunk("files:cut", [array], chunk_size=1000)
     with pytest.raises(BadInput, match="Store it whole with `ddfs push`"):
         read("tag://files:cut", peer=cluster)
+
+
+def test_new_options_and_formats_are_cached_apart_and_need_new_nodes(cluster, tmp_path):
+    book = pytest.importorskip("openpyxl").Workbook()
+    for number, sheet in enumerate([book.active, book.create_sheet()]):
+        sheet.append(["n"])
+        sheet.append([number])
+    book.save(tmp_path / "a.xlsx")
+    DDFS(cluster).push("files:book", [tmp_path / "a.xlsx"])
+    (text := tmp_path / "a.csv").write_text('n\n"1,000"\n')
+    with pa.ipc.new_file(stream := tmp_path / "a.arrow", pa.schema({"n": "int8"})) as writer:
+        writer.write_table(pa.table({"n": pa.array([7], "int8")}))
+    for source, options, value, needs_new_nodes in (
+        ("tag://files:book", {"sheet": 0}, 0, True),
+        ("tag://files:book", {"sheet": 1}, 1, True),
+        (stream, {}, 7, True),
+        (text, {"thousands": ","}, 1000, False),
+        (text, {"thousands": "."}, 1, False),
+        (text, {"null_values": "1,000"}, None, True),
+    ):
+        result = read(source, peer=cluster, **options).collect(cache=True)
+        assert [{"n": value}] == list(result)
+        spec = jobpack.parse(cluster.job_pack(result.jobs[0].name)).spec
+        assert needs_new_nodes == supports(spec.wire, Feature.MORE_FORMATS)
+        assert ("sheet" in options) == any(one.module == "openpyxl" for one in spec.libraries)

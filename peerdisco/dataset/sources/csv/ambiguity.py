@@ -18,6 +18,7 @@ from peerdisco.dataset.sources.csv.spellings import (
     ADDRESS,
     COMMA,
     DIGITS,
+    DOUBTFUL_DELIMITERS,
     FLOAT_DIGITS,
     INTEGER,
     ISO,
@@ -46,6 +47,8 @@ CHECKED_VALUES = 2000
 """The number of evenly spaced values to check in each block."""
 FLOAT_LENGTH = 20
 """The length beyond which a number is checked for digits that a float would lose."""
+MARKER_LENGTH = 20
+"""The maximum length of a string that is suggested for `null_values=`."""
 
 _TYPED = tuple(spelling for spelling in GUESSED if spelling not in (ADDRESS, *SIGNS))
 _STRING_HINTS = {
@@ -78,7 +81,10 @@ _NAME_IT = "Name its type in schema="
 class AmbiguityChecker:
     """Checks the CSV blocks that a task reads, and warns about ambiguities the sample missed."""
 
-    def __init__(self, file: str, delimiter: str, warn: Callable[[str], None]) -> None:
+    def __init__(
+        self, file: str, delimiter: str, warn: Callable[[str], None], *, is_mark_declared: bool
+    ) -> None:
+        self._is_mark_declared = is_mark_declared
         self._file = file
         self._delimiter = delimiter
         self._warn = warn
@@ -88,7 +94,8 @@ class AmbiguityChecker:
     def add(self, column: Column, strings: pa.Array) -> None:
         if column.name in self._warned:
             return
-        warning = self._check(column, strings) if column.is_watched else ""
+        is_settled = self._is_mark_declared and column.spelling.mark
+        warning = self._check(column, strings) if column.is_watched and not is_settled else ""
         warning = warning or (
             _warning_for_long_numbers(column, strings) if column.may_round else ""
         )
@@ -260,13 +267,21 @@ def _remedy(name: str, usual: Spelling, odd: str) -> str:
             f": no type has both nanoseconds and years before 1677 or after 2262. {confirm}; "
             "a cast in SQL then cuts it to microseconds"
         )
-    return f". {_NAME_IT}; max_bad_records= can then set such rows aside"
+    advice = f". {_NAME_IT}; max_bad_records= can then set such rows aside"
+    if odd and len(odd) <= MARKER_LENGTH and not any(map(str.isdigit, odd)):
+        advice += f". If it stands for a missing value, pass null_values=[{odd!r}]"
+    return advice
+
+
+def is_typed(values: pa.Array) -> bool:
+    """Return True if there are values, and all of them are numbers, dates or booleans."""
+    return len(values) > 0 and any(spelling.fits_all(values) for spelling in _typed_formats(values))
 
 
 def warning_for_quotes(name: str, strings: pa.Array) -> str:
     """Return a warning if numbers or dates are read as strings only because they are quoted."""
     values = distinct_values(strings)
-    if not len(values) or not any(spelling.fits_all(values) for spelling in _typed_formats(values)):
+    if not is_typed(values):
         return ""
     return (
         f"the column {name!r} is read as text, because its name and values such as "
@@ -293,7 +308,11 @@ def warning_for_file(column: Column, strings: pa.Array, delimiter: str, file: st
     values = distinct_values(strings)
     if not any(alternative.fits_all(values) for alternative in alternatives):
         return ""
-    if spelling.mark == POINT and delimiter != ";" and NO_COMMA.fits_all(values):
+    if (
+        spelling.mark == POINT
+        and delimiter not in DOUBTFUL_DELIMITERS
+        and NO_COMMA.fits_all(values)
+    ):
         return ""
     both = (text for text in values.to_pylist() if chosen.fits(text))
     odd = next((text for text in both if chosen.parse(text) != alternatives[0].parse(text)), "")

@@ -138,6 +138,7 @@ class Column:
         return (
             f"{text.strip()!r:.100} does not fit the column {self.name!r}, which is read as "
             f"{kind}: correct it, or name another type in schema="
+            + ("" if any(map(str.isdigit, text)) else ". For a missing value, pass null_values=")
         )
 
 

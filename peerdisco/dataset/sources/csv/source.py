@@ -15,8 +15,8 @@ from __future__ import annotations
 import io
 import re
 from bisect import bisect
-from collections.abc import Collection, Mapping, Sequence
-from dataclasses import dataclass, replace
+from collections.abc import Callable, Collection, Mapping, Sequence
+from dataclasses import dataclass, field, replace
 from functools import partial
 from itertools import islice
 from typing import Any
@@ -39,8 +39,8 @@ from peerdisco.dataset.sources import decoding
 from peerdisco.dataset.sources.csv.columns import Column
 from peerdisco.dataset.sources.csv.spellings import COMMA, DIGITS, POINT, format_from_name
 from peerdisco.dataset.sources.csv.tables import csv_tables
-from peerdisco.dataset.sources.csv.texts import UNNAMED, BlockParser, build_header
-from peerdisco.dataset.sources.csv.types import ColumnSample, infer_columns
+from peerdisco.dataset.sources.csv.texts import UNNAMED, BlockParser, build_header, number_columns
+from peerdisco.dataset.sources.csv.types import ColumnSample, Guess, infer_columns
 from peerdisco.dataset.sources.declared import (
     Columns,
     check_declared,
@@ -48,7 +48,9 @@ from peerdisco.dataset.sources.declared import (
 )
 from peerdisco.dataset.sources.drift import Drift, fingerprint_files
 from peerdisco.dataset.sources.files import File, inspect_files, warn_of_folders
+from peerdisco.dataset.sources.formats import refuse_binary
 from peerdisco.dataset.sources.source import Source
+from peerdisco.dataset.tables.schemas import lowercase_names
 from peerdisco.spec.written_output import is_part
 
 SAMPLE_BYTES = 2 << 20
@@ -63,14 +65,15 @@ _TOTAL = re.compile(r'"?((grand )?total|sum|summe|gesamt):?"?[,;\t|]', re.IGNORE
 
 
 @dataclass(frozen=True)
-class _Sample:
-    """The first rows of one CSV file, read for type inference.
+class Sample:
+    """The first rows of one CSV file or sheet, read for type inference.
 
     Attributes:
         dialect: The delimiter, and the number of lines above the header.
         is_whole: Whether the sample contains all rows of the file.
         quoted: The columns whose quotes mark them as strings, in a file that peerdisco wrote.
         marked: The quoted header name, if that is the only sign that peerdisco wrote the file.
+        types: The column types that the file itself determines.
     """
 
     file: str
@@ -80,6 +83,11 @@ class _Sample:
     quoted: Collection[str]
     warnings: Sequence[str]
     marked: str
+    types: Mapping[str, pa.DataType] = field(default_factory=dict)
+
+
+ReadSample = Callable[[int, Any, File], Sample | None]
+"""A function that samples an open file, given the number of files. It returns None if empty."""
 
 
 def csv_source(
@@ -94,59 +102,105 @@ def csv_source(
     Raises BadInput if the files are unreadable or their dialects differ, and BadQuery if a column's
     format is ambiguous.
     """
+    dialect = {name: value for name, value in options.items() if name != "thousands"}
+    if dialect.get("header") is False:
+        read_sample = partial(_read_sample, source.encoding, dict(dialect))
+        samples = _read_samples(cluster, source.name, files, read_sample)
+        # Tasks receive the names, because a later chunk of a file cannot see its first row.
+        dialect["header"] = number_columns(samples[0].texts.num_columns if samples else 1)
+
+    def build_reader(guess: Guess, skip: int) -> Callable[..., Any]:
+        detected = {"delimiter": guess.delimiter, "skip": skip}
+        return partial(csv_tables, guess=guess, **{**dialect, **detected})
+
+    read_sample = partial(_read_sample, source.encoding, dialect)
+    thousands = options.get("thousands")
+    return sampled_source(cluster, source, files, declared, thousands, read_sample, build_reader)
+
+
+def sampled_source(
+    cluster: Cluster,
+    source: Source,
+    files: Sequence[File],
+    declared: Columns,
+    thousands: str | None,
+    read_sample: ReadSample,
+    build_reader: Callable[[Guess, int], Callable[..., Any]],
+) -> Source:
+    """Return the source with a schema inferred from samples of strings, for CSV or Excel files.
+
+    `build_reader` receives the column formats, and the number of lines above the header.
+    """
     chunked = {file for file, above in (origin_of(file.name) for file in files) if above}
     fingerprints = fingerprint_files(files)
-    first_chunks = [file for file in files if not origin_of(file.name)[1]]
-    inspected = inspect_files(
-        cluster, first_chunks, partial(_read_sample, source.encoding, options, len(first_chunks))
-    )
-    if isinstance(inspected, Exception):
-        raise BadInput(
-            f"cannot read {source.name} on this machine, to find its columns: {inspected}"
-        ) from inspected
-    samples = list(filter(None, inspected))
-    dialects = {sample.dialect: sample.file for sample in reversed(samples)}
-    if len(dialects) > 1:
-        raise BadInput(
-            " and ".join(
-                f"{file} has the delimiter {delimiter!r} and its header in line {skip + 1}"
-                for (delimiter, skip), file in islice(dialects.items(), 2)
-            )
-            + ": read them one by one, and join them with union"
-        )
+    samples = _read_samples(cluster, source.name, files, read_sample)
+    delimiter, skip = _common_dialect(samples)
     warnings = (warning for sample in samples for warning in sample.warnings)
     for warning in islice(warnings, WARNINGS_MAX):
         warn(warning)
+    if source.is_folder:
+        _warn_of_different_columns(samples)
     columns = _group_by_column(samples, chunked)
     warn_of_folders(source.name, files, columns)
     names = {name.lower(): name for name in columns} | {"": UNNAMED}
-    declared = {names.get(name.lower(), name): kind for name, kind in declared.items()}
+    stored = [pair for sample in samples for pair in sample.types.items()]
+    declared = {names.get(name.lower(), name): kind for name, kind in (*stored, *declared.items())}
     check_declared(source.name, declared, list(columns))
     kinds = {name: _parse_declared_type(name, kind) for name, kind in declared.items()}
-    delimiter, skip = next(iter(dialects), (",", 0))
-    guess = infer_columns(columns or dict.fromkeys(kinds, ColumnSample(())), delimiter, kinds, warn)
+    sampled = columns or dict.fromkeys(kinds, ColumnSample(()))
+    guess = infer_columns(sampled, delimiter, kinds, warn, thousands)
     read = Read(decoding.tables, False, guess.schema, guess)
-    reader = partial(csv_tables, guess=guess, **{**options, "delimiter": delimiter, "skip": skip})
     may_widen = any(not (column.is_whole or name in kinds) for name, column in columns.items())
-    find_columns = partial(_find_columns, source.encoding, options)
+
+    def find_columns(cluster: Cluster, files: Sequence[File]) -> pa.Schema:
+        return _column_names(_read_samples(cluster, source.name, files, read_sample))
+
     drift = Drift(_column_names(samples), fingerprints, find_columns)
-    source = replace(source, may_widen=may_widen, drift=drift, is_from_csv=True)
-    return replace(source, read=read, reader=reader, schema=guess.schema, selects=True)
+    source = replace(source, may_widen=may_widen, drift=drift, is_from_csv=True, selects=True)
+    return replace(source, read=read, reader=build_reader(guess, skip), schema=guess.schema)
 
 
-def _find_columns(
-    encoding: str | None, options: Mapping[str, Any], cluster: Cluster, files: Sequence[File]
-) -> pa.Schema | None:
+def _read_samples(
+    cluster: Cluster, name: str, files: Sequence[File], read_sample: ReadSample
+) -> list[Sample]:
     first_chunks = [file for file in files if not origin_of(file.name)[1]]
-    inspected = inspect_files(
-        cluster, first_chunks, partial(_read_sample, encoding, options, len(first_chunks))
-    )
-    return (
-        None if isinstance(inspected, Exception) else _column_names(list(filter(None, inspected)))
-    )
+    inspected = inspect_files(cluster, first_chunks, partial(read_sample, len(first_chunks)))
+    if isinstance(inspected, Exception):
+        raise BadInput(
+            f"cannot read {name} on this machine, to find its columns: {inspected}"
+        ) from inspected
+    return list(filter(None, inspected))
 
 
-def _column_names(samples: Sequence[_Sample]) -> pa.Schema:
+def _common_dialect(samples: Sequence[Sample]) -> tuple[str, int]:
+    dialects = {sample.dialect: sample.file for sample in reversed(samples)}
+    if len(dialects) > 1:
+        has_one_delimiter = len({delimiter for delimiter, _ in dialects}) == 1
+        descriptions = (
+            f"{file} has "
+            + ("" if has_one_delimiter else f"the delimiter {delimiter!r} and ")
+            + f"its header in line {skip + 1}"
+            for (delimiter, skip), file in islice(dialects.items(), 2)
+        )
+        raise BadInput(
+            f"{' and '.join(descriptions)}: read them one by one, and join them with union"
+        )
+    return next(iter(dialects), (",", 0))
+
+
+def _warn_of_different_columns(samples: Sequence[Sample]) -> None:
+    """Warn if the files of a folder have different columns, as unrelated tables would."""
+    files = {lowercase_names(sample.texts.column_names): sample.file for sample in samples[::-1]}
+    if len(files) > 1:
+        (first, first_file), (second, second_file) = islice(files.items(), 2)
+        warn(
+            f"{first_file} and {second_file} have different columns, such as "
+            f"{min(first ^ second)!r:.100}, but are read as one table. Pass a pattern instead of "
+            "the folder to choose the files, or to confirm that"
+        )
+
+
+def _column_names(samples: Sequence[Sample]) -> pa.Schema:
     """Return the sampled column names as an untyped schema, for detecting changed columns."""
     return pa.schema({name: pa.null() for sample in samples for name in sample.texts.column_names})
 
@@ -161,10 +215,10 @@ def _parse_declared_type(name: str, kind: Any) -> Column | pa.DataType:
 
 
 def _group_by_column(
-    samples: Sequence[_Sample], chunked: Collection[str]
+    samples: Sequence[Sample], chunked: Collection[str]
 ) -> dict[str, ColumnSample]:
     """Regroup per-file samples by column, ignoring the letter case of column names."""
-    by_name: dict[str, list[tuple[_Sample, str]]] = {}
+    by_name: dict[str, list[tuple[Sample, str]]] = {}
     for sample in samples:
         for name in sample.texts.column_names:
             by_name.setdefault(name.lower(), []).append((sample, name))
@@ -185,13 +239,13 @@ def _group_by_column(
 
 def _read_sample(
     encoding: str | None, options: Mapping[str, Any], count: int, content: Any, file: File
-) -> _Sample | None:
+) -> Sample | None:
     """Read the header and first rows of one of `count` CSV files, or return None if it is empty."""
     name = origin_of(file.name)[0]
     size = max(START_BYTES_MAX, SAMPLE_BYTES // count)
-    text, is_cut = _read_start(content, name, encoding, size)
+    text, is_cut = _read_start(refuse_binary(content, name), name, encoding, size)
     warnings: list[str] = []
-    delimiter, skip = _detect_dialect(name, text, options, warnings)
+    delimiter, skip = detect_dialect(name, text, options, warnings)
     lines = io.TextIOWrapper(io.BytesIO(text.encode()), "utf-8", newline="")
     parser = BlockParser(name, lines, options.get("quoting"))
     parser.tells_quotes = True
@@ -200,8 +254,11 @@ def _read_sample(
     fields = options.get("header") or parser.columns()
     if not fields:
         return None
+    if options.get("header") is False:  # Only the number of columns is needed.
+        texts = pa.schema(dict.fromkeys(number_columns(len(fields)), "string")).empty_table()
+        return Sample(name, (parser.delimiter, skip), texts, False, (), (), "")
     header = build_header(fields)
-    rows_max = max(FILE_ROWS_MIN, SAMPLE_ROWS // count)
+    rows_max = count_sample_rows(count)
     tables = [pa.schema(dict.fromkeys(header.names, "string")).empty_table()]
     quoted = set[str]()
     for block in parser.blocks(header, header.names):
@@ -214,13 +271,12 @@ def _read_sample(
     texts = texts[:rows_max]
     while texts.num_columns > header.least and texts.columns[-1].null_count == len(texts):
         texts = texts.remove_column(texts.num_columns - 1)
-    last = text.rstrip().rpartition("\n")[2]
-    if not is_cut and len(texts) > 1 and not parser.is_output and _TOTAL.match(last):
-        warnings.append(
-            f"{name}: the last row, {last!r:.60}, counts as data; filter it out if it is a total"
-        )
+    if "null_values" in options:
+        texts = options["null_values"].apply(texts)
+    if not is_cut and len(texts) > 1 and not parser.is_output:
+        warnings += filter(None, [warning_for_total(name, text.rstrip().rpartition("\n")[2])])
     marked = "" if is_part(name.rpartition("/")[2]) else marked_name(text)
-    return _Sample(
+    return Sample(
         file=name,
         dialect=(parser.delimiter, skip),
         texts=texts,
@@ -229,6 +285,18 @@ def _read_sample(
         warnings=warnings,
         marked=marked,
     )
+
+
+def count_sample_rows(files: int, limit: int | None = None) -> int:
+    """Return the number of rows to sample from each file. `limit` lowers the total."""
+    return max(FILE_ROWS_MIN, min(SAMPLE_ROWS, limit or SAMPLE_ROWS) // files)
+
+
+def warning_for_total(name: str, last_row: str) -> str:
+    """Return a warning if the last row of a file looks like a total, and otherwise ""."""
+    if not _TOTAL.match(last_row):
+        return ""
+    return f"{name}: the last row, {last_row!r:.60}, counts as data; filter it out if it is a total"
 
 
 def _read_start(content: Any, name: str, encoding: str | None, size: int) -> tuple[str, bool]:
@@ -245,16 +313,16 @@ def _read_start(content: Any, name: str, encoding: str | None, size: int) -> tup
         ) from None
 
 
-def _detect_dialect(
+def detect_dialect(
     name: str, text: str, options: Mapping[str, Any], warnings: list[str]
 ) -> tuple[str | None, int]:
     """Return the CSV delimiter (None if unclear) and the number of lines above the header."""
     delimiter = options.get("delimiter")
     skip = options.get("skip")
-    if is_part(name.rpartition("/")[2]) or (not options and is_marked(text)):
+    if is_part(name.rpartition("/")[2]) or (options.keys() <= {"null_values"} and is_marked(text)):
         return ",", 0
     if delimiter is None or skip is None:
-        start = text.encode()
+        start = b"".join(text.encode().splitlines(keepends=True)[skip:])
         quoting = options.get("quoting") is not False
         layout = Layout(start[:START_BYTES_MAX], Dialect(delimiter, None, quoting))
         delimiter = layout.delimiter if layout.delimiter in DELIMITERS else delimiter
@@ -274,8 +342,9 @@ def _count_title_lines(name: str, layout: Layout, text: str, warnings: list[str]
                 f"numbers below it are the header, pass only skip={layout.notes}"
             )
         raise BadRow(
-            f"{name} seems to have no header, since its first row has numbers: pass the names of "
-            f"its columns as header=[...], or skip={layout.notes} if that row is the header"
+            f"{name} seems to have no header, since its first row has numbers: pass header=False "
+            f"or the names of its columns as header=[...], or skip={layout.notes} if that row is "
+            "the header"
         )
     if layout.notes:
         warnings.append(

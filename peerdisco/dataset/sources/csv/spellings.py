@@ -25,6 +25,11 @@ MISSING = ("", "NA", "N/A", "n/a", "#N/A", "null", "NULL", "None", "\\N")
 POINT = "1,234.5"
 COMMA = "1.234,5"
 """The names of the number formats with a decimal point and a decimal comma in `schema=`."""
+MARKS_BY_THOUSANDS = {",": POINT, ".": COMMA}
+SHEET = ""
+"""Stands for the delimiter of an Excel sheet."""
+DOUBTFUL_DELIMITERS = (";", SHEET)
+"""With these delimiters, a point in text such as `1.250` may well separate thousands."""
 DATES_MAX = 1 << 14
 """The number of parsed dates that each process caches."""
 FLOAT_DIGITS = 15

@@ -14,11 +14,12 @@ import pyarrow as pa
 
 from peerdisco.dataflow.errors import BadRow
 from peerdisco.dataflow.reader_kinds import ReaderKind, reads
-from peerdisco.dataflow.row_watcher import at_lines
+from peerdisco.dataflow.row_watcher import at_lines, skipping_watcher
 from peerdisco.dataflow.texts.csv_rows import opened_table
 from peerdisco.dataflow.texts.decoding import origin_of
 from peerdisco.dataset.sources.csv.ambiguity import AmbiguityChecker
 from peerdisco.dataset.sources.csv.columns import Column
+from peerdisco.dataset.sources.csv.nulls import NullValues
 from peerdisco.dataset.sources.csv.spellings import InvalidIndexes
 from peerdisco.dataset.sources.csv.texts import BadRecord, Block, BlockParser, Header, build_header
 from peerdisco.dataset.sources.csv.types import Guess, TypeInference
@@ -37,6 +38,7 @@ def csv_tables(
     *,
     guess: Guess,
     columns: Sequence[str] | None,
+    null_values: NullValues | None = None,
     **dialect: Any,
 ) -> Iterator[pa.RecordBatch]:
     """Read a CSV file as typed Arrow batches with the given columns, or all if that is None.
@@ -46,46 +48,89 @@ def csv_tables(
     parser, fields = opened_table(BlockParser, fd, url, **dialect)
     if not fields:
         return
-    file = origin_of(url)[0]
-    updates = findings(this_input_name())
-    guess = guess if updates is None else guess.widen(updates)
-    header = _match_header(file, build_header(fields), guess)
-    present = [column for column in guess.columns if column.name in header.names]
-    wanted = [column.name for column in present if columns is None or column.name in columns]
-    # If bad records are skipped, check all columns, so that every query skips the same rows.
-    checked = [column for column in present if parser.watcher or column.name in wanted]
-    parser.tells_quotes = any(column.is_unseen for column in checked)
-    inference = TypeInference()
-    checker = AmbiguityChecker(file, guess.delimiter, _warn)
-    lines: Sequence[int] = ()
-    with at_lines(url, lambda row=0: lines[row] if lines else 0):
-        for block in parser.blocks(header, [column.name for column in checked] or header.names[:1]):
-            values = {}
-            invalid = {}
-            for column in checked:
-                strings = block.texts[column.name].combine_chunks()
-                values[column.name], invalid[column] = column.read(strings)
-                if updates is None and column.wider:
-                    inference.add(
-                        column, strings, invalid[column], is_text=column.name in block.quoted
-                    )
-                if not parser.is_output:
-                    checker.add(column, strings)
-            if inference:
-                continue
-            batch = pa.record_batch(
-                {name: values[name] for name in wanted} or {FILLER: pa.nulls(len(block.lines))}
-            )
-            batch, lines = _remove_bad_rows(batch, block, invalid, file, parser.watcher)
-            if len(batch):
-                yield batch
-    if inference:
-        assert Task.unasked is not None
-        for update in inference.findings(Task.unasked.taskid):
-            report_finding(this_input_name(), update)
+    reader = TableReader(url, build_header(fields), guess, columns)
+    parser.tells_quotes = any(column.is_unseen for column in reader.checked)
+    names = [column.name for column in reader.checked] or reader.header.names[:1]
+    blocks = parser.blocks(reader.header, names)
+    if null_values:
+        blocks = (block._replace(texts=null_values.apply(block.texts)) for block in blocks)
+    yield from reader.read(blocks, is_exact=parser.is_output)
 
 
-def _warn(message: str) -> None:
+class TableReader:
+    """Converts the blocks of strings from one file to typed batches.
+
+    Args:
+        columns: The columns to return, or None for all columns.
+        unit: What error messages call the place of a row.
+
+    Attributes:
+        header: The file's header, with the names that the source uses for its columns.
+        checked: The columns that each block must contain.
+    """
+
+    def __init__(
+        self,
+        url: str,
+        header: Header,
+        guess: Guess,
+        columns: Sequence[str] | None,
+        unit: str = "line",
+    ) -> None:
+        self._url = url
+        self._file = origin_of(url)[0]
+        self._unit = unit
+        self._watcher = skipping_watcher()
+        updates = findings(this_input_name())
+        self._may_widen = updates is None
+        self._guess = guess if updates is None else guess.widen(updates)
+        self.header = _match_header(self._file, header, self._guess)
+        present = [column for column in self._guess.columns if column.name in self.header.names]
+        self._wanted = [
+            column.name for column in present if columns is None or column.name in columns
+        ]
+        # If bad records are skipped, check all columns, so that every query skips the same rows.
+        self.checked = [
+            column for column in present if self._watcher or column.name in self._wanted
+        ]
+
+    def read(self, blocks: Iterator[Block], *, is_exact: bool = False) -> Iterator[pa.RecordBatch]:
+        """Yield the typed rows. Exact CSV is not checked for ambiguous values. Raises BadRow."""
+        inference = TypeInference()
+        guess = self._guess
+        checker = AmbiguityChecker(
+            self._file, guess.delimiter, warn_in_task, is_mark_declared=guess.is_mark_declared
+        )
+        lines: Sequence[int] = ()
+        with at_lines(self._url, lambda row=0: lines[row] if lines else 0):
+            for block in blocks:
+                values = {}
+                invalid = {}
+                for column in self.checked:
+                    strings = block.texts[column.name].combine_chunks()
+                    values[column.name], invalid[column] = column.read(strings)
+                    if self._may_widen and column.wider:
+                        is_text = column.name in block.quoted
+                        inference.add(column, strings, invalid[column], is_text=is_text)
+                    if not is_exact:
+                        checker.add(column, strings)
+                if inference:
+                    continue
+                wanted = {name: values[name] for name in self._wanted}
+                batch = pa.record_batch(wanted or {FILLER: pa.nulls(len(block.lines))})
+                batch, lines = _remove_bad_rows(
+                    batch, block, invalid, self._file, self._unit, self._watcher
+                )
+                if len(batch):
+                    yield batch
+        if inference:
+            assert Task.unasked is not None
+            for update in inference.findings(Task.unasked.taskid):
+                report_finding(this_input_name(), update)
+
+
+def warn_in_task(message: str) -> None:
+    """Add a warning to the job of the running task."""
     assert Task.unasked is not None
     Task.unasked.warn(message)
 
@@ -104,7 +149,7 @@ def _match_header(file: str, header: Header, guess: Guess) -> Header:
         problem = f"{file} has the column {new[0]!r:.100}, which no file had when read was called"
         if len(new) == header.least:
             raise BadRow(f"{problem}, and none of theirs: call read again")
-        _warn(f"{problem}: call read again to get it")
+        warn_in_task(f"{problem}: call read again to get it")
     return Header(names, header.least)
 
 
@@ -113,6 +158,7 @@ def _remove_bad_rows(
     block: Block,
     invalid: Mapping[Column, InvalidIndexes],
     file: str,
+    unit: str,
     watcher: RowWatcher | None,
 ) -> tuple[pa.RecordBatch, Sequence[int]]:
     """Report a batch's bad rows in file order, and return the good rows and their line numbers.
@@ -130,7 +176,7 @@ def _remove_bad_rows(
         )
     for bad_row in sorted(bad, key=lambda bad_row: bad_row.line):
         if watcher is None:
-            raise BadRow(f"{file}, line {bad_row.line}: {bad_row.problem}")
+            raise BadRow(f"{file}, {unit} {bad_row.line}: {bad_row.problem}")
         watcher.set_aside(
             BadRow(bad_row.problem),
             bad_row.record,

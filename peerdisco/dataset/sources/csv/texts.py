@@ -45,10 +45,11 @@ class Header(NamedTuple):
 def build_header(fields: Sequence[str]) -> Header:
     """Build a header with unique names, renaming duplicate and empty names as DuckDB does."""
     least = max((index for index, field in enumerate(fields, 1) if field), default=len(fields))
+    by_position = number_columns(len(fields))
     names: dict[str, str] = {}
     for index, field in enumerate(fields):
         is_alone = index < least and fields[:least].count("") == 1
-        stem = field or (UNNAMED if is_alone else f"column{index:0{len(str(len(fields) - 1))}}")
+        stem = field or (UNNAMED if is_alone else by_position[index])
         name = stem
         number = 0
         while name.lower() in names:
@@ -56,6 +57,11 @@ def build_header(fields: Sequence[str]) -> Header:
             name = f"{stem}_{number}"
         names[name.lower()] = name
     return Header(list(names.values()), least)
+
+
+def number_columns(count: int) -> list[str]:
+    """Return the names for the columns of a file without a header, as DuckDB chooses them."""
+    return [f"column{index:0{len(str(count - 1))}}" for index in range(count)]
 
 
 class BadRecord(NamedTuple):

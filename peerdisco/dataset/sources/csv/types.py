@@ -41,9 +41,11 @@ from peerdisco.dataset.sources.csv.spellings import (
     CLOCK,
     COMMA,
     DIGITS,
+    DOUBTFUL_DELIMITERS,
     FLOATS,
     INTEGER,
     ISO,
+    MARKS_BY_THOUSANDS,
     PATTERNS,
     POINT,
     TEXT,
@@ -74,11 +76,13 @@ class Guess:
 
     Attributes:
         mark: POINT or COMMA, if all columns with a decimal separator use the same one.
+        is_mark_declared: Whether `mark` comes from `thousands=`, so that no column may differ.
     """
 
     columns: tuple[Column, ...]
     delimiter: str
     mark: str = ""
+    is_mark_declared: bool = False
 
     @property
     def schema(self) -> pa.Schema:
@@ -153,6 +157,8 @@ class Guess:
         declared: pa.DataType | None = None,
     ) -> Spelling:
         """Choose a column's format among those that match, raising BadQuery if it is ambiguous."""
+        if self.is_mark_declared:
+            fitting = [spelling for spelling in fitting if spelling.mark in ("", self.mark)]
         first = next((spelling for spelling in fitting if spelling not in SIGNS), TEXT)
         if CODES in fitting and types.is_floating(first.kind):
             return TEXT
@@ -173,13 +179,15 @@ class Guess:
         remedies = " or ".join(
             f"schema={ {name: _type_prefix(declared) + option} }" for option in options
         )
+        if first.mark:
+            remedies += ". For all columns at once, pass thousands=',' or thousands='.'"
         shown = f", as in {example!r}" if example else ""
         raise BadQuery(f"the column {name!r} can be read in two ways{shown}: pass {remedies}")
 
     @property
     def has_usual_points(self) -> bool:
         """Whether to assume a decimal point. A semicolon delimiter suggests a decimal comma."""
-        return self.mark == POINT or (self.delimiter != ";" and not self.mark)
+        return self.mark == POINT or (self.delimiter not in DOUBTFUL_DELIMITERS and not self.mark)
 
 
 def _type_prefix(kind: pa.DataType | None) -> str:
@@ -217,6 +225,7 @@ def infer_columns(
     delimiter: str,
     declared: Mapping[str, Column | pa.DataType],
     warn: Callable[[str], None],
+    thousands: str | None = None,
 ) -> Guess:
     """Infer the format of each CSV column from a sample, raising BadQuery on ambiguity."""
     columns = {name: Column(name, TEXT) for name in sample}
@@ -231,6 +240,8 @@ def infer_columns(
     shown = [{spelling.mark for spelling in spellings} - {""} for spellings in fitting.values()]
     marks = {mark for column_marks in shown if len(column_marks) == 1 for mark in column_marks}
     guess = Guess((), delimiter, marks.pop() if len(marks) == 1 else "")
+    if thousands:
+        guess = Guess((), delimiter, MARKS_BY_THOUSANDS[thousands], is_mark_declared=True)
     has_rows = any(len(sampled.texts) or not sampled.is_whole for sampled in sample.values())
     for name, strings in values.items():
         kind = declared.get(name)
@@ -303,7 +314,8 @@ def _format_for_declared_type(
     """Return the format that is compatible with a declared type and parses the most values."""
     fitting: list[Spelling] = []
     if types.is_integer(kind) or types.is_floating(kind) or types.is_decimal(kind):
-        fitting = best_formats(DIGITS.values(), values) or [DIGITS[""]]
+        marks = ("", guess.mark) if guess.is_mark_declared else DIGITS
+        fitting = best_formats([DIGITS[mark] for mark in marks], values) or [DIGITS[""]]
         fitting += [NO_COMMA] if NO_COMMA.fits_all(values) else []
     elif types.is_date(kind) or types.is_timestamp(kind):
         fitting = best_formats((*ISO, *PATTERNS), values)
@@ -313,6 +325,8 @@ def _format_for_declared_type(
 
 
 def _warnings(guess: Guess, column: Column, sampled: ColumnSample) -> Iterable[str]:
+    if guess.is_mark_declared and column.spelling.mark:
+        return
     yield warning_for_values(column, sampled.texts, guess.delimiter)
     for file, strings in sampled.files:
         yield warning_for_file(column, strings, guess.delimiter, file)

@@ -1,0 +1,1 @@
+"""Excel workbooks as a source of datasets. Start with `source.py`."""

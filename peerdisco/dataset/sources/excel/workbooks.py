@@ -1,0 +1,227 @@
+"""Access to the rows of workbooks, through openpyxl for `.xlsx` and xlrd for `.xls`.
+
+Both libraries expose number formats and error values, which faster libraries discard.
+"""
+
+from __future__ import annotations
+
+import io
+import re
+import warnings
+import zipfile
+from collections.abc import Iterator
+from contextlib import contextmanager
+from importlib import import_module
+from typing import Any, BinaryIO, NamedTuple, Protocol
+
+from peerdisco.dataflow.errors import BadRow
+from peerdisco.dataflow.texts.streams import peek
+from peerdisco.dataset.sources.excel.cells import (
+    REGIONAL_FORMATS,
+    Cell,
+    Kind,
+    Row,
+    convert_number,
+)
+from peerdisco.dataset.sources.formats import EXCEL, OLE, ZIP, describe_content
+
+LOADED_BYTES_MAX = 512 << 20
+"""The maximum size of what is loaded: an `.xls` file, or all but the sheets of an `.xlsx`."""
+
+_MAIN = "{http://schemas.openxmlformats.org/spreadsheetml/2006/main}"
+_CONTROL_CHARACTER = re.compile("_x(00[01][0-9A-Fa-f])_")
+"""Matches the escape for a character that XML cannot hold, such as a carriage return."""
+_ASKS_FOR_CALCULATION = re.compile(rb'fullCalcOnLoad="(1|true)"')
+
+
+class Merge(NamedTuple):
+    """Merged cells that span several rows. `column` is the position of their first column."""
+
+    first_row: int
+    last_row: int
+    column: int
+
+
+class Workbook(Protocol):
+    """An open workbook, with the names of its sheets. It may also have a Power Pivot data model."""
+
+    names: list[str]
+    has_data_model: bool
+
+    def rows(self, sheet: str, merges: list[Merge]) -> Iterator[Row]:
+        """Yield a sheet's rows. By the end, `merges` has received its merged cells."""
+
+
+@contextmanager
+def report_damage(name: str) -> Iterator[None]:
+    """Convert the errors of the libraries, which have no common base class, to BadRow."""
+    try:
+        yield
+    except (BadRow, ImportError, MemoryError):
+        raise
+    except Exception as error:
+        if getattr(error, "errno", None):  # The disk or the network has failed.
+            raise
+        raise BadRow(
+            f"{name} cannot be read as a workbook ({error.__cause__ or error!s:.200}). It may be "
+            "damaged, or protected by a password. If Excel opens it, save it again as .xlsx"
+        ) from None
+
+
+def open_workbook(file: BinaryIO, name: str) -> Workbook:
+    """Open a workbook according to its content, whatever its name is. Raises BadRow."""
+    if not file.seekable():
+        file = io.BytesIO(_read_whole(file, name))
+    head, file = peek(file)
+    if not head:
+        raise BadRow(f"{name} is empty, so it is no workbook")
+    with report_damage(name):
+        if head.startswith(OLE):
+            return _Xls(_read_whole(file, name))
+        if head.startswith(ZIP):
+            _check_size(file, name)
+        content = describe_content(file, name)
+        if content.format != EXCEL:
+            raise BadRow(content.explain(f"{name} is no Excel workbook. It"))
+        return _Xlsx(file, name)
+
+
+def _read_whole(file: BinaryIO, name: str) -> bytes:
+    data = file.read(LOADED_BYTES_MAX + 1)
+    if len(data) > LOADED_BYTES_MAX:
+        raise _too_large(name)
+    return data
+
+
+def _check_size(file: BinaryIO, name: str) -> None:
+    with zipfile.ZipFile(file) as archive:
+        loaded = re.compile(r"(xl/)?[^/]*\.xml")  # Sheets and images are in subfolders.
+        size = sum(part.file_size for part in archive.infolist() if loaded.fullmatch(part.filename))
+    file.seek(0)
+    if size > LOADED_BYTES_MAX:
+        raise _too_large(name)
+
+
+def _too_large(name: str) -> BadRow:
+    return BadRow(
+        f"{name} is too large: more than {LOADED_BYTES_MAX >> 20} MiB of it would have to be "
+        "loaded at once. Save the sheet as CSV"
+    )
+
+
+class _Xlsx:
+    """A workbook whose sheets are streamed.
+
+    This uses openpyxl's parser directly. Its public iterator cannot tell a formula without a result
+    from an empty cell, and drops cells beyond the size that the sheet declares, which may be wrong.
+    """
+
+    def __init__(self, file: BinaryIO, name: str) -> None:
+        with warnings.catch_warnings(action="ignore"):  # They concern styles and print areas.
+            self._book = import_module("openpyxl").load_workbook(
+                file, read_only=True, data_only=True, keep_links=False
+            )
+        with zipfile.ZipFile(file) as archive:
+            main = next(part for part in archive.namelist() if f"/{part}".endswith("/workbook.xml"))
+            description = archive.read(main)
+            self.has_data_model = any(part.startswith("xl/model/") for part in archive.namelist())
+        self.names = [sheet.title for sheet in self._book.worksheets]
+        # openpyxl omits sheets that it cannot find, and all sheets of a strict workbook.
+        if len(self._book.sheetnames) < len(re.findall(rb"<(\w+:)?sheet\s", description)):
+            raise BadRow(
+                f"{name} has sheets that cannot be read. Save it again as an ordinary .xlsx "
+                "workbook, and not as Strict Open XML"
+            )
+        self._is_1904 = self._book.epoch.year == 1904
+        self._is_uncalculated = _ASKS_FOR_CALCULATION.search(description) is not None
+        self._formats: dict[int, str] = {}
+
+    def rows(self, sheet: str, merges: list[Merge]) -> Iterator[Row]:
+        worksheet = self._book[sheet]
+        parser = import_module("openpyxl.worksheet._reader").WorkSheetParser(
+            None, worksheet._shared_strings, data_only=True
+        )
+        with worksheet._get_source() as source:
+            for _, element in import_module("openpyxl.xml.functions").iterparse(source):
+                if element.tag == f"{_MAIN}row":
+                    number, parsed = parser.parse_row(element)
+                    cells = {
+                        stored["column"] - 1: cell
+                        for stored, xml in zip(parsed, element, strict=True)
+                        if (cell := self._convert(worksheet, stored, xml))
+                    }
+                    element.clear()
+                    parser.row_dimensions.clear()
+                    if cells:
+                        yield Row(number, cells)
+                elif element.tag == f"{_MAIN}mergeCell":
+                    bounds = import_module("openpyxl.utils").range_boundaries(element.get("ref"))
+                    left, top, _, bottom = bounds
+                    merges += [Merge(top, bottom, left - 1)] if top < bottom else []
+
+    def _convert(self, worksheet: Any, stored: dict[str, Any], xml: Any) -> Cell | None:
+        value = stored["value"]
+        kind = stored["data_type"]
+        is_formula = not value and xml.find(f"{_MAIN}f") is not None
+        if value is None or value == "":
+            is_empty_string = kind in ("s", "str") and len(xml) > 1
+            return Cell(Kind.NO_RESULT, "=") if is_formula and not is_empty_string else None
+        if kind == "n":
+            if is_formula and self._is_uncalculated:
+                return Cell(Kind.DOUBTFUL_ZERO, "0")
+            number_format = self._find_format(worksheet, stored["style_id"] or 0)
+            return convert_number(value, number_format, is_1904=self._is_1904)
+        if kind == "b":
+            return Cell(Kind.BOOLEAN, str(value).lower())
+        if kind == "d":
+            return Cell(Kind.DATE, str(value))
+        text = _CONTROL_CHARACTER.sub(lambda escape: chr(int(escape[1], 16)), value)
+        return Cell(Kind.ERROR if kind == "e" else Kind.TEXT, text)
+
+    def _find_format(self, worksheet: Any, style: int) -> str:
+        if style not in self._formats:
+            cell = import_module("openpyxl.cell.read_only").ReadOnlyCell(
+                worksheet, 1, 1, None, style_id=style
+            )
+            regional = REGIONAL_FORMATS.get(cell.style_array.numFmtId)
+            self._formats[style] = regional or cell.number_format or ""
+        return self._formats[style]
+
+
+class _Xls:
+    """A workbook in the format of Excel 97 to 2003, whose sheets have at most 65,536 rows."""
+
+    def __init__(self, data: bytes) -> None:
+        self._xlrd = import_module("xlrd")
+        self._book = self._xlrd.open_workbook(
+            file_contents=data,
+            logfile=io.StringIO(),
+            formatting_info=True,
+            on_demand=True,
+            ragged_rows=True,
+        )
+        self.names = self._book.sheet_names()
+        self.has_data_model = False
+
+    def rows(self, sheet: str, merges: list[Merge]) -> Iterator[Row]:
+        worksheet = self._book.sheet_by_name(sheet)
+        for top, bottom, left, _ in worksheet.merged_cells:
+            merges += [Merge(top + 1, bottom, left)] if top + 1 < bottom else []
+        for number, row in enumerate(worksheet.get_rows(), 1):
+            cells = {
+                index: self._convert(cell) for index, cell in enumerate(row) if cell.value != ""
+            }
+            if cells:
+                yield Row(number, cells)
+
+    def _convert(self, cell: Any) -> Cell:
+        if cell.ctype == self._xlrd.XL_CELL_TEXT:
+            return Cell(Kind.TEXT, cell.value)
+        if cell.ctype == self._xlrd.XL_CELL_BOOLEAN:
+            return Cell(Kind.BOOLEAN, "true" if cell.value else "false")
+        if cell.ctype == self._xlrd.XL_CELL_ERROR:
+            return Cell(Kind.ERROR, self._xlrd.error_text_from_code.get(cell.value, "#VALUE!"))
+        key = self._book.xf_list[cell.xf_index].format_key
+        stored = self._book.format_map.get(key)
+        number_format = (stored and stored.format_str) or REGIONAL_FORMATS.get(key, "")
+        return convert_number(cell.value, number_format, is_1904=bool(self._book.datemode))

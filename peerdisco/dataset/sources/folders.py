@@ -1,0 +1,57 @@
+"""Listing of local folders that are not tables, such as a folder of CSV files.
+
+Jobs refuse such folders, because they cannot know which files are meant. `read` accepts a folder if
+all its files have one format.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+
+from peerdisco.client.errors import BadInput
+from peerdisco.client.jobs.inputs import Input
+from peerdisco.client.storage.folders import local_table
+from peerdisco.spec.written_output import SUCCESS, TEMPORARY, WRITES
+
+_CLUTTER = ("desktop.ini", "thumbs.db", "__macosx")
+_CLUTTER_PREFIXES = (".", "~$")
+"""Names that desktops add. Excel keeps a file such as `~$sales.xlsx` beside an open workbook."""
+
+
+def is_plain_folder(entry: Input) -> bool:
+    """Return True for a local folder that is neither a Parquet table nor the output of a job."""
+    if not isinstance(entry, str | Path) or not os.path.isdir(entry):
+        return False
+    has_marker = any(Path(entry, name).exists() for name in (SUCCESS, TEMPORARY, WRITES))
+    try:
+        return not (has_marker or local_table(Path(entry)))
+    except OSError as error:
+        raise BadInput(f"cannot read {entry}: {error.strerror}") from None
+
+
+def expand_folders(inputs: Sequence[Input]) -> list[Input]:
+    """Replace each plain folder with the files at any depth below it, in the order of their names.
+
+    A table within the folder stays one input, so that only its committed files are read.
+    """
+    expanded: list[Input] = []
+    for entry in inputs:
+        found = list(_walk(Path(str(entry)), ())) if is_plain_folder(entry) else [entry]
+        if not found:
+            raise BadInput(f"the folder {entry} has no files")
+        expanded += found
+    return expanded
+
+
+def _walk(folder: Path, ancestors: tuple[Path, ...]) -> Iterator[Input]:
+    if folder.resolve() in ancestors:  # a link to a folder above
+        return
+    for path in sorted(folder.iterdir()):
+        if path.name.lower() in _CLUTTER or path.name.startswith(_CLUTTER_PREFIXES):
+            continue
+        if is_plain_folder(path):
+            yield from _walk(path, (*ancestors, folder.resolve()))
+        else:
+            yield path

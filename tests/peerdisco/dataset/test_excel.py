@@ -1,0 +1,301 @@
+"""Workbooks give the values that their cells show, or a message that names the cause."""
+
+import io
+import re
+import zipfile
+from datetime import date, datetime, time, timedelta
+from decimal import Decimal
+
+import pytest
+
+pytest.importorskip("duckdb")
+openpyxl = pytest.importorskip("openpyxl")
+xlsxwriter = pytest.importorskip("xlsxwriter")
+xlwt = pytest.importorskip("xlwt")
+
+from peerdisco import BadInput, BadQuery, read  # noqa: E402
+from peerdisco.dataset.sources.csv import source as csv_source  # noqa: E402
+from peerdisco.dataset.sources.excel import sheets, source, workbooks  # noqa: E402
+from peerdisco.dataset.sources.excel.cells import convert_number  # noqa: E402
+
+NOON = datetime(2026, 1, 13, 12, 30, 1, 500_000)  # noqa: DTZ001 - workbooks have no time zones
+COLUMNS = {
+    "city": ("General", ['Zürich, "old"\ntown', "NA"]),
+    "zip": ("00000", [8001, 10150]),
+    "code": ("@", ["007", "1.10"]),
+    "id": ("0", [123456789012345, -1]),
+    "price": ("#,##0.00 [$€-407]", [1.234, 1200]),
+    "day": ("dd/mm/yy", [date(2026, 2, 1), date(1999, 12, 31)]),
+    "at": ("m/d/yy h:mm", [NOON, date(2026, 1, 1)]),
+    "opens": ("h:mm AM/PM", [time(17, 30), time(0, 0)]),
+    "took": ("[h]:mm", [1.5, 0.25]),
+    "paid": ("General", [True, False]),
+}
+VALUES = {name: values for name, (_, values) in COLUMNS.items()} | {
+    "zip": ["08001", "10150"],
+    "at": [NOON, datetime(2026, 1, 1)],  # noqa: DTZ001 - likewise
+    "took": [timedelta(hours=36), timedelta(hours=6)],
+}
+CELLS = [
+    (row, column, value, "General" if row == 0 else number_format)
+    for column, (name, (number_format, values)) in enumerate(COLUMNS.items())
+    for row, value in enumerate([name, *values])
+]
+
+
+def save_with_xlsxwriter(path, **options):
+    with xlsxwriter.Workbook(path, options) as book:
+        sheet = book.add_worksheet()
+        for row, column, value, number_format in sorted(CELLS):
+            sheet.write(row, column, value, book.add_format({"num_format": number_format}))
+
+
+def save_with_openpyxl(path):
+    book = openpyxl.Workbook()
+    book.create_sheet("Empty", 0)
+    for row, column, value, number_format in CELLS:
+        book["Sheet"].cell(row + 3, column + 2, value).number_format = number_format
+    book.save(path)
+
+
+def save_with_xlwt(path):
+    book = xlwt.Workbook()
+    sheet = book.add_sheet("Old")
+    for row, column, value, number_format in CELLS:
+        if value is NOON:
+            value = 46035 + 45001.5 / 86400  # xlwt would drop the fraction of a second
+        sheet.write(row, column, value, xlwt.easyxf(num_format_str=number_format))
+    book.save(path)
+
+
+WRITERS = {
+    "shared strings.xlsx": save_with_xlsxwriter,
+    "inline strings.XLSX": lambda path: save_with_xlsxwriter(path, constant_memory=True),
+    "1904.xlsx": lambda path: save_with_xlsxwriter(path, date_1904=True),
+    "margins.xlsm": save_with_openpyxl,
+    "old.xls": save_with_xlwt,
+    "misnamed.xls": save_with_xlsxwriter,
+    "download": save_with_xlsxwriter,
+}
+
+
+@pytest.fixture
+def save(tmp_path):
+    def save_sheets(*rows, merged=(), name="book.xlsx", **other_sheets):
+        book = openpyxl.Workbook()
+        for title, content in {"Sheet": rows, **other_sheets}.items():
+            sheet = book[title] if title in book else book.create_sheet(title)
+            for row in content:
+                sheet.append(row)
+        for cells in merged:
+            book.active.merge_cells(cells)
+        book.save(tmp_path / name)
+        return tmp_path / name
+
+    return save_sheets
+
+
+def columns(dataset, **options):
+    return dataset.collect(runner="inline", **options).to_arrow().to_pydict()
+
+
+def edit(path, member, pattern, replacement):
+    with zipfile.ZipFile(io.BytesIO(path.read_bytes())) as old, zipfile.ZipFile(path, "w") as new:
+        for name in old.namelist():
+            data = old.read(name)
+            if name == member:
+                data, count = re.subn(pattern, replacement, data)
+                assert count
+            new.writestr(name, data)
+
+
+@pytest.mark.quick
+@pytest.mark.parametrize("name", WRITERS)
+def test_every_writer_gives_the_same_values(tmp_path, name):
+    WRITERS[name](tmp_path / name)
+    assert VALUES == columns(read(tmp_path / name))
+
+
+@pytest.mark.parametrize(
+    ("value", "number_format", "text"),
+    [
+        (59, "d-mmm", "1900-02-28"),
+        (60, "d-mmm", "1900-02-29"),
+        (61, "mmmm", "1900-03-01"),
+        (46035.5, "yyyy-mm-dd", "2026-01-13 12:00:00"),
+        (46035.99999999999, "[$-F800]dddd", "2026-01-14"),
+        (1e9, "d-mmm", "1000000000"),
+        (0.001, "mm:ss.0", "00:01:26.400000"),
+        (1.5, "h:mm", "1 day, 12:00:00"),
+        (12, '0 "days"', "12"),
+        (12, r"#,##0\ _D_M;[Red]-#,##0", "12"),
+        (12, "Standard", "12"),
+        (12, "0.00E+00", "12"),
+        (0.125, "0%", "0.125"),
+        (12345678, r"000\-00\-0000", "012345678"),
+        (1.5, "000", "1.5"),
+        (1e22, "General", "1e+22"),
+    ],
+)
+def test_a_number_format_says_what_a_number_means(value, number_format, text):
+    assert text == convert_number(value, number_format, is_1904=False).text
+
+
+def test_a_regional_date_format_is_a_date(save):
+    path = save(["day"], [date(2026, 1, 13)])
+    edit(path, "xl/styles.xml", rb'<xf numFmtId="164"', b'<xf numFmtId="31"')
+    assert {"day": [date(2026, 1, 13)]} == columns(read(path))
+
+
+@pytest.mark.quick
+def test_several_sheets_need_a_choice(save):
+    path = save(["a"], [1], Empty=[], Costs=[["b"], [2]])
+    with pytest.raises(BadInput, match="sheets 'Sheet', 'Costs': choose one, as in sheet='Sheet'"):
+        read(path)
+    assert {"b": [2]} == columns(read(path, sheet="costs")) == columns(read(path, sheet=2))
+    assert 0 == read(path, sheet="Empty").count(runner="inline")
+    with pytest.raises(BadInput, match=r"no sheet 'Cost'.*did you mean Costs"):
+        read(path, sheet="Cost")
+    with pytest.raises(BadInput, match="no sheet 3"):
+        read(path, sheet=3)
+
+
+def test_a_data_model_is_pointed_out(save):
+    with zipfile.ZipFile(path := save(["About"], ["this"]), "a") as book:
+        book.writestr("xl/model/item.data", "")
+    with pytest.warns(UserWarning, match="Power Pivot"):
+        read(path)
+    read(path, sheet=0)
+
+
+def test_titles_totals_and_notes_are_pointed_out(save):
+    table = [["shop", "n", "m"], ["north", 1, 2], [], ["south", 3, 4]]
+    path = save(["Sales\n2026"], [], *table, merged=["A1:C1"])
+    with pytest.warns(UserWarning, match="header is taken from line 2.*skip=1"):
+        assert [1, 3] == columns(read(path))["n"]
+    assert columns(read(path, skip=1)) == columns(read(path, skip=2))
+    for last, kind in (["Total", 4, 6], "total"), (["Source: us"], "note"):
+        with pytest.warns(UserWarning, match=f"filter it out if it is a {kind}"):
+            read(save(*table, last))
+
+
+def test_a_title_above_a_header_of_two_rows_is_pointed_out(save):
+    path = save(["Report"], [None, "Sales", None], ["shop", 7, 8], ["north", "a", "b"])
+    with pytest.warns(UserWarning, match="most columns have no name"):
+        read(path, schema=dict.fromkeys(["column1", "column2"], str))
+
+
+def test_a_sheet_without_a_header(save):
+    path = save([None, 1], ["a", 2])
+    with pytest.raises(BadInput, match="pass header=False"):
+        read(path)
+    assert {"column0": [None, "a"], "column1": [1, 2]} == columns(read(path, header=False))
+    assert {"s": ["a"], "n": [2]} == columns(read(path, header=["s", "n"], skip=1))
+
+
+def test_text_cells_stay_text_unless_an_option_parses_them(save):
+    path = save(["n", "x"], ["6.718", 1.234], ["12", "2.000,5"])
+    with pytest.warns(UserWarning, match="in 'n' are read as strings"):
+        assert ["6.718", "12"] == columns(read(path, schema={"x": str}))["n"]
+    assert {"n": [6718, 12], "x": [1.234, 2000.5]} == columns(read(path, thousands="."))
+    declared = read(path, schema={"n": str, "x": "decimal(9, 3) like 1.234,5"})
+    assert [Decimal("1.234"), Decimal("2000.5")] == columns(declared)["x"]
+    assert ["1.234", "2.000,5"] == columns(read(path, schema={"n": str, "x": str}))["x"]
+
+
+def test_only_text_among_numbers_can_be_ambiguous(save):
+    assert {"x": [1, 1.234]} == columns(read(save(["x"], [1], [1.234])))
+    with pytest.raises(BadQuery, match="two ways"):
+        read(save(["x"], [1], ["3.000"]))
+
+
+def test_a_decimal_has_the_digits_that_excel_shows(save):
+    path = save(["x"], [0.5])
+    edit(path, "xl/worksheets/sheet1.xml", rb">0\.5<", b">0.30000000000000004<")
+    assert [Decimal("0.30")] == columns(read(path, schema={"x": "decimal(9, 2)"}))["x"]
+
+
+def test_error_cells_are_null(save):
+    path = save(["n", "s"], [1, "#N/A"], ["#DIV/0!", "a"], [-999, "-"])
+    with pytest.warns(UserWarning, match=r"#DIV/0! in cells such as A3 is read as null"):
+        assert {"n": [1, None, -999], "s": [None, "a", "-"]} == columns(read(path))
+    confirmed = read(path, null_values=["#DIV/0!", "-999", "-"])
+    assert {"n": [1, None, None], "s": [None, "a", None]} == columns(confirmed)
+
+
+@pytest.mark.quick
+def test_a_formula_needs_a_stored_result(save, tmp_path):
+    path = save(["a", "b"], [1, "=A2*2"], [2, 4])
+    with pytest.raises(Exception, match="row 2: the formula in B2 has no stored result"):
+        columns(read(path))
+    assert {"a": [1, 2]} == columns(read(path).select("a"))
+    assert {"a": [2], "b": [4]} == columns(read(path), max_bad_records=1)
+    with xlsxwriter.Workbook(path) as book:
+        sheet = book.add_worksheet()
+        sheet.write_column(0, 0, ["b", "=1+1"])
+        sheet.write_formula(2, 0, "=2+2", None, 4)
+    with pytest.warns(UserWarning, match="A2 are read as 0, but they may never have been"):
+        assert {"b": [0, 4]} == columns(read(path))
+
+
+def test_merged_rows_and_stray_cells_are_pointed_out(save, monkeypatch):
+    monkeypatch.setattr(sheets, "EXTENT_ROWS", 2)
+    path = save(["shop", "n"], ["north", 1], [None, 2], merged=["A2:A3"])
+    with pytest.warns(UserWarning, match="A2:A3 are merged"):
+        assert ["north", None] == columns(read(path))["shop"]
+    assert {"n": [1, 2]} == columns(read(path).select("n"))
+    path = save(["n"], [1], [2, None, "check"])
+    with pytest.warns(UserWarning, match="C3 are left out"):
+        assert {"n": [1, 2]} == columns(read(path, skip=0))
+
+
+def test_rows_after_the_sample_widen_a_column(save, monkeypatch):
+    monkeypatch.setattr(csv_source, "SAMPLE_ROWS", 5)
+    path = save(["n", "late", "code"], *[[1]] * 6, [1.234, date(2026, 1, 2), "12"])
+    with pytest.warns(UserWarning, match="'code' is read as text"):
+        last = {name: values[-1] for name, values in columns(read(path)).items()}
+    assert {"n": 1.234, "late": date(2026, 1, 2), "code": "12"} == last
+
+
+def test_a_wrong_size_and_escapes_do_not_damage_cells(save):
+    path = save(["a", "b"], ["one_x000D_\ntwo", 2])
+    edit(path, "xl/worksheets/sheet1.xml", rb'<dimension ref="\w+:\w+"', b'<dimension ref="A1"')
+    assert {"a": ["one\r\ntwo"], "b": [2]} == columns(read(path))
+
+
+def test_a_folder_may_contain_an_open_workbook(save, tmp_path):
+    save(["n"], [1], name="1.xlsx")
+    save(["N"], [2.5], name="2.xlsx")
+    (tmp_path / "~$1.xlsx").write_bytes(b"\x04user")
+    assert {"n": [1, 2.5]} == columns(read(tmp_path))
+
+
+@pytest.mark.parametrize(
+    ("content", "advice"),
+    [
+        (b"", "is empty"),
+        (b"a\tb\n1\t2\n", "It is text: pass the format 'csv'"),
+        (b"\xef\xbb\xbf<html><table>", "HTML or XML: open it in a spreadsheet program"),
+        (workbooks.OLE + bytes(600), "protected by a password"),
+        (b"PK\x03\x04" + bytes(100), "may be damaged"),
+    ],
+)
+def test_other_content_is_refused_with_advice(tmp_path, content, advice):
+    (tmp_path / "export.xls").write_bytes(content)
+    with pytest.raises(BadInput, match=advice):
+        read(tmp_path / "export.xls")
+
+
+def test_a_workbook_that_cannot_be_read_completely_is_refused(save, monkeypatch):
+    path = save(["a"], [1], Lost=[["b"], [2]])
+    with pytest.raises(BadInput, match="is an Excel workbook: pass the format 'excel'"):
+        read(path, "csv")
+    edit(path, "xl/_rels/workbook.xml.rels", b"sheet2", b"sheet3")
+    with pytest.raises(BadInput, match="has sheets that cannot be read"):
+        read(path)
+    monkeypatch.setattr(workbooks, "LOADED_BYTES_MAX", 1000)
+    with pytest.raises(BadInput, match="too large"):
+        read(path)
+    monkeypatch.setattr(source, "find_spec", lambda _: None)
+    with pytest.raises(BadInput, match=r"pip install '\.\[excel\]'"):
+        read(path)
