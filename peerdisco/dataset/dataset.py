@@ -87,6 +87,7 @@ from peerdisco.dataset.sources.declared import Columns, declared_schema, types_o
 from peerdisco.dataset.sources.filenames import with_filename
 from peerdisco.dataset.sources.items import items_source
 from peerdisco.dataset.sources.json_lines import is_json
+from peerdisco.dataset.sources.options import collect_options, with_read_hints
 from peerdisco.dataset.sources.reading import build_source, remembered_source
 from peerdisco.dataset.sources.source import Source
 from peerdisco.dataset.sql.engine import quoted
@@ -130,43 +131,54 @@ _EXECUTED_NODES: WeakSet[Node] = WeakSet()
 
 
 @with_short_traceback
+@with_read_hints
 def read(
     source: Input | Iterable[Input],
-    format: Literal["text", "csv", "json", "jsonl", "parquet", "files", "delta"] | None = None,
+    format: Literal["text", "csv", "excel", "json", "jsonl", "parquet", "arrow", "files", "delta"]
+    | None = None,
     *,
     schema: Columns | None = None,
     encoding: str | None = None,
-    header: Sequence[str] | Literal[True] | None = None,
+    header: Sequence[str] | bool | None = None,
     delimiter: str | None = None,
     skip: int | None = None,
     quoting: bool | None = None,
+    thousands: str | None = None,
+    null_values: str | Sequence[str] | None = None,
+    sheet: str | int | None = None,
     filename: bool | str = False,
     version: int | None = None,
     peer: Peer = None,
 ) -> Dataset:
     r"""Create a dataset from files.
 
-    This call reads only file headers and, for CSV, a sample from which the column types are
-    inferred. The rows are read when you call an action such as `collect` or `write`.
+    This call reads only file headers and, for CSV and Excel, a sample from which the column types
+    are inferred. The rows are read when you call an action such as `collect` or `write`.
 
     Args:
-        source: A path, glob pattern, Parquet folder, tag or URL, or a list of these. Any job input
-            is accepted, and so is the folder of one Delta table.
+        source: A path, glob pattern, folder, tag or URL, or a list of these. Any job input is
+            accepted, and so is a local folder of files in one format, or one Delta table.
         format: The file format. By default, it is chosen from the file names. `text` produces one
             row per line, in the column `value`. `files` produces one row per file, with the columns
             `name` and `content`. `json` accepts JSON lines or one array of objects, and `jsonl`
-            always reads one row from each line.
-        schema: Column types, such as `{"zip": str, "price": "decimal(9, 2)"}`. For CSV and Parquet,
-            they override the detected types of those columns. For JSON, only the listed columns are
-            read. For CSV, you can also give a date format such as `"%d/%m/%Y"`, or one of the
+            always reads one row from each line. `arrow` includes Feather.
+        schema: Column types, such as `{"zip": str, "price": "decimal(9, 2)"}`. They override the
+            detected types of those columns. For JSON, only the listed columns are read. For CSV
+            and Excel, you can also give a date format such as `"%d/%m/%Y"`, or one of the
             number formats `"1.234,5"` and `"1,234.5"`.
         encoding: The text encoding. The default is UTF-8, unless a byte order mark indicates
             another encoding.
-        header: The column names of a CSV file that has no header. Pass True to take the names from
-            the first line after any skipped lines.
+        header: The column names of a CSV file or a sheet that has no header. Pass False to name
+            them `column0`, `column1` and so on, or True to take the names from the first line
+            after any skipped lines.
         delimiter: The CSV field separator. By default, it is detected.
-        skip: The number of lines above the CSV header. By default, it is detected.
+        skip: The number of lines above a CSV or Excel header. By default, it is detected.
         quoting: Pass False to treat quotes in CSV as ordinary characters.
+        thousands: The thousands separator in CSV or Excel text: `","` for numbers like `1,234.5`,
+            or `"."` for numbers like `1.234,5`. By default, it is detected.
+        null_values: Strings that mean null in every CSV or Excel column, such as `["NA", "-"]`.
+        sheet: The name of an Excel sheet, or its position from 0. It is required if a workbook
+            has data in several sheets.
         filename: Pass True to add the column `filename`, which contains the path, URL or stored
             name of each row's file. Pass a string to give that column another name.
         version: The version of a Delta table, or of a tag as listed by `peerdisco ddfs history`.
@@ -187,17 +199,15 @@ def read(
         >>> peerdisco.read("sales.csv").take(2)
         [{'shop': 'north', 'amount': 3}, {'shop': 'south', 'amount': 5}]
     """
-    if header is not None and header is not True and not isinstance(header, list | tuple):
-        raise TypeError(f"header is a list of the columns' names, or True; got {header!r:.100}")
     dialect = {"header": header, "delimiter": delimiter, "skip": skip, "quoting": quoting}
-    csv_options = {name: value for name, value in dialect.items() if value is not None}
+    options = collect_options(**dialect, thousands=thousands, null_values=null_values, sheet=sheet)
     resolved = None if format or version is not None else remembered_source(source, peer)
     if resolved and filename:
         raise BadQuery(f"{resolved.name} holds remembered results, not files: leave out filename=")
 
     def resolve(columns: Columns | None) -> Source:
         files = build_source(
-            LazyCluster(peer), source, format, columns, encoding, csv_options, version, peer=peer
+            LazyCluster(peer), source, format, columns, encoding, options, version, peer=peer
         )
         return with_filename(files, filename) if filename else files
 
@@ -760,7 +770,7 @@ class Dataset:
     def write(
         self,
         target: str | Path,
-        format: Literal["parquet", "csv", "jsonl", "text"] | None = None,
+        format: Literal["parquet", "csv", "json", "jsonl", "text"] | None = None,
         *,
         partition_by: str | Sequence[str] | None = None,
         mode: Literal["replace", "replace_partitions", "append", "upsert"] = DEFAULT_MODE,
@@ -773,9 +783,9 @@ class Dataset:
 
         Args:
             target: A `tag://` name or a folder URL, which receives several part files, or the path
-                of a single local file.
+                of a single local file, whose folder is created if necessary.
             format: The file format. By default, it is chosen from the target's extension. A target
-                without an extension is written as Parquet.
+                without an extension is written as Parquet. `json` is one array, in a local file.
             partition_by: Columns whose values become Hive-style folders of Parquet files, such as
                 `day=2026-01-01/`.
             mode: What happens to existing rows. `replace` replaces all of them.

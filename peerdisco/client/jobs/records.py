@@ -136,9 +136,9 @@ class Records:
 
         Args:
             target: A path, a tag (`tag://name`), or any URL that fsspec can write, such as `s3://`.
-            format: `text` (tab-separated), `csv`, `jsonl` or `parquet`. The default depends on the
-                target's extension. Formats other than Parquet are compressed if the name ends with
-                `.gz`, `.bz2`, `.xz` or `.zst`.
+            format: `text` (tab-separated), `csv`, `json` (one array), `jsonl` or `parquet`. The
+                default depends on the target's extension. Formats other than Parquet are compressed
+                if the name ends with `.gz`, `.bz2`, `.xz` or `.zst`.
             columns: The column names. See `Records` for how pairs are converted to rows.
             spreadsheet: Whether to prefix `'` to CSV cells that a spreadsheet would evaluate as
                 formulas, such as `=1+1`. By default, such cells are saved unchanged with a warning.
