@@ -78,6 +78,10 @@ class TableFile(str):
     """The path or URL of one file in the folder of a table, which keeps its partition columns."""
 
 
+class TablePattern(str):
+    """A path, pattern or URL whose files all keep their partition columns."""
+
+
 class ProtectedEntry(list[str]):
     """The URLs of one entry of a tag that needs a read token; the job must record that `tag`."""
 
@@ -308,6 +312,11 @@ def _find(
     """Resolve one input to local files, or to the URLs of inputs elsewhere."""
     if isinstance(entry, ProtectedEntry):
         protected(entry.tag)
+    if isinstance(entry, TablePattern):
+        places = _find(cluster, str(entry), protected, in_table)
+        for place in places:
+            in_table(with_slashes(place) if isinstance(place, Path) else place[0])
+        return places
     if isinstance(entry, TableFile):
         in_table(entry := str(entry))
         if is_foreign(entry):  # no pattern, whatever its folders are called
