@@ -367,3 +367,14 @@ def _about_short_header(layout: Layout, text: str) -> str:
         f". If {above[-1]!r:.60} is a header with too few names, complete it, or name all columns "
         f"with header=[...] together with skip={layout.notes}"
     )
+
+
+def read_column_names(
+    cluster: Cluster, files: Sequence[File], encoding: str | None, options: Mapping[str, Any]
+) -> list[str]:
+    """Return the column names of CSV files without inferring their types. Raises BadInput."""
+    starts = [file for file in files if not origin_of(file.name)[1]]
+    samples = inspect_files(cluster, starts, partial(_read_sample, encoding, options, len(starts)))
+    if isinstance(samples, Exception):
+        raise BadInput(f"cannot read {files[0].name}, to find its columns: {samples}") from samples
+    return list(_group_by_column(list(filter(None, samples)), ()))
