@@ -461,6 +461,12 @@ _TABLE = (
         internal=True,
     ),
     Option(
+        "query_times",
+        "The constants that stand for the clock in a dataset's SQL, which a resumed query keeps.",
+        Destination.CLIENT,
+        internal=True,
+    ),
+    Option(
         "output_change",
         "How a dataset's write changes the table in `output`.",
         Destination.SPEC,

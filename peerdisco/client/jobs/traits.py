@@ -30,6 +30,13 @@ OF_COLUMNS = -1
 
 Jobs before 0.4.0 have none, and their clients ignore them.
 """
+OF_QUERY_TIMES = -2
+"""The stage number of the traits that are named after the `query_times` of a job."""
+
+
+def recorded_query_times(spec: JobSpec) -> tuple[str, ...]:
+    """Return the `query_times` of a job that can be resumed."""
+    return tuple(name for stage, name, _ in spec.traits if stage == OF_QUERY_TIMES)
 
 
 def traits_of(
@@ -45,6 +52,7 @@ def traits_of(
         for name, columns in types.items()
         for column, kind in columns.items()
     ]
+    traits += [(OF_QUERY_TIMES, time, "") for time in plan.values.get("query_times", ())]
     own_modules = cache(find_own_modules)
     for number, stage in enumerate(spec.stages[: last + 1]):
         if (stages := plan.functions.get(STAGES)) is not None:

@@ -49,6 +49,7 @@ def run_database_job(
     options: Mapping[str, Any],
     inputs: Sequence[Input] = (),
     change: TableChange | None = None,
+    query_times: tuple[str, ...] = (),
 ) -> Job:
     """Run `process` in one task that receives the tables in `inputs`, and return the finished job.
 
@@ -83,6 +84,7 @@ def run_database_job(
         backups=False,  # A speculative copy would only double the load on the database.
         max_failed_inputs=0,  # The nodes may have another default.
         output_change=change,
+        query_times=query_times or None,
     )
     job._submit_job(collect_arguments(job, arguments))  # noqa: SLF001 - for internal options
     job.result(show=show)

@@ -102,6 +102,7 @@ def write_to_database(rows: Node, peer: Peer, target: Target, options: Mapping[s
             database_table=str(target),
             is_repeatable=is_repeatable(rows, target),
         ),
+        jobs.query_times,
     )
     if jobs.earlier and values_of_job(job, REPEATED_KEY):
         warn(f"the resumed write to {target} had already been committed, so it was not repeated")

@@ -8,7 +8,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import replace
-from functools import partial
+from functools import cached_property, partial
 from importlib import import_module
 from typing import Any, NamedTuple
 
@@ -22,6 +22,7 @@ from peerdisco.client.jobs.planning import collect_arguments
 from peerdisco.client.jobs.progress import show_warnings
 from peerdisco.client.jobs.prompt import choose_display
 from peerdisco.client.jobs.side_results import findings_of, values_of_job
+from peerdisco.client.jobs.traits import recorded_query_times
 from peerdisco.client.resolve import Peer
 from peerdisco.client.results import ResultUrls
 from peerdisco.client.submitting import stages as pipelines
@@ -45,6 +46,7 @@ from peerdisco.dataset.plan.nodes import Node, walk
 from peerdisco.dataset.plan.order import push_limit_before_calls
 from peerdisco.dataset.plan.programs import NO_ROWS
 from peerdisco.dataset.plan.python_steps import Read, RowFunction
+from peerdisco.dataset.plan.query_times import find_times, restore_times
 from peerdisco.dataset.plan.sql_steps import Group
 from peerdisco.dataset.plan.stages import PhysicalPlan, Stage
 from peerdisco.dataset.results import Rows
@@ -55,7 +57,7 @@ from peerdisco.dataset.sources.statistics import statistics_from_size
 from peerdisco.dataset.sql.engine import planning_engine
 from peerdisco.dataset.tables.schemas import lowercase_names
 from peerdisco.functions.readers import arrow_reader
-from peerdisco.messages import StageInput
+from peerdisco.messages import JobSpec, StageInput
 from peerdisco.program.per_process import per_process
 from peerdisco.spec.call_limits import CallLimits
 from peerdisco.spec.stage_inputs import NO_INPUT
@@ -123,10 +125,13 @@ def pin_listings(query: Node, cluster: Cluster, target: str | None) -> tuple[Nod
 class Run:
     """Submits the jobs of one dataset action, using the options that the user passed.
 
-    The constructor raises TypeError for an unknown option.
+    The constructor raises TypeError for an unknown option. `query_times` are those of an earlier
+    job of the same action, which this action's jobs record too.
     """
 
-    def __init__(self, peer: Peer, options: Mapping[str, Any]) -> None:
+    def __init__(
+        self, peer: Peer, options: Mapping[str, Any], query_times: tuple[str, ...] = ()
+    ) -> None:
         for name in options.keys() - set(OPTIONS):
             raise TypeError(f"a dataset has no option {name!r}{did_you_mean(name, OPTIONS)}")
         self._options = {key: value for key, value in options.items() if value is not None}
@@ -138,6 +143,7 @@ class Run:
         self._peer = self._options.pop("peer", peer)
         self._is_inline = "runner" in self._options
         self.cluster = LazyCluster(self._peer)
+        self._query_times = query_times
         self._limits: dict[int, CallLimits] = {}
         self._sql = ""
         self._previous_job: Any = self._options.get("resume")
@@ -163,6 +169,7 @@ class Run:
         plan = plan_query(query, self.cluster, choices)
         job = Job(self._name, self._peer)
         arguments = self._arguments(plan, output.get("output", ""), layout) | output
+        arguments["query_times"] = find_times(query) or self._query_times or None
         job._submit_job(collect_arguments(job, arguments))  # noqa: SLF001 - for internal options
         self._previous_job = None if self._is_inline else job
         job.result(
@@ -187,6 +194,8 @@ class Run:
         return str(Description(plan_query(self._prepare(query), self.cluster, self._choices())))
 
     def _prepare(self, query: Node) -> Node:
+        if self._resumed is not None:
+            query = restore_times(query, recorded_query_times(self._resumed))
         query = map_sources(query, lambda source: source.with_fixed_files(self.cluster))
         has_limits = any(node.limits for node in walk(query))
         # With `max_bad_records`, extra rows may be needed to replace bad records.
@@ -195,13 +204,17 @@ class Run:
         return query
 
     def _choices(self) -> Choices:
+        return choose(self._options, self._resumed)
+
+    @cached_property
+    def _resumed(self) -> JobSpec | None:
         resumed = self._options.get("resume")
         name = getattr(resumed, "name", resumed)
         if self._is_inline or not isinstance(name, str):
-            return choose(self._options)
+            return None
         from peerdisco.client.jobs.resumed_job import ended_job_spec  # Few actions need it.
 
-        return choose(self._options, ended_job_spec(self.cluster, name))
+        return ended_job_spec(self.cluster, name)
 
     def _with_limits(self, query: Node, target: str) -> Node:
         if not any(node.limits for node in walk(query)):

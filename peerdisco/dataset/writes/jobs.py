@@ -9,9 +9,11 @@ from typing import Any
 import pyarrow as pa
 
 from peerdisco.client.jobs.resumed_job import ended_job_spec
+from peerdisco.client.jobs.traits import recorded_query_times
 from peerdisco.client.resolve import Peer
 from peerdisco.dataset.execution.running import Result, Run
 from peerdisco.dataset.plan.nodes import Node
+from peerdisco.dataset.plan.query_times import find_times, restore_times
 from peerdisco.errors import CommError
 from peerdisco.messages import TableChange
 from peerdisco.spec.job_names import PREFIX_CHARACTERS_MAX
@@ -41,21 +43,25 @@ class WriteJobs:
         self._options = dict(options)
         self.cluster = Run(peer, options).cluster
         self.earlier: tuple[str, ...] = ()
+        self.query_times: tuple[str, ...] = ()
         resumed = options.get("resume")
         if resumed:
             spec = ended_job_spec(self.cluster, getattr(resumed, "name", resumed))
             self.earlier = (*(spec.output_change or TableChange()).earlier, spec.name)
+            self.query_times = recorded_query_times(spec)
             if not spec.name.partition("@")[0].endswith(_ROWS):
                 self._options.update(resume=None, recompute_from=None)
         self.label = TableChange(mode, earlier=self.earlier, wire=Feature.SAFE_WRITES.since)
 
     def stage(self, rows: Node) -> Result:
+        rows = restore_times(rows, self.query_times)
+        self.query_times = find_times(rows)
         run = Run(self._peer, self._options | {"name": self.name(_ROWS)})
         return run.result(rows, output_change=self.label)
 
     def run(self, suffix: str = "") -> Run:
         options = {name: self._options.get(name) for name in SHARED_OPTIONS}
-        return Run(self._peer, options | {"name": self.name(suffix)})
+        return Run(self._peer, options | {"name": self.name(suffix)}, self.query_times)
 
     def compute(self, suffix: str, query: Node) -> pa.Table:
         result = self.run(suffix).result(query, output_change=self.label)
