@@ -3,14 +3,18 @@
 from __future__ import annotations
 
 import codecs
+import os
 import sys
-from collections.abc import Mapping, Sequence
+import warnings
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from itertools import islice
 from typing import TYPE_CHECKING, Any, BinaryIO
 
 import click
 
 from peerdisco.cli.job import given_options, job_flags
+from peerdisco.cli.lazy import CommandError
 from peerdisco.cli.output import Printer, peer_command, warnings_printed
 from peerdisco.client.errors import BadInput, PeerdiscoError, as_bad_input
 from peerdisco.dataflow.writing.cells import as_text
@@ -45,13 +49,25 @@ def _parse_assignments(
     return values
 
 
-@click.command("sql")
+class _SqlCommand(click.Command):
+    """A command whose argument may start with a `--` comment."""
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        flags = {flag for parameter in self.params for flag in parameter.opts}
+
+        def is_query(word: str) -> bool:
+            return word.startswith("--") and "\n" in word and word.partition("=")[0] not in flags
+
+        return super().parse_args(ctx, [f" {word}" if is_query(word) else word for word in args])
+
+
+@click.command("sql", cls=_SqlCommand)
 @click.argument("text", metavar="[QUERY]", required=False)
 @click.option(
     "-f",
     "--file",
     type=click.File("rb"),
-    help="Read the query from this file. Pass - for standard input.",
+    help="Read the query from this file.  [default: standard input, if there is no QUERY]",
 )
 @click.option(
     "-t",
@@ -60,7 +76,8 @@ def _parse_assignments(
     multiple=True,
     metavar="NAME=SOURCE",
     callback=_parse_assignments,
-    help="Give a table name to a path, a pattern, a tag or a URL. Can be repeated.",
+    help="Give a table name, such as orders or shop.orders, to a path, a pattern, a tag or a URL. "
+    "Can be repeated.",
 )
 @click.option(
     "-p",
@@ -122,15 +139,18 @@ def sql_command(
 
     peerdisco sql "select count(*) from 'tag://orders'"
 
-    QUERY is one SELECT statement in DuckDB's dialect. Without a cluster, the query runs on this
-    machine. In a pipe, a table is printed as tab-separated rows without a header.
+    QUERY is one SELECT statement in DuckDB's dialect, which may follow CREATE VIEW statements.
+    DESCRIBE shows the columns of a table, and SHOW TABLES lists the tables and tags. Without a
+    cluster, the query runs on this machine. In a pipe, a table is printed as tab-separated rows
+    without a header.
     """
     writing = {name: settings[name] for name in ("mode", "partition_by", "key") if settings[name]}
     _check_output(form, target, writing, as_json=output.json)
     options = given_options(settings) | {"name": settings["name"]}
     file_format: Any = "jsonl" if form == "json" else form
-    with warnings_printed():
-        dataset = _build_dataset(_read_query(text, file), tables, parameters, peer)
+    text = _read_query(text, file)
+    with warnings_printed(), _advice_for_shell():
+        dataset = _build_dataset(text, tables, parameters, peer)
         if explain:
             plan = str(dataset.explain(**options))
             output.value({"plan": plan}, plan)
@@ -158,10 +178,15 @@ def _check_output(
 
 def _read_query(text: str | None, file: BinaryIO | None) -> str:
     if text is not None and file is None:
+        if text.lower().endswith(".sql") and (len(text.split()) == 1 or os.path.isfile(text)):
+            raise click.UsageError(f"to run the query in a file, write --file {text}")
         return text
-    if text is not None or file is None:
-        raise click.UsageError("give either a QUERY or --file")
-    data = file.read()
+    is_piped = text is None and file is None and sys.stdin is not None and not sys.stdin.isatty()
+    data = sys.stdin.buffer.read() if is_piped else b""
+    if text is None and file is not None:
+        data = file.read()
+    elif not data:
+        raise click.UsageError("give either a QUERY or --file, or pipe a query into the command")
     is_utf16 = data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))  # as PowerShell writes
     try:
         return data.decode("utf-16" if is_utf16 else "utf-8-sig")
@@ -169,17 +194,33 @@ def _read_query(text: str | None, file: BinaryIO | None) -> str:
         raise BadInput(f"the query's file is not UTF-8 at byte {error.start}: convert it") from None
 
 
+@contextmanager
+def _advice_for_shell() -> Iterator[None]:
+    """Make errors and warnings name this command's options, and not the arguments of Python."""
+    try:  # Datasets need optional packages, and the command's help must work without them.
+        from peerdisco.dataset.query.advice import advise_for_shell
+    except ImportError as error:
+        raise PeerdiscoError(str(error)) from None
+    show: Callable[..., None] = warnings.showwarning  # `warnings_printed` restores the original.
+    warnings.showwarning = lambda message, *_, **__: show(advise_for_shell(str(message)))
+    try:
+        yield
+    except PeerdiscoError as error:
+        reworded = PeerdiscoError(advise_for_shell(CommandError(error).message))
+        reworded.exit_code = error.exit_code
+        raise reworded from error
+
+
 def _build_dataset(
     text: str, sources: Mapping[str, str], parameters: Mapping[str, str], peer: str | None
 ) -> Dataset:
-    try:  # Datasets need optional packages, and the command's help must work without them.
-        from peerdisco.dataset.dataset import read
-        from peerdisco.dataset.query.api import build_query
-        from peerdisco.dataset.sql.expressions import Sql
-    except ImportError as error:
-        raise PeerdiscoError(str(error)) from None
-    tables = {name: read(source, peer=peer) for name, source in sources.items()}
-    return build_query(Sql(text, parameters), tables, peer)
+    from peerdisco.dataset.query.api import build_query
+    from peerdisco.dataset.query.catalog import Location
+    from peerdisco.dataset.query.script import parse_script
+    from peerdisco.dataset.sql.expressions import Sql
+
+    tables = {name: Location(source) for name, source in sources.items()}
+    return build_query(parse_script(text), Sql(text, parameters), tables, peer)
 
 
 def _print_text(rows: Rows, file_format: str) -> None:

@@ -2,33 +2,39 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Any
 
-from peerdisco.client.resolve import Peer
-from peerdisco.dataflow.columns import is_table
-from peerdisco.dataset.dataset import STEPS_MAX, Dataset
-from peerdisco.dataset.query.grammar import refuse
-from peerdisco.dataset.query.statements import parameter_names, parse_statement
-from peerdisco.dataset.query.tables import Tables
-from peerdisco.dataset.query.translation import translate
-from peerdisco.dataset.sql.expressions import Sql, Tree
-from peerdisco.errors import BadQuery
+import pyarrow as pa
 
-_SPLIT_IT = "split the query, and call persist() on its first part"
+from peerdisco.client.resolve import Peer
+from peerdisco.dataset.dataset import STEPS_MAX, Dataset, from_items
+from peerdisco.dataset.plan.query_root import mark_query
+from peerdisco.dataset.query.catalog import Catalog, may_be_table
+from peerdisco.dataset.query.grammar import refuse
+from peerdisco.dataset.query.script import Answer, Script, parse_script
+from peerdisco.dataset.query.statements import SPLIT_IT, TOO_DEEP
+from peerdisco.dataset.query.tables import bind_script
+from peerdisco.dataset.query.translation import translate
+from peerdisco.dataset.sql.expressions import Sql
+from peerdisco.errors import BadQuery
 
 
 def query(text: str, /, *, peer: Peer = None, **arguments: Any) -> Dataset:
     """Create a dataset from a SQL query in DuckDB's dialect.
 
     The query is checked immediately, and runs when you call an action such as `collect`. It can
-    also name files and tags, as in `from 'tag://orders'`.
+    also name files and tags, as in `from 'tag://orders'` or `from read_csv('a.txt', delim=';')`.
+    `now()` and `current_date` return the time of this call in UTC, or in a run its `run_time()`.
 
     Args:
-        text: One SELECT statement.
+        text: One SELECT statement, which may follow CREATE VIEW statements. DESCRIBE and SHOW
+            TABLES are accepted too.
         peer: The cluster to use. By default, it is the cluster of the tables. See `connect`.
-        arguments: Each dataset is a table of that name. Any other value is the value of a `$name`
-            parameter, and is never interpreted as SQL.
+        arguments: An argument that the query names in FROM is a table: a dataset, or anything that
+            `from_items` accepts, such as a data frame. `shop.orders` is the entry `orders` of a
+            mapping passed as `shop`, or else the tag `shop:orders`. An argument that the query
+            names as `$name` is a parameter, and is never interpreted as SQL.
 
     Returns:
         A lazy dataset with the rows of the query.
@@ -46,30 +52,47 @@ def query(text: str, /, *, peer: Peer = None, **arguments: Any) -> Dataset:
     """
     if not isinstance(text, str):
         raise TypeError(f"query takes SQL as a string; got {text!r:.100}")
-    datasets = {name: value for name, value in arguments.items() if isinstance(value, Dataset)}
-    parameters = {name: value for name, value in arguments.items() if name not in datasets}
-    for name, value in parameters.items():
-        if is_table(value):
-            raise TypeError(f"a table must be a dataset: pass {name}=peerdisco.from_items(...)")
-    return build_query(Sql(text, parameters), datasets, peer)
+    script = parse_script(text)
+    parameters = {
+        name: value
+        for name, value in arguments.items()
+        if name in script.parameters and not isinstance(value, Dataset)
+    }
+    tables = {
+        name: value
+        for name, value in arguments.items()
+        if name not in parameters and may_be_table(value)
+    }
+    return build_query(script, Sql(text, parameters), tables, peer)
 
 
-def build_query(source: Sql, datasets: Mapping[str, Dataset], peer: Peer) -> Dataset:
+def build_query(script: Script, source: Sql, tables: Mapping[str, Any], peer: Peer) -> Dataset:
     """Like `query`, but with separate namespaces for tables and parameters."""
+    _check_parameters(script, source)
+    catalog = Catalog(tables, source.values, peer)
+    if script.answer is Answer.TABLES:
+        return _as_dataset({"name": catalog.list_tables(script)}, catalog.peer)
     try:
-        statement = parse_statement(source.text)
-        _check_parameters(statement, source)
-        tables = Tables(statement, datasets, peer)
-        node = translate(statement, source, tables)
+        found, columns = bind_script(script, catalog)
+        if script.answer is Answer.COLUMNS:
+            names, types = zip(*columns, strict=True)
+            return _as_dataset({"column_name": names, "column_type": types}, catalog.peer)
+        node = translate(source, found, columns)
     except RecursionError:
-        raise BadQuery(f"the query is nested too deeply: {_SPLIT_IT}") from None
+        raise BadQuery(TOO_DEEP) from None
     if node.depth >= STEPS_MAX:
-        refuse(f"a chain of {STEPS_MAX} or more steps", _SPLIT_IT)
-    return Dataset(node, tables.peer)
+        refuse(f"a chain of {STEPS_MAX} or more steps", SPLIT_IT)
+    # A marked copy of a dataset's own node would compute that dataset a second time.
+    return Dataset(node if catalog.is_passed(node) else mark_query(node, source.text), catalog.peer)
 
 
-def _check_parameters(statement: Tree, source: Sql) -> None:
-    for name in parameter_names(statement):
+def _as_dataset(columns: Mapping[str, Sequence[str]], peer: Peer) -> Dataset:
+    arrays = {name: pa.array(values, pa.string()) for name, values in columns.items()}
+    return from_items(pa.table(arrays), tasks=1, peer=peer)
+
+
+def _check_parameters(script: Script, source: Sql) -> None:
+    for name in script.parameters:
         if name.isdigit():
             refuse("positional parameters such as ? and $1", "give each a name, as in $day")
         if name not in source.values:

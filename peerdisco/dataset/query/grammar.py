@@ -96,13 +96,27 @@ _REFUSALS = {
     "POSITIONAL": ("POSITIONAL JOIN", "join on row_number() OVER (ORDER BY ...)"),
     "POSITIONAL_REFERENCE": ("ARRAY(SELECT ...) or positions like #1", "use list(x), or a name"),
     "RECURSIVE_CTE_NODE": ("WITH RECURSIVE", "loop in Python, and call persist() in each round"),
-    "SHOW_REF": ("DESCRIBE, SHOW and SUMMARIZE", "use Dataset.schema or Dataset.describe"),
+    "SHOW_REF": (
+        "SUMMARIZE, SHOW, or DESCRIBE within a query",
+        "write DESCRIBE or SHOW TABLES by itself, or call Dataset.describe",
+    ),
     "at_clause": ("AT", "pass read(tag, version=...) as a table"),
     "export_state": ("EXPORT_STATE", "compute the aggregate itself"),
     "key_targets": ("USING KEY", "loop in Python, and call persist() in each round"),
     "sample": ("USING SAMPLE and TABLESAMPLE", "call Dataset.sample"),
 }
 """The name in SQL of each construct that is known to be unsupported, and an alternative."""
+
+FILE_FUNCTIONS = {
+    **dict.fromkeys(("read_csv", "read_csv_auto"), "csv"),
+    **dict.fromkeys(("read_parquet", "parquet_scan"), "parquet"),
+    **dict.fromkeys(("read_json", "read_json_auto"), "json"),
+    **dict.fromkeys(("read_ndjson", "read_ndjson_auto"), "jsonl"),
+    "read_xlsx": "excel",
+}
+"""The format that each table function reads."""
+_ROW_FUNCTIONS = ("range", "generate_series", "unnest")
+NAME_PARTS_MAX = 3
 
 _RECORD_FIELDS = [frozenset(fields.split()) for fields in _RECORDS]
 
@@ -125,8 +139,20 @@ def walk_syntax(root: Any) -> Iterator[Tree]:
 
 
 def table_mentions(root: Tree) -> list[str]:
-    """Return the table name of each entry in the FROM clauses of a syntax tree."""
-    return [node["table_name"] for node in walk_syntax(root) if node.get("type") == "BASE_TABLE"]
+    """Return the dotted table name of each entry in the FROM clauses of a syntax tree."""
+    tables = (node for node in walk_syntax(root) if node.get("type") == "BASE_TABLE")
+    return [".".join(table_path(table)) for table in tables]
+
+
+def table_path(table: Tree) -> tuple[str, ...]:
+    """Return the parts of the name of a table or a table function, as they were written."""
+    return tuple(table.get("function", table)["qualified_name"]["path"])
+
+
+def file_format(node: Tree) -> str:
+    """Return the format that a call such as `read_csv(...)` reads, or "" for any other node."""
+    is_call = node.get("type") == "TABLE_FUNCTION"
+    return FILE_FUNCTIONS.get(".".join(table_path(node)).lower(), "") if is_call else ""
 
 
 def check_syntax(statement: Tree) -> None:
@@ -154,15 +180,17 @@ def _known_fields(node: Tree) -> frozenset[str]:
 
 
 def _check_table(node: Tree) -> None:
-    path = node.get("function", node)["qualified_name"]["path"]
+    path = table_path(node)
     name = ".".join(path)
-    if "function" in node and name.lower() not in ("range", "generate_series", "unnest"):
+    if "function" in node and name.lower() not in _ROW_FUNCTIONS and not file_format(node):
         refuse(
             f"the table function {name}",
-            "name files as in FROM 'sales/*.parquet', or pass read(...) as a table",
+            "use read_csv, read_parquet or read_json, or name a source as in FROM 'app.log'",
         )
-    if len(path) > 1:
-        refuse(f"schemas, as in {name}", f"use a plain table name, or write '{name}' for a file")
+    if file_format(node) and node["with_ordinality"] == "WITH_ORDINALITY":
+        refuse(f"{name} WITH ORDINALITY", "use row_number() OVER (ORDER BY ...)")
+    if len(path) > NAME_PARTS_MAX:
+        refuse(f"the name {name}", f"use at most {NAME_PARTS_MAX} parts")
 
 
 def _refuse_syntax(key: str, description: str) -> NoReturn:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import json
 import os
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from functools import lru_cache
 from typing import Any, NamedTuple
 
@@ -17,7 +17,7 @@ import pyarrow as pa
 
 from peerdisco.dataset.query.grammar import check_syntax, refuse
 from peerdisco.dataset.sql.bare_dates import check_dates_are_quoted
-from peerdisco.dataset.sql.engine import planning_engine
+from peerdisco.dataset.sql.engine import planning_engine, quoted
 from peerdisco.dataset.sql.expressions import Sql, Tree, replace_nodes, substitute_parameter
 from peerdisco.dataset.sql.types import from_duckdb_name, to_duckdb_schema
 from peerdisco.dataset.tables.schemas import empty_table, visible_schema
@@ -33,6 +33,42 @@ _SETTINGS: dict[str, Any] = {
 }
 
 
+SPLIT_IT = "split the query, and call persist() on its first part"
+TOO_DEEP = f"the query is nested too deeply: {SPLIT_IT}"
+
+Name = tuple[str, ...]
+"""The parts of a dotted name, such as `("shop", "orders")`."""
+
+
+class Statement(NamedTuple):
+    """A SELECT statement and its syntax tree."""
+
+    text: str
+    tree: Tree
+
+
+class ViewDefinition(NamedTuple):
+    """A view or a temporary table of a script. `columns` are new names for its first columns."""
+
+    query: Statement
+    columns: Sequence[str]
+    is_temporary: bool
+    is_table: bool
+
+
+class Namespace(NamedTuple):
+    """What the table names of a statement refer to.
+
+    Attributes:
+        views: Each view comes after the views that it reads.
+        schema: The schema that USE has chosen.
+    """
+
+    tables: Mapping[Name, pa.Schema]
+    views: Mapping[Name, ViewDefinition] = {}
+    schema: Name = ()
+
+
 class ResultColumn(NamedTuple):
     """The name and SQL type that DuckDB gives to a column of a query's result."""
 
@@ -40,34 +76,55 @@ class ResultColumn(NamedTuple):
     sql_type: str
 
 
-def parse_statement(text: str) -> Tree:
-    """Parse one SELECT statement, raising BadQuery if it is invalid or unsupported."""
+def split_statements(text: str) -> list[str]:
+    """Split a script into its statements, raising BadQuery for a syntax error."""
     if "\0" in text:
         raise BadQuery("the query contains a NUL character: write chr(0), or pass a parameter")
-    parsed = json.loads(planning_engine().rows("SELECT json_serialize_sql(?)", text)[0][0])
+    if len(_serialize(text).get("statements", ())) == 1:
+        return [text]
+    return [statement.query for statement in _extract_statements(text)]
+
+
+def is_query(text: str) -> bool:
+    """Return True if a text has the syntax of a SELECT statement."""
+    return not _serialize(text)["error"]
+
+
+def parse_statement(text: str) -> Statement:
+    """Parse one SELECT statement, raising BadQuery if it is invalid or unsupported."""
+    parsed = _serialize(text)
     if parsed["error"]:
-        _explain_parse_error(text)
-    if len(parsed["statements"]) != 1:
-        raise BadQuery(
-            f"a query is one SELECT statement, but the text has {len(parsed['statements'])}"
+        kinds = (statement.type.name for statement in _extract_statements(text))
+        refuse(
+            f"{next((kind for kind in kinds if kind != 'SELECT'), 'PRAGMA')} statements",
+            "write one SELECT, and then write or explain its dataset",
         )
     check_dates_are_quoted(text)
-    statement: Tree = parsed["statements"][0]
-    check_syntax(statement)
-    return statement
+    (tree,) = parsed["statements"]
+    check_syntax(tree)
+    return Statement(text, tree)
 
 
-def _explain_parse_error(text: str) -> None:
+def _serialize(text: str) -> Tree:
+    try:
+        parsed: Tree = json.loads(
+            planning_engine().rows("SELECT json_serialize_sql(?)", text)[0][0]
+        )
+    except RecursionError:
+        raise BadQuery(TOO_DEEP) from None
+    return parsed
+
+
+def _extract_statements(text: str) -> list[duckdb.Statement]:
     try:
         with _database(os.getpid()).cursor() as cursor:
-            kinds = [statement.type.name for statement in cursor.extract_statements(text)]
+            statements = list(cursor.extract_statements(text))
     except duckdb.Error as error:
         raise BadQuery(str(error)) from None
     # DuckDB expands a PIVOT to several statements, which create types and then select.
-    if "MULTI" in kinds and "pivot" in text.lower():
+    if "pivot" in text.lower() and any(each.type.name == "MULTI" for each in statements):
         refuse("PIVOT and UNPIVOT", "use aggregates with FILTER, or UNION ALL")
-    kind = next((kind for kind in kinds if kind != "SELECT"), "PRAGMA")
-    refuse(f"{kind} statements", "write one SELECT, and then write or explain its dataset")
+    return statements
 
 
 def parameter_names(statement: Tree) -> list[str]:
@@ -76,24 +133,52 @@ def parameter_names(statement: Tree) -> list[str]:
 
 
 def bind_statement(
-    statement: Tree, source: Sql, schemas: Mapping[str, pa.Schema]
+    query: Statement, parameters: Mapping[str, Any], namespace: Namespace
 ) -> list[ResultColumn]:
     """Return the columns of a statement's result, or raise BadQuery if DuckDB rejects it."""
-    has_parameters = bool(parameter_names(statement))
-    text = _with_values(statement, source) if has_parameters else source.text
+    # All cursors of a database would see its schemas and views.
+    is_private = namespace.views or namespace.schema or any(name[1:] for name in namespace.tables)
     try:
-        with _database(os.getpid()).cursor() as cursor:
-            for name, schema in schemas.items():
-                rows = empty_table(to_duckdb_schema(with_sql_durations(visible_schema(schema))))
-                cursor.register(name, rows.to_reader())
-            result = cursor.sql(text)
+        with (
+            duckdb.connect(config=_SETTINGS) if is_private else _database(os.getpid()).cursor()
+        ) as cursor:
+            _create_namespace(cursor, namespace, parameters)
+            result = cursor.sql(_with_values(query, parameters))
             names = map(from_duckdb_name, result.columns)
             return list(map(ResultColumn, names, map(str, result.types)))
     except duckdb.Error as error:
         message = str(error)
-        if has_parameters:  # The excerpt would show their values, which may be secret.
-            message = message.partition("\nLINE ")[0]
+        statements = (query, *(view.query for view in namespace.views.values()))
+        if any(parameter_names(statement.tree) for statement in statements):
+            message = message.partition("\nLINE ")[0]  # It would show values that may be secret.
         raise BadQuery(message.strip()) from None
+
+
+def _create_namespace(
+    cursor: duckdb.DuckDBPyConnection, namespace: Namespace, parameters: Mapping[str, Any]
+) -> None:
+    names = (*namespace.tables, *namespace.views)
+    for schema in filter(None, dict.fromkeys([*(name[:-1] for name in names), namespace.schema])):
+        if schema[1:]:
+            cursor.execute(f"ATTACH IF NOT EXISTS ':memory:' AS {quoted(schema[0])}")
+        cursor.execute(f"CREATE SCHEMA IF NOT EXISTS {_quote_name(schema)}")
+    for number, (name, columns) in enumerate(namespace.tables.items()):
+        rows = empty_table(to_duckdb_schema(with_sql_durations(visible_schema(columns))))
+        registered = f"peerdisco: table {number}" if name[1:] else name[0]
+        cursor.register(registered, rows.to_reader())
+        if name[1:]:
+            cursor.execute(f"CREATE VIEW {_quote_name(name)} AS FROM {quoted(registered)}")
+    if namespace.schema:
+        cursor.execute(f"USE {_quote_name(namespace.schema)}")
+    for name, view in namespace.views.items():
+        kind = "TEMP VIEW" if view.is_temporary else "VIEW"
+        target = _quote_name(name if name[1:] or view.is_temporary else ("main", *name))
+        aliases = f"({', '.join(map(quoted, view.columns))})" if view.columns else ""
+        cursor.execute(f"CREATE {kind} {target}{aliases} AS {_with_values(view.query, parameters)}")
+
+
+def _quote_name(name: Name) -> str:
+    return ".".join(map(quoted, name))
 
 
 def with_sql_durations(schema: pa.Schema) -> pa.Schema:
@@ -104,9 +189,12 @@ def with_sql_durations(schema: pa.Schema) -> pa.Schema:
     )
 
 
-def _with_values(statement: Tree, source: Sql) -> str:
+def _with_values(statement: Statement, parameters: Mapping[str, Any]) -> str:
     """Return the text of a statement, with constants in place of its parameters."""
-    query = replace_nodes(statement["node"], lambda node: substitute_parameter(node, source))
+    if not parameter_names(statement.tree):
+        return statement.text
+    source = Sql(statement.text, parameters)
+    query = replace_nodes(statement.tree["node"], lambda node: substitute_parameter(node, source))
     return query_to_sql(query)
 
 

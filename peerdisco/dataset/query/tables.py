@@ -1,116 +1,308 @@
-"""The tables of a query: datasets from keyword arguments, and sources that the text names."""
+"""Resolution of the table names in a query and in its views.
 
-# This module works with the plan nodes inside datasets.
-# ruff: noqa: SLF001
+A name is a WITH query, or else a view, an argument, a tag (`shop.orders`) or a quoted source.
+Where DuckDB would choose among several schemas, the name is refused as ambiguous.
+"""
 
 from __future__ import annotations
 
+import enum
 import re
-from collections.abc import Mapping
+from collections.abc import Collection
+from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 from typing import Any, NoReturn
 
-import pyarrow as pa
-
-from peerdisco.client.resolve import Peer
-from peerdisco.dataset.dataset import Dataset, from_items, read
+from peerdisco.dataset.plan.binding import build_node
 from peerdisco.dataset.plan.nodes import Node, walk
-from peerdisco.dataset.plan.python_steps import Function, Read
-from peerdisco.dataset.query.grammar import refuse, table_mentions, walk_syntax
-from peerdisco.dataset.sql.expressions import Tree
-from peerdisco.dataset.tables.schemas import UNKNOWN, lowercase_names
+from peerdisco.dataset.plan.python_steps import Read
+from peerdisco.dataset.plan.reshaping import Drop
+from peerdisco.dataset.query.catalog import Catalog, Location
+from peerdisco.dataset.query.folder_columns import (
+    find_added_columns,
+    hide_from_stars,
+    list_mentioned_names,
+)
+from peerdisco.dataset.query.grammar import file_format, refuse, table_path, walk_syntax
+from peerdisco.dataset.query.script import Script, lowercase, without_default_schema
+from peerdisco.dataset.query.statements import (
+    Name,
+    Namespace,
+    ResultColumn,
+    Statement,
+    ViewDefinition,
+    bind_statement,
+    parse_statement,
+    query_to_sql,
+)
+from peerdisco.dataset.sql.engine import quoted
+from peerdisco.dataset.sql.expressions import Tree, tree_to_sql
+from peerdisco.dataset.tables.schemas import lowercase_names
 from peerdisco.errors import BadQuery
 from peerdisco_common.local_paths import with_slashes
 
+_EXTENSIONS = ("csv", "tsv", "txt", "json", "jsonl", "parquet", "xlsx", "gz")
+
+
+class FolderColumns(enum.Enum):
+    """Where the partition columns of a pattern are visible. The first valid choice applies."""
+
+    BY_NAME = enum.auto()
+    IN_INNER_STARS = enum.auto()  # as in `SELECT year FROM (FROM 'sales/*/*')`
+    NOWHERE = enum.auto()  # The query means something else by that name.
+
+
+def bind_script(script: Script, catalog: Catalog) -> tuple[Tables, list[ResultColumn]]:
+    """Find the tables of a script and the columns of its result, or raise BadQuery."""
+    for name in script.changed:
+        if catalog.find_argument(name) is not None:
+            raise BadQuery(
+                f"the script cannot create or drop {'.'.join(name)!r}, because that is the name of "
+                "a table that was passed: rename one of them"
+            )
+    tables = Tables(script, catalog, FolderColumns.BY_NAME)
+    try:
+        return tables, tables.bind()
+    except BadQuery:
+        for choice in list(FolderColumns)[1:] if tables.folder_columns else ():
+            with suppress(BadQuery):
+                other = Tables(script, catalog, choice)
+                return other, other.bind()
+        raise
+
 
 class Tables:
-    """The tables that one statement mentions.
+    """The tables and views that a script's query reads.
 
     Attributes:
-        peer: The cluster on which the query runs, unless its action names another.
+        query: The query, in which each call such as `read_csv(...)` has become a table name.
+        views: The views, each after those that it reads.
+        folder_columns: For each pattern, the partition columns that `*` leaves out.
     """
 
-    def __init__(self, statement: Tree, datasets: Mapping[str, Dataset], peer: Peer) -> None:
-        peers = (table._peer for table in datasets.values() if table._peer)
-        self.peer: Peer = peer or next(peers, None)
-        self._datasets = {name.lower(): dataset for name, dataset in datasets.items()}
-        self._nodes: dict[str, Node] = {}
-        if len(self._datasets) < len(datasets):
-            refuse("table names that differ only in letter case", "rename one of the arguments")
-        common_tables = _common_table_names(statement)
-        for name in dict.fromkeys(table_mentions(statement)):
-            key = name.lower()
-            if key in self._datasets:
-                self._nodes[key] = self._nodes.get(key) or _typed_node(name, self._datasets[key])
-            elif key not in common_tables:
-                self._nodes[key] = self._read(name)
+    def __init__(self, script: Script, catalog: Catalog, visibility: FolderColumns) -> None:
+        self.script = script
+        self.views: dict[Name, ViewDefinition] = {}
+        self.folder_columns: dict[Name, list[str]] = {}
+        self._catalog = catalog
+        self._visibility = visibility
+        self._mentioned = list_mentioned_names([each.tree for each in script.statements])
+        self._nodes: dict[Name, Node] = {}
+        self._origins: dict[Name, Node] = {}
+        self._files: set[Name] = set()
+        self._found: dict[tuple[Name, Name], Name] = {}
+        self._open_views: list[Name] = []
+        assert script.query is not None
+        self.query = self._resolve_statement(script.query, ())
 
-    @property
-    def schemas(self) -> dict[str, pa.Schema]:
-        """The columns of each table."""
-        return {name: node.schema for name, node in self._nodes.items()}
+    def find(self, home: Name, path: Name) -> Name:
+        """Return the full name of a table that the query, or a view in the schema `home`, reads."""
+        return self._found[home, path]
 
-    @property
-    def unsampled_columns(self) -> list[str]:
-        """The CSV columns that count as strings only because the sample has no values for them."""
-        steps = (node.step for node in walk(*self._nodes.values()))
-        return sorted({name for step in steps if isinstance(step, Read) for name in step.unseen})
-
-    def with_file_aliases(self, statement: Tree) -> Tree:
-        """Give `FROM 'data/orders.csv'` the alias `orders`, as DuckDB does.
-
-        Only aliases that the statement may use are added, since they change generated column names.
-        """
-        parts = list(walk_syntax(statement))
-        used = {part.get("relation_name") or part.get("table", "") for part in parts}
-        for part in parts:
-            path = part.get("column_names") or part.get("qualified_name", {}).get("path", [])[:-1]
-            used.update(path[:1])
-        names = lowercase_names(used)
-        sources = self._nodes.keys() - self._datasets.keys()
-
-        def add_aliases(part: Any) -> Any:
-            if isinstance(part, list):
-                return list(map(add_aliases, part))
-            if not isinstance(part, dict):
-                return part
-            source = part.get("table_name", "")
-            if source.lower() in sources and not part["alias"] and _stem(source).lower() in names:
-                return part | {"alias": _stem(source)}
-            return {key: add_aliases(value) for key, value in part.items()}
-
-        aliased: Tree = add_aliases(statement) if sources else statement
-        return aliased
-
-    def open(self, name: str) -> Node:
+    def open(self, name: Name) -> Node:
         """Return the plan node for one mention of a table.
 
         Each mention of a Parquet table gets its own scan, with its own columns and filters. Other
         tables are shared, so that no function is called twice and no bad record is counted twice.
         """
-        node = self._nodes.get(name.lower()) or self._report_missing(name)
+        node = self._nodes[name]
         is_parquet = node.source is not None and node.source.stored is not None
         is_cheap = is_parquet and isinstance(node.step, Read) and not node.step.declared
         return replace(node) if is_cheap and not node.is_guessed else node
 
-    def _read(self, name: str) -> Node:
-        if "/" not in with_slashes(name) and "." not in name:
-            self._report_missing(name)
-        if name.lower() in self._nodes:
-            refuse("paths that differ only in letter case", f"pass read({name!r}) as a table")
-        return _typed_node(name, read(name, peer=self.peer))
+    def bind(self) -> list[ResultColumn]:
+        """Return the columns of the query's result, or raise BadQuery if DuckDB rejects it."""
+        schemas = {name: node.schema for name, node in self._nodes.items()}
+        namespace = Namespace(schemas, self.views, self.script.schema)
+        try:
+            return bind_statement(self.query, self._catalog.parameters, namespace)
+        except BadQuery as error:
+            steps = (node.step for node in walk(*self._nodes.values()))
+            unsampled = {name for step in steps if isinstance(step, Read) for name in step.unseen}
+            if "VARCHAR" not in str(error) or not unsampled:
+                raise
+            raise BadQuery(
+                f"{error}\nThese CSV columns have no values in the sample, and count as strings: "
+                f"{', '.join(sorted(unsampled))}. Cast them, or pass their types to read with "
+                "schema="
+            ) from None
 
-    def _report_missing(self, name: str) -> NoReturn:
-        known = f" The tables are: {', '.join(self._datasets)}." if self._datasets else ""
+    def _resolve_statement(self, statement: Statement, home: Name) -> Statement:
+        """Open the tables of a statement, and return the form of it that DuckDB can bind."""
+        qualifiers = _list_qualifiers(statement.tree)
+        outermost = [] if self._open_views else _list_branches(statement.tree["node"])
+
+        def visit(part: Any, common_tables: frozenset[str]) -> Any:
+            if isinstance(part, list):
+                return [visit(child, common_tables) for child in part]
+            if not isinstance(part, dict):
+                return part
+            if file_format(part):
+                return self._resolve_call(part, home)
+            if part.get("type") == "BASE_TABLE":
+                is_common = _is_common(part, common_tables)
+                return part if is_common else self._resolve_table(part, home, qualifiers)
+            result = dict(part)
+            if "cte_map" in part:
+                result["cte_map"] = {"map": []}
+                for entry in part["cte_map"]["map"]:
+                    result["cte_map"]["map"].append(visit(entry, common_tables))
+                    common_tables |= {entry["key"].lower()}
+            for key, value in part.items():
+                if key != "cte_map":
+                    result[key] = visit(value, common_tables)
+            if part.get("type") != "SELECT_NODE":
+                return result
+            result["select_list"] = list(
+                map(_keep_name, part["select_list"], result["select_list"])
+            )
+            hides = self._visibility is FolderColumns.BY_NAME or any(part is s for s in outermost)
+            find_columns = partial(self._find_folder_columns, home, common_tables)
+            return hide_from_stars(result, find_columns) if hides else result
+
+        tree = visit(statement.tree, frozenset())
+        return statement if tree == statement.tree else Statement(query_to_sql(tree["node"]), tree)
+
+    def _find_folder_columns(self, home: Name, common: Collection[str], table: Tree) -> list[str]:
+        if _is_common(table, common):
+            return []
+        return self.folder_columns.get(self.find(home, table_path(table)), [])
+
+    def _resolve_call(self, table: Tree, home: Name) -> Tree:
+        node = self._catalog.open_call(table)
+        function = table_path(table)[-1].lower()
+        known = (name for name, other in self._nodes.items() if other is node)
+        name = next(known, (f"{function}({len(self._nodes) + 1})",))
+        self._nodes[name] = node
+        self._found[home, name] = name
+        mention: Tree = parse_statement(f"FROM {quoted(name[0])}").tree["node"]["from_table"]
+        aliases = {
+            "alias": table["alias"] or function,
+            "column_name_alias": table["column_name_alias"],
+        }
+        return mention | aliases
+
+    def _resolve_table(self, table: Tree, home: Name, qualifiers: Collection[str]) -> Tree:
+        path = table_path(table)
+        if (home, path) not in self._found:
+            self._found[home, path] = self._look_up(path, home)
+        # As in DuckDB, 'data/orders.csv' has the alias `orders`. It is added only if the statement
+        # may use it, since it changes generated column names.
+        is_file = self._found[home, path] in self._files
+        if is_file and not table["alias"] and _stem(path[0]).lower() in qualifiers:
+            return table | {"alias": _stem(path[0])}
+        return table
+
+    def _look_up(self, path: Name, home: Name) -> Name:
+        if len(path) > 1:
+            candidates = [path, without_default_schema(path)]
+        else:
+            candidates = [(*home, *path), (*self.script.schema, *path), path]
+        names = list({lowercase(name): name for name in candidates}.values())
+        known = [name for name in names if self._is_defined(name)]
+        # A tag yields to an argument or a view of the same name, but not to one in another schema.
+        qualified = [
+            name for name in names if name[1:] and lowercase(name) not in self.script.changed
+        ]
+        if known:
+            qualified = [name for name in qualified if not path[1:] and self._is_in_tags(name)]
+        tags = {name: node for name in qualified if (node := self._catalog.open_tag(name))}
+        if len(known) + len(tags) > 1:
+            choices = " or ".join(".".join(("main", *name)[-2:]) for name in (*known, *tags))
+            raise BadQuery(f"the table name {'.'.join(path)!r} is ambiguous: write {choices}")
+        if tags:
+            return self._add(*tags.popitem())
+        if known:
+            return self._open_defined(known[0])
+        if len(path) > 1 or ("/" not in with_slashes(path[0]) and "." not in path[0]):
+            self._report_missing(path, qualified)
+        self._files.add(lowercase(path))
+        return self._add_source(path, path[0])
+
+    def _is_defined(self, name: Name) -> bool:
+        return lowercase(name) in self.script.views or self._catalog.find_argument(name) is not None
+
+    def _is_in_tags(self, name: Name) -> bool:
+        """Return True if neither the name nor its schema is a view or an argument."""
+        return not self._is_defined(name) and self._catalog.find_argument(name[:-1]) is None
+
+    def _open_defined(self, written: Name) -> Name:
+        name = lowercase(written)
+        view = self.script.views.get(name)
+        if view is None:
+            value = self._catalog.find_argument(name)
+            if isinstance(value, Location):
+                return self._add_source(name, value)
+            return self._add(name, self._catalog.open_argument(".".join(written), value))
+        if name in self._open_views:
+            raise BadQuery(f"the view {'.'.join(written)!r} reads itself")
+        if name not in self.views:
+            self._open_views.append(name)
+            self.views[name] = view._replace(query=self._resolve_statement(view.query, name[:-1]))
+            self._open_views.pop()
+        return name
+
+    def _add_source(self, written: Name, location: str) -> Name:
+        node = self._catalog.open_source(location, self._mentioned)
+        name = self._add(written, node)
+        columns = find_added_columns(node)
+        if columns and self._visibility is FolderColumns.NOWHERE:
+            self._nodes[name] = build_node(Drop(tuple(columns)), node)
+        elif columns:
+            self.folder_columns[name] = columns
+        return name
+
+    def _add(self, written: Name, node: Node) -> Name:
+        name = lowercase(written)
+        if self._origins.setdefault(name, node) is not node:
+            refuse("sources that differ only in letter case", "give one of them another table name")
+        self._nodes.setdefault(name, node)
+        return name
+
+    def _report_missing(self, path: Name, tags: list[Name]) -> NoReturn:
+        name = ".".join(path)
+        names = [*self._catalog.argument_names, *map(".".join, self.script.views)]
+        known = f" The tables are: {', '.join(names)}." if names else ""
+        no_tag = f", and there is no tag {':'.join(tags[0])!r}" if tags else ""
+        is_file = path[1:] and path[-1].lower() in _EXTENSIONS
+        example = f"'{name}'" if is_file else f"'tag://{path[-1]}' or FROM './{path[-1]}'"
         raise BadQuery(
-            f"the query has no table {name!r}.{known} Pass a dataset under that name, or name a "
-            f"source in single quotes, as in FROM 'tag://{name}' or FROM './{name}'"
+            f"the query has no table {name!r}{no_tag}.{known} Pass a dataset or a data frame under "
+            f"that name, or name a source in single quotes, as in FROM {example}"
         )
 
 
-def single_row_table() -> Node:
-    """Return a table with one row, which a SELECT without FROM reads."""
-    return from_items(pa.table({"single_row": pa.nulls(1)}))._table
+def _is_common(table: Tree, common_tables: Collection[str]) -> bool:
+    """Return True if a table is a WITH query, whose name never has a schema."""
+    return len(table_path(table)) == 1 and table["table_name"].lower() in common_tables
+
+
+def _list_qualifiers(statement: Tree) -> frozenset[str]:
+    """Return the lowercase names that a statement may use as table aliases."""
+    parts = list(walk_syntax(statement))
+    used = {part.get("relation_name") or part.get("table", "") for part in parts}
+    for part in parts:
+        path = part.get("column_names") or part.get("qualified_name", {}).get("path", [])[:-1]
+        used.update(path[:1])
+    return lowercase_names(used - {""})
+
+
+def _list_branches(query: Tree) -> list[Tree]:
+    """Return the SELECT nodes whose columns are those of a query."""
+    branches = [query]
+    for branch in branches:  # The list grows during the loop.
+        branches += filter(None, [branch.get("left"), branch.get("right")])
+        branches += branch.get("children", ())
+    return branches
+
+
+def _keep_name(written: Tree, resolved: Tree) -> Tree:
+    """Name a result after its original text, if that has a call such as `read_csv(...)`."""
+    if written["alias"] or written["class"] == "STAR" or written == resolved:
+        return resolved
+    has_call = any(map(file_format, walk_syntax(written)))
+    return resolved | {"alias": tree_to_sql(written)} if has_call else resolved
 
 
 def _stem(source: str) -> str:
@@ -118,26 +310,3 @@ def _stem(source: str) -> str:
     if re.search(r"[*?[]", source):
         return ""
     return with_slashes(source).rpartition("/")[2].lstrip(".").partition(".")[0]
-
-
-def _common_table_names(statement: Tree) -> frozenset[str]:
-    clauses = (node["cte_map"]["map"] for node in walk_syntax(statement) if "cte_map" in node)
-    return lowercase_names(entry["key"] for clause in clauses for entry in clause)
-
-
-def _typed_node(name: str, dataset: Dataset) -> Node:
-    """Return the plan of a table with its schema. For JSON files, a job has to infer that."""
-    node = dataset._table
-    if node.schema is None:
-        if any(isinstance(upstream.step, Function) for upstream in walk(node)):
-            raise BadQuery(
-                f"the columns of the table {name!r} are unknown until its Python function has run: "
-                "pass schema= to the last step that has a function, or call persist() first"
-            )
-        node = replace(node, schema=dataset.schema)
-    if UNKNOWN in node.names:
-        raise BadQuery(
-            f"the table {name!r} has no rows, so its columns are unknown: pass schema= where it is "
-            "read or made"
-        )
-    return node

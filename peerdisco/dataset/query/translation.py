@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from dataclasses import replace
+from functools import partial
 
 from pyarrow import types
 
 from peerdisco.dataset.plan.nodes import Node, walk
 from peerdisco.dataset.plan.text_dates import warn_of_text_dates
-from peerdisco.dataset.query.analysis.queries import analyze_query
-from peerdisco.dataset.query.analysis.scopes import Context
+from peerdisco.dataset.query.analysis.queries import analyze_query, prepare_view
+from peerdisco.dataset.query.analysis.scopes import Context, Result
+from peerdisco.dataset.query.catalog import single_row_table
+from peerdisco.dataset.query.clock import query_time
 from peerdisco.dataset.query.grammar import refuse
 from peerdisco.dataset.query.names import Names, number_duplicates
 from peerdisco.dataset.query.observers import Observers
@@ -18,29 +22,16 @@ from peerdisco.dataset.query.planning.planner import Planner
 from peerdisco.dataset.query.planning.steps import StepBuilder
 from peerdisco.dataset.query.relations import Columns, Scan
 from peerdisco.dataset.query.row_order import sort_result
-from peerdisco.dataset.query.statements import (
-    ResultColumn,
-    bind_statement,
-    parameter_names,
-    query_to_sql,
-)
-from peerdisco.dataset.query.tables import Tables, single_row_table
+from peerdisco.dataset.query.statements import Name, ResultColumn
+from peerdisco.dataset.query.tables import Tables
 from peerdisco.dataset.query.trees import reference
-from peerdisco.dataset.sql.expressions import Sql, Tree
-from peerdisco.errors import BadQuery
+from peerdisco.dataset.sql.expressions import Sql
 
 
-def translate(statement: Tree, source: Sql, tables: Tables) -> Node:
-    """Return the logical plan of a statement, or raise BadQuery."""
-    aliased = tables.with_file_aliases(statement)
-    if aliased != statement:
-        statement = aliased
-        source = Sql(query_to_sql(statement["node"]), source.values)
-    expected = _bind(statement, source, tables)
+def translate(source: Sql, tables: Tables, expected: Sequence[ResultColumn]) -> Node:
+    """Return the logical plan of a query that DuckDB has accepted, or raise BadQuery."""
     names = Names()
-    single_row = Scan([], single_row_table(), {})
-    context = Context(source, names, tables.open, single_row, analyze_query)
-    relation, fields, _ = analyze_query(statement["node"], context)
+    relation, fields, _ = analyze_query(tables.query.tree["node"], _context(source, tables, names))
     if relation.outer:
         refuse(
             f"this use of the ungrouped column {min(relation.outer)!r}",
@@ -51,7 +42,7 @@ def translate(statement: Tree, source: Sql, tables: Tables) -> Node:
     columns = [field.column for field in fields]
     steps = StepBuilder(names, source.values)
     # DuckDB saw the values of parameters, and would put them into the names of expressions.
-    named = fields if parameter_names(statement) else expected
+    named = fields if tables.script.parameters else expected
     titles = number_duplicates(output.name for output in named)
     relation = sort_result(relation)
     planner = Planner(steps, Observers(relation))
@@ -64,17 +55,23 @@ def translate(statement: Tree, source: Sql, tables: Tables) -> Node:
     return steps.select(node, dict(zip(titles, map(reference, columns), strict=True)))
 
 
-def _bind(statement: Tree, source: Sql, tables: Tables) -> list[ResultColumn]:
-    try:
-        return bind_statement(statement, source, tables.schemas)
-    except BadQuery as error:
-        if "VARCHAR" not in str(error) or not tables.unsampled_columns:
-            raise
-        raise BadQuery(
-            f"{error}\nThese CSV columns have no values in the sample, and count as strings: "
-            f"{', '.join(tables.unsampled_columns)}. Cast them, or pass their types to read with "
-            "schema="
-        ) from None
+def _context(source: Sql, tables: Tables, names: Names) -> Context:
+    views: dict[Name, Callable[[str], Result]] = {}
+    context = Context(
+        source,
+        names,
+        query_time(),
+        partial(tables.find, ()),
+        tables.open,
+        views,
+        Scan([], single_row_table(), {}),
+        analyze_query,
+    )
+    for name, view in tables.views.items():
+        # A view sees neither the WITH queries nor the columns of the query that reads it.
+        own_context = replace(context, find_table=partial(tables.find, name[:-1]))
+        views[name] = prepare_view(view, own_context)
+    return context
 
 
 def _check_types(

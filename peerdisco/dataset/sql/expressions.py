@@ -41,6 +41,9 @@ _CLOCK_FUNCTIONS = (
     *("now", "today", "transaction_timestamp", "ago"),
     *("pg_postmaster_start_time", "pg_conf_load_time"),
 )
+_STATEMENT = re.compile(
+    r"(\s|--[^\n]*|/\*.*?\*/)*+(select|with|from|create|describe|show)\b", re.IGNORECASE | re.DOTALL
+)
 _RANDOM = ("random", "uuid", "uuidv4", "uuidv7", "gen_random_uuid")
 _BY_ORDER = ("arg_min", "arg_max", "min_by", "max_by")
 _DIVISIBLE = ("count_star", "count", "sum", "min", "max", "avg", "mean")
@@ -67,12 +70,20 @@ def sql(text: str, /, **values: Any) -> Sql:
     Returns:
         The expression together with its values.
 
+    Raises:
+        BadQuery: If the text is a whole statement. Use `query` for that.
+
     Example:
         >>> import peerdisco
         >>> cities = peerdisco.from_items(["Oslo", "O'Fallon"])
         >>> cities.filter(peerdisco.sql("value = $city", city="O'Fallon")).count()
         1
     """
+    if isinstance(text, str) and _STATEMENT.match(text):
+        raise BadQuery(
+            "sql creates an expression for methods such as filter. To run a whole statement, use "
+            'peerdisco.query("select ... from t", t=dataset)'
+        )
     return Sql(text, values)
 
 

@@ -1,6 +1,7 @@
 """`peerdisco sql`."""
 
 import json
+import re
 from pathlib import Path
 
 import pytest
@@ -57,6 +58,52 @@ def test_a_query_from_a_file_takes_tables_and_parameters(printed):
     assert "007\n" == printed("-f", "-", *arguments, input=text.encode())
 
 
+def test_a_query_may_come_from_a_pipe_and_start_with_a_comment(printed):
+    text = "-- Codes; by name\nselect code from shop.orders where amount = $n; -- done"
+    options = ["--table", "shop.orders=orders.csv", "--param=n=3\n"]
+    assert "007\n" == printed(*options, input=text) == printed(text, *options)
+
+
+def test_tables_are_listed_and_described(printed):
+    for tag in ("shop:orders", "plain"):
+        printed("from 'orders.csv'", "-o", f"tag://{tag}")
+    assert "'tag://plain'\nshop.orders\nt\n" == printed("show tables", "-t", "t=orders.csv")
+    assert "shop.orders\n" == printed("SHOW TABLES FROM Shop;")
+    assert "code\tVARCHAR\namount\tBIGINT\n" == printed("describe shop.orders")
+
+
+def test_a_warning_advises_options_of_sql(run):
+    Path("titled.csv").write_text("A report\n\ncode,amount\na,1\nb,2\n")
+    result = run("sql", "from 'titled.csv'", "--explain")
+    assert re.search(r"skip=1 .* read_csv\(", result.stderr)
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "select $day",
+        "from orders",
+        "copy (select 1) to 'a.csv'",
+        "create table t as select 1",
+        "summarize select 1",
+        "select 2026-01-05",
+        "from range(3) using sample 1",
+        "from range(3) a asof join range(3) b using (range)",
+        "with recursive r as (select 1 n union select n from r) from r",
+        "select unnest({x: 1, y: 2})",
+        "from read_csv('orders.csv', ignore_errors=true)",
+        "from 'days.csv'",
+    ],
+)
+def test_advice_is_not_for_python(text):
+    Path("days.csv").write_text("day\n01/02/2026\n")
+    result = command("sql", text)
+    assert 2 == result.exit_code
+    assert not re.search(
+        r"[dD]ataset|Python|persist|schema=|datetime|max_bad|=\.\.\.", result.stderr
+    )
+
+
 def test_the_explained_plan_depends_on_the_job_options(printed):
     arguments = ["select code, count(*) from 'orders.csv' group by code", "--explain"]
     assert printed(*arguments) != printed(*arguments, "--partitions", "3")
@@ -88,6 +135,9 @@ def test_a_terminal_shows_the_first_rows_and_names_as_text(monkeypatch, capsys):
     [
         ([], "either a QUERY or --file"),
         (["select 1", "-f", "orders.csv"], "either a QUERY or --file"),
+        (["report.sql"], "write --file report.sql"),
+        (["select $day"], "add --param day=VALUE"),
+        (["from orders"], "Add --table NAME=SOURCE"),
         (["select 1", "-p", "day"], "NAME=VALUE"),
         (["select 1", "-p", "a=1", "-p", "a=2"], "a is given twice"),
         (["select 1", "--partition-by", "a"], "--partition-by needs a target"),

@@ -21,7 +21,7 @@ from peerdisco.dataset.plan.sql_steps import Aggregate, Distinct, Filter  # noqa
 from peerdisco.dataset.plan.windows import Numbering  # noqa: E402
 from peerdisco.dataset.query import aggregates, grammar, statements  # noqa: E402
 from peerdisco.dataset.sources.csv import source as csv_source  # noqa: E402
-from peerdisco.dataset.sql.expressions import Sql, function_names  # noqa: E402
+from peerdisco.dataset.sql.expressions import function_names  # noqa: E402
 from tests.differential.sql_generator import make_tables  # noqa: E402
 
 
@@ -141,9 +141,9 @@ ERRORS = {
     "from t where a > 2026-01-05": "looks like a date",
     "from t limit -1": "cannot be negative",
     "delete from t": "DELETE statements",
-    "describe t": "DESCRIBE",
-    "from read_csv('a.csv')": "the table function read_csv",
-    "from main.t": "schemas, as in main.t",
+    "summarize t": "SUMMARIZE",
+    "from (describe t)": "DESCRIBE within a query",
+    "from read_text('a.csv')": "the table function read_text",
     "with recursive r as (select 1 n union select n from r) from r": "WITH RECURSIVE",
     "pivot t on s using sum(a)": "PIVOT",
     "unpivot t on a, b": "UNPIVOT",
@@ -159,8 +159,8 @@ ERRORS = {
     "select #1 from t": "positions like #1",
     "select h.* from (select {x: 1} h)": "h.* for a struct",
     "select unnest({x: a, y: b}) from t": "unnest of a struct",
-    "select now()": "now(): each task",
-    "select current_date": "current_date: each task",
+    "select pg_postmaster_start_time()": "use now()",
+    "from t limit day(today())": "the current time in LIMIT",
     "select current_query()": "current_query()",
     'select 1 as "É", 2 as "é"': "both 'É' and 'é'",
     "select (select sum(t.a)) from t": "an aggregate of only outer columns",
@@ -203,17 +203,12 @@ def test_a_query_with_too_many_steps_is_refused(tables):
         query("from " + "(select a + 1 as a from " * 101 + "t" + ")" * 101, **tables)
 
 
-def test_a_table_must_be_a_dataset():
-    with pytest.raises(TypeError, match=r"t=peerdisco\.from_items"):
-        query("from t", t=make_tables(1)["t"])
-
-
 @pytest.mark.quick
 def test_an_unknown_field_is_refused_in_every_part_of_the_tree():
     statement = statements.parse_statement(
         "with w as (values (1)) select distinct * rename (a as b), sum(a::int) over (order by a) "
         "from w join range(3) on case when a in (from w) then $p end union from w limit 1"
-    )
+    ).tree
     count = len(list(grammar.walk_syntax(statement)))
     assert count > 50
     for number in range(count):
@@ -227,7 +222,7 @@ def test_binding_cannot_open_files(tmp_path):
     (tmp_path / "a.csv").write_text("n\n1\n")
     text = f"from '{tmp_path}/a.csv'"
     with pytest.raises(BadQuery, match="disabled"):
-        statements.bind_statement(statements.parse_statement(text), Sql(text, {}), {})
+        statements.bind_statement(statements.parse_statement(text), {}, statements.Namespace({}))
 
 
 def test_the_values_of_aggregates_without_rows_are_known():

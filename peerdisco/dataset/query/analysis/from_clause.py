@@ -9,7 +9,7 @@ from typing import NamedTuple
 from peerdisco.dataset.query.analysis.resolver import Resolver
 from peerdisco.dataset.query.analysis.scopes import Context, Field, Result, Scope
 from peerdisco.dataset.query.conditions import split_condition
-from peerdisco.dataset.query.grammar import refuse
+from peerdisco.dataset.query.grammar import refuse, table_path
 from peerdisco.dataset.query.names import number_duplicates
 from peerdisco.dataset.query.relations import (
     DirectedJoin,
@@ -22,6 +22,7 @@ from peerdisco.dataset.query.relations import (
     restrict,
 )
 from peerdisco.dataset.query.row_order import extend_or_unnest, row_order
+from peerdisco.dataset.query.statements import Name
 from peerdisco.dataset.query.trees import call, function_of, template
 from peerdisco.dataset.sql.expressions import Tree
 from peerdisco.dataset.tables.schemas import lowercase_names, visible_names
@@ -37,6 +38,7 @@ class From(NamedTuple):
 def analyze_from(table: Tree, context: Context) -> From:
     """Analyze a FROM clause, or one side of a join."""
     alias = table["alias"]
+    schemas: Name = ()
     match table["type"]:
         case "EMPTY":
             return From(context.single_row, Scope())
@@ -44,7 +46,7 @@ def analyze_from(table: Tree, context: Context) -> From:
             return _analyze_join(table, context)
         case "BASE_TABLE":
             alias = alias or table["table_name"]
-            result = _open_table(table["table_name"], alias, context)
+            result, schemas = _open_table(table_path(table), alias, context)
         case "SUBQUERY":
             alias = alias or "unnamed_subquery"
             result = context.analyze(table["subquery"]["node"], context)
@@ -53,7 +55,7 @@ def analyze_from(table: Tree, context: Context) -> From:
         case _:
             return _analyze_function(table, context)
     renamed = rename_fields(result.fields, table.get("column_name_alias", ()))
-    fields = [field._replace(table=alias.lower()) for field in renamed]
+    fields = [field._replace(table=alias.lower(), schemas=schemas) for field in renamed]
     return From(result.relation, Scope(fields, fields))
 
 
@@ -63,13 +65,18 @@ def rename_fields(fields: Sequence[Field], aliases: Sequence[str]) -> list[Field
     return [Field(name, field.column) for name, field in zip(names, fields, strict=False)]
 
 
-def _open_table(name: str, alias: str, context: Context) -> Result:
-    if name.lower() in context.common_tables:
-        return context.common_tables[name.lower()](alias)
+def _open_table(path: Name, alias: str, context: Context) -> tuple[Result, Name]:
+    """Return one mention of a table, and the schemas with which its columns can be qualified."""
+    if len(path) == 1 and path[0].lower() in context.common_tables:
+        return context.common_tables[path[0].lower()](alias), ()
+    name = context.find_table(path)
+    schemas = (*name[:-1], "memory") if name[1:] else ("memory", "temp", "main")
+    if name in context.views:
+        return context.views[name](alias), schemas
     node = context.open_table(name)
     sources = {context.names.allocate(own, alias): own for own in visible_names(node.schema)}
     fields = [Field(own, column) for column, own in sources.items()]
-    return Result(Scan([], node, sources, is_table=True), fields)
+    return Result(Scan([], node, sources, is_table=True), fields), schemas
 
 
 def _analyze_values(rows: Sequence[Sequence[Tree]], context: Context) -> Result:

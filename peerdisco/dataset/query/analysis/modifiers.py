@@ -19,7 +19,13 @@ from peerdisco.dataset.query.relations import (
 from peerdisco.dataset.query.row_order import row_order
 from peerdisco.dataset.query.trees import template
 from peerdisco.dataset.sql.engine import planning_engine
-from peerdisco.dataset.sql.expressions import Tree, check_expression, direction
+from peerdisco.dataset.sql.expressions import (
+    Tree,
+    check_expression,
+    direction,
+    reads_clock,
+    walk_tree,
+)
 from peerdisco.errors import BadQuery
 
 _STAR_OPTIONS = ("relation_name", "expr", "exclude_list", "qualified_exclude_list", "replace_list")
@@ -75,6 +81,8 @@ def _is_all(term: Tree) -> bool:
 def _evaluate_count(tree: Tree | None, context: Context) -> int | None:
     if tree is None:
         return None
+    if any(map(reads_clock, walk_tree(tree))):  # `resume` could not restore the earlier number.
+        refuse("the current time in LIMIT or OFFSET", "pass the number as a parameter")
     tree = Resolver(context, Scope()).resolve(tree)
     if subqueries_in(tree) or columns_in(tree):
         refuse("a subquery or a column in LIMIT or OFFSET", "pass the number as a parameter")

@@ -1,7 +1,8 @@
-"""The entry point of the analysis, and the WITH clause."""
+"""The entry point of the analysis, the WITH clause, and views."""
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import dataclass, replace
 from functools import cached_property
 
@@ -12,6 +13,7 @@ from peerdisco.dataset.query.analysis.set_operations import analyze_set_operatio
 from peerdisco.dataset.query.grammar import table_mentions
 from peerdisco.dataset.query.relations import AMBIGUOUS, Columns, Extension, View
 from peerdisco.dataset.query.row_order import row_order
+from peerdisco.dataset.query.statements import ViewDefinition
 from peerdisco.dataset.sql.expressions import Tree
 
 
@@ -26,6 +28,16 @@ def analyze_query(query: Tree, context: Context) -> Result:
     if query["type"] == "SELECT_NODE":
         return analyze_select(query, context)
     return analyze_set_operation(query, context)
+
+
+def prepare_view(view: ViewDefinition, context: Context) -> Callable[[str], Result]:
+    """Return a function that analyzes one mention of a view or of a temporary table."""
+    definition = {
+        "query_node": view.query.tree["node"],
+        "aliases": view.columns,
+        "materialized": "CTE_MATERIALIZE_ALWAYS" if view.is_table else "CTE_MATERIALIZE_NEVER",
+    }
+    return _CommonTable(definition, context, is_repeated=True).mention
 
 
 @dataclass

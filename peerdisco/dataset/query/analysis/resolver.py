@@ -10,9 +10,11 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
 from peerdisco.dataset.query.analysis.scopes import Context, Scope
+from peerdisco.dataset.query.clock import fix_clock
 from peerdisco.dataset.query.grammar import refuse
 from peerdisco.dataset.query.relations import Columns, Subquery, columns_in
 from peerdisco.dataset.query.trees import (
+    arguments_of,
     function_of,
     is_aggregate,
     reference,
@@ -38,7 +40,6 @@ _SESSION_FUNCTIONS = frozenset(
     | {"current_query", "current_query_id", "current_connection_id", "current_transaction_id"}
 )
 """Functions whose result would describe a task's statement instead of the user's query."""
-_CLOCK_REMEDY = "each task would read its own clock, so pass the time as a parameter such as $now"
 
 
 @dataclass(frozen=True)
@@ -88,7 +89,7 @@ class Resolver:
         if found is None:
             name = ".".join(node["column_names"])
             if reads_clock(node):
-                refuse(name, _CLOCK_REMEDY)
+                return fix_clock(name.lower(), [], self.context.now)
             refuse(f"the name {name!r} in this place", "refer to a column as table.column")
         return found
 
@@ -131,7 +132,8 @@ class Resolver:
         node = _as_plain_call(node)
         function = function_of(node)
         if reads_clock(node):
-            refuse(f"{function}()", _CLOCK_REMEDY)
+            operands = list(map(self.resolve, arguments_of(node)))
+            return fix_clock(function, operands, self.context.now)
         if function in _SESSION_FUNCTIONS:
             refuse(f"{function}()", "each task has its own session, so pass a parameter instead")
         if function in _NAMING_FUNCTIONS:

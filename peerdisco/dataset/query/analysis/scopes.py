@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
+from datetime import datetime
 from functools import cached_property
 from typing import NamedTuple
 
@@ -12,6 +13,7 @@ from peerdisco.dataset.plan.nodes import Node
 from peerdisco.dataset.query.grammar import refuse
 from peerdisco.dataset.query.names import Names
 from peerdisco.dataset.query.relations import Relation, Scan
+from peerdisco.dataset.query.statements import Name
 from peerdisco.dataset.sql.expressions import Sql, Tree
 
 
@@ -22,11 +24,17 @@ class Field(NamedTuple):
         name: The name that the query uses.
         column: The unique name that relations use.
         table: The lowercase name or alias of its table.
+        schemas: The lowercase names that may precede `table`, as in `shop.orders.amount`.
     """
 
     name: str
     column: str
     table: str = ""
+    schemas: tuple[str, ...] = ()
+
+    def is_in(self, schemas: Sequence[str]) -> bool:
+        """Return True if the given names may precede the column's table."""
+        return all(schema.lower() in self.schemas for schema in schemas)
 
 
 class Result(NamedTuple):
@@ -66,17 +74,23 @@ class Scope:
             index[member.table, member.name.lower()].append(member)
         return index
 
-    def find(self, name: str, table: str | None = None) -> Field | None:
+    def find(
+        self, name: str, table: str | None = None, schemas: Sequence[str] = ()
+    ) -> Field | None:
         """Look up a column, ignoring letter case."""
-        matches = self._index.get((table and table.lower(), name.lower()), [])
+        namesakes = self._index.get((table and table.lower(), name.lower()), [])
+        matches = [member for member in namesakes if member.is_in(schemas)]
         if len(matches) > 1:
             refuse(f"the ambiguous column name {name!r}", "qualify it with a unique table alias")
         return matches[0] if matches else None
 
     def find_path(self, path: Sequence[str]) -> tuple[Field, Sequence[str]] | None:
         """Look up a dotted name, and return its column and the struct fields that follow it."""
-        if len(path) > 1 and (found := self.find(path[1], path[0])):
-            return found, path[2:]
+        for place in (3, 2, 1):  # The column follows a catalog, a schema and a table, or fewer.
+            if path[place:] and (
+                found := self.find(path[place], path[place - 1], path[: place - 1])
+            ):
+                return found, path[place + 1 :]
         found = self.find(path[0]) or Scope(self.synonyms).find(path[0])
         return (found, path[1:]) if found else None
 
@@ -90,8 +104,11 @@ class Context:
     """The surroundings in which a query or subquery is analyzed.
 
     Attributes:
-        source: The text of the whole statement, and its parameters.
+        source: The text of the whole script, and its parameters.
+        now: The time that `now()` returns.
+        find_table: Returns the full name of the table or view that a dotted name refers to.
         open_table: Returns a plan node for one mention of a table.
+        views: For the full name of each view, a function that returns one mention of it.
         single_row: The table that a SELECT without FROM reads.
         analyze: Analyzes a nested query.
         common_tables: For the lowercase name of each visible WITH query, a function that returns
@@ -102,7 +119,10 @@ class Context:
 
     source: Sql
     names: Names
-    open_table: Callable[[str], Node]
+    now: datetime
+    find_table: Callable[[Name], Name]
+    open_table: Callable[[Name], Node]
+    views: Mapping[Name, Callable[[str], Result]]
     single_row: Scan
     analyze: Callable[[Tree, Context], Result]
     common_tables: Mapping[str, Callable[[str], Result]] = field(default_factory=dict)

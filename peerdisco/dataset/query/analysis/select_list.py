@@ -97,7 +97,9 @@ def _expand_star(star: Tree, scope: Scope) -> Iterator[Item]:
 
 
 def _names(key: Tree, field: Field) -> bool:
-    return key["column"].lower() == field.name.lower() and key["table"].lower() in ("", field.table)
+    schemas = list(filter(None, (key["catalog"], key["schema"])))
+    is_in_table = not key["table"] or (key["table"].lower() == field.table and field.is_in(schemas))
+    return is_in_table and key["column"].lower() == field.name.lower()
 
 
 def _check_not_merged(keys: Sequence[Tree], scope: Scope) -> None:
