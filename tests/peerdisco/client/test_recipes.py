@@ -433,7 +433,7 @@ def test_a_new_option_counts_until_it_is_declared_not_to(monkeypatch):
 
 
 def test_only_options_that_exist_are_left_out():
-    internal = {"warnings", "output_change", "sql_inputs"}
+    internal = {"warnings", "output_change", "query_times", "sql_inputs"}
     assert internal == (recipes.NOT_IN_KEY | recipes.OF_RESULTS) - OPTIONS.keys()
 
 

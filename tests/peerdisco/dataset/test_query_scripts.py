@@ -140,6 +140,15 @@ def test_options_for_headers_thousands_and_nulls_reach_read(text):
     check(text)
 
 
+def test_a_sheet_of_a_workbook_is_chosen_by_name():
+    workbook = pytest.importorskip("openpyxl").Workbook()
+    for sheet, number in ((workbook.active, 1), (workbook.create_sheet("Second"), 2)):
+        sheet.append(["n"])
+        sheet.append([number])
+    workbook.save("a.xlsx")
+    assert [{"n": 2}] == result_of("from read_xlsx('a.xlsx', sheet='Second')").to_pylist()
+
+
 @pytest.mark.parametrize(
     "text",
     [
