@@ -46,6 +46,7 @@ from peerdisco.dataset.plan.nodes import Node, walk
 from peerdisco.dataset.plan.order import push_limit_before_calls
 from peerdisco.dataset.plan.programs import NO_ROWS
 from peerdisco.dataset.plan.python_steps import Read, RowFunction
+from peerdisco.dataset.plan.query_root import list_query_texts
 from peerdisco.dataset.plan.query_times import find_times, restore_times
 from peerdisco.dataset.plan.sql_steps import Group
 from peerdisco.dataset.plan.stages import PhysicalPlan, Stage
@@ -161,7 +162,7 @@ class Run:
         `is_reused` if the user will run further queries on the result. Raises BadQuery, or any
         exception that `Job.result` raises.
         """
-        self._sql = "\n\n".join(dict.fromkeys(node.sql for node in walk(query) if node.sql))
+        self._sql = "\n\n".join(reversed(list_query_texts(query)))
         query = self._with_limits(self._prepare(query), output.get("output", ""))
         choices = replace(self._choices(), keeps_parts=is_reused or "output" in output)
         if not self._is_inline:

@@ -33,7 +33,6 @@ class Node:
         source: For a `Read` step, the files or items to read.
         resources: For a Python function, the resources that it requests.
         limits: For a Python function, its call limits.
-        sql: For the result of `query`, the SQL that the user wrote, which the job's page shows.
     """
 
     step: Step
@@ -44,7 +43,6 @@ class Node:
     source: Source | None = None
     resources: Mapping[str, Any] = field(default_factory=dict)
     limits: CallLimits | None = None
-    sql: str = ""
 
     @property
     def exchange(self) -> Exchange:

@@ -8,6 +8,7 @@ from typing import Any
 import pyarrow as pa
 
 from peerdisco.client.resolve import Peer
+from peerdisco.client.tracebacks import with_short_traceback
 from peerdisco.dataset.dataset import STEPS_MAX, Dataset, from_items
 from peerdisco.dataset.plan.query_root import mark_query
 from peerdisco.dataset.query.catalog import Catalog, may_be_table
@@ -20,6 +21,7 @@ from peerdisco.dataset.sql.expressions import Sql
 from peerdisco.errors import BadQuery
 
 
+@with_short_traceback
 def query(text: str, /, *, peer: Peer = None, **arguments: Any) -> Dataset:
     """Create a dataset from a SQL query in DuckDB's dialect.
 

@@ -25,6 +25,7 @@ from peerdisco.dataset.query.folder_columns import expand_home, list_folder_colu
 from peerdisco.dataset.query.grammar import NAME_PARTS_MAX, refuse
 from peerdisco.dataset.query.script import Script, lowercase
 from peerdisco.dataset.query.statements import Name
+from peerdisco.dataset.results import Rows
 from peerdisco.dataset.sql.expressions import Tree, tree_to_sql
 from peerdisco.dataset.tables.schemas import UNKNOWN, lowercase_names
 from peerdisco.errors import BadQuery
@@ -96,6 +97,8 @@ class Catalog:
             return self._open(id(value), name, lambda: value)
         if _is_schema(value):
             raise BadQuery(f"{name} is a schema: name one of its tables, as in {name}.TABLE")
+        if isinstance(value, Rows):  # `from_items` would infer the types of its rows again.
+            return self._open(id(value), name, lambda: from_items(value.to_arrow(), peer=self.peer))
         return self._open(id(value), name, lambda: from_items(value, peer=self.peer))
 
     def open_tag(self, name: Name) -> Node | None:
