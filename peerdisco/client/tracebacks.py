@@ -6,6 +6,7 @@ import sys
 from collections.abc import Callable
 from functools import wraps
 from inspect import isfunction
+from opcode import opname
 from traceback import walk_tb
 from typing import ParamSpec, TypeVar
 
@@ -13,6 +14,8 @@ from peerdisco.errors import PeerdiscoError
 
 P = ParamSpec("P")
 T = TypeVar("T")
+
+_OPERATORS = ("__getattr__", "__getitem__", "__len__", "__iter__", "__bool__")
 
 
 def with_short_traceback(function: Callable[P, T]) -> Callable[P, T]:
@@ -36,7 +39,7 @@ def with_short_traceback(function: Callable[P, T]) -> Callable[P, T]:
 def with_short_tracebacks(cls: type[T]) -> type[T]:
     """Apply `with_short_traceback` to every public method of a class."""
     for name, member in list(vars(cls).items()):
-        if isfunction(member) and not name.startswith("_"):
+        if isfunction(member) and (name in _OPERATORS or not name.startswith("_")):
             setattr(cls, name, with_short_traceback(member))
     return cls
 
@@ -44,8 +47,20 @@ def with_short_tracebacks(cls: type[T]) -> type[T]:
 def _is_expected(error: BaseException) -> bool:
     if isinstance(error, KeyboardInterrupt):
         return hasattr(error, "__notes__")  # The notes name the job that the program waited for.
+    if type(error) in (TypeError, ValueError, AttributeError) and _was_raised_on_purpose(error):
+        return True
     # A function's exception from a node has the JobError as its cause.
     return isinstance(error, PeerdiscoError) or isinstance(error.__cause__, PeerdiscoError)
+
+
+def _was_raised_on_purpose(error: BaseException) -> bool:
+    """Return True if the error comes from a `raise` statement, and not from a failed operation."""
+    last = error.__traceback__
+    while last is not None and last.tb_next is not None:
+        last = last.tb_next
+    return (
+        last is not None and opname[last.tb_frame.f_code.co_code[last.tb_lasti]] == "RAISE_VARARGS"
+    )
 
 
 def _has_foreign_frame(error: BaseException) -> bool:

@@ -26,11 +26,11 @@ DATASET_HINTS = {
     "where query loc iloc": 'use filter("x > 1")',
     "groupby": 'use group_by("shop").agg(total="sum(amount)")',
     "agg aggregate sum mean min max std median": 'use group_by().agg(total="sum(amount)")',
-    "value_counts": 'use group_by("shop").agg(n="count(*)")',
+    "value_counts": 'use group_by("shop").count()',
     "nunique n_unique": 'use group_by().agg(n="count(distinct x)"), or describe()',
     "pivot pivot_table": 'use group_by("id").agg(a="sum(x) filter (kind = \'a\')")',
     "fillna fill_null na": 'use with_columns(x="coalesce(x, 0)")',
-    "dropna drop_nulls drop_null": 'use filter("x is not null")',
+    "dropna drop_nulls drop_null": 'use filter("x is not null and y is not null")',
     "explode": 'use unnest("items")',
     "drop_duplicates unique": 'use distinct(), or distinct("url", keep="fetched desc")',
     "sort_values order_by": 'use sort("n desc", "name")',
@@ -69,7 +69,7 @@ DATASET_HINTS = {
     "repartition coalesce": "tasks are sized by their data; an action takes partitions=",
 }
 GROUPS_HINTS = {
-    "count size len": 'use agg(n="count(*)")',
+    "size len": 'use count(), or agg(n="count(*)")',
     "aggregate sum mean avg min max std median nunique": 'use agg(total="sum(amount)")',
     "apply apply_in_pandas": 'use map_groups(function, format="pandas")',
     "head first last": 'use distinct("key", keep="t desc"), or '
@@ -91,8 +91,7 @@ ARGUMENT_HINTS = {
     "frac weights": "pass the share by itself, as in sample(0.1) or split(0.8, 0.2)",
     "n": 'for a number of rows, use sort("random()").limit(n)',
     "random_state": "use seed=",
-    "ascending descending": 'the direction is SQL, as in sort("x desc")',
-    "left_on right_on": 'use on={"name here": "name there"}',
+    "ascending": 'the direction is SQL, as in sort("x desc")',
     "suffixes lsuffix rsuffix": 'use suffix="_r", which is for the other side',
     "inplace": "a dataset never changes: use the one that is returned",
 }

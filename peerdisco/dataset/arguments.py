@@ -6,9 +6,9 @@ import datetime as dt
 import math
 import operator
 import secrets
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from functools import partial
-from itertools import accumulate, pairwise
+from itertools import accumulate, compress, pairwise
 from numbers import Number, Real
 from typing import Any, Literal
 
@@ -18,6 +18,7 @@ from peerdisco.client.runs.current import Parts, Steps
 from peerdisco.dataset.plan.join_step import Join
 from peerdisco.dataset.plan.nodes import Node, walk
 from peerdisco.dataset.plan.python_steps import DRAW_BITS, Draw
+from peerdisco.dataset.sql.engine import quoted
 from peerdisco.dataset.sql.expressions import Sql, column, expression
 from peerdisco.dataset.tables.batches import FORMATS
 from peerdisco.dataset.tables.schemas import lowercase_names
@@ -174,3 +175,30 @@ def _asof_columns(
             "other side before the join, or the result after it"
         )
     return left[0], right[0]
+
+
+def pair_keys(on: object, left_on: Names | None, right_on: Names | None) -> dict[str, str]:
+    """Convert a join's `left_on` and `right_on` to the mapping that `on` takes."""
+    left = flatten_arguments([left_on or []])
+    right = flatten_arguments([right_on or []])
+    if on is not None or len(left) != len(right) or len(set(left)) != len(left):
+        raise TypeError("join takes either on=, or as many different left_on as right_on columns")
+    return dict(zip(left, right, strict=True))
+
+
+def apply_directions(
+    clauses: Sequence[Any], descending: bool | Sequence[bool], columns: Collection[str]
+) -> list[Any]:
+    """Add `desc` to the sort clauses that `descending` selects. `columns` are in lowercase."""
+    flags = descending if isinstance(descending, Sequence) else [descending] * len(clauses)
+    if len(flags) != len(clauses) or not all(isinstance(flag, bool) for flag in flags):
+        raise TypeError("descending must be True, False, or a list with one of them per column")
+    directed = list(clauses)
+    for position in compress(range(len(clauses)), flags):
+        clause = clauses[position]
+        if not isinstance(clause, str):
+            raise TypeError('write the direction into the SQL, as in sql("x * $k desc", k=2)')
+        directed[position] = (
+            f"{quoted(clause) if clause.lower() in columns else f'({clause})'} desc"
+        )
+    return directed

@@ -27,6 +27,7 @@ from peerdisco.client.resolve import Peer
 from peerdisco.client.submitting.stages import accepts, checked_resources
 from peerdisco.client.tracebacks import with_short_traceback, with_short_tracebacks
 from peerdisco.client.warnings import warn
+from peerdisco.dataflow.columns import is_table
 from peerdisco.dataflow.columns.json_types import has_json
 from peerdisco.dataflow.remembered import remembered_rows, shown_rows
 from peerdisco.dataset.api_hints import (
@@ -39,6 +40,7 @@ from peerdisco.dataset.arguments import (
     Format,
     Names,
     Result,
+    apply_directions,
     build_join,
     build_samples,
     check_column_names,
@@ -46,6 +48,7 @@ from peerdisco.dataset.arguments import (
     check_integer,
     constants_to_sql,
     flatten_arguments,
+    pair_keys,
 )
 from peerdisco.dataset.databases.address import Secret
 from peerdisco.dataset.databases.reading import database_source
@@ -683,7 +686,7 @@ class Dataset:
     @with_argument_hints
     def join(
         self,
-        other: Dataset,
+        other: Dataset | Any,
         on: Names | Mapping[str, str] | None = None,
         how: Literal["inner", "left", "right", "full", "semi", "anti", "cross"] = "inner",
         *,
@@ -691,11 +694,14 @@ class Dataset:
         suffix: str = "",
         where: str | Sql | None = None,
         asof: str | Mapping[str, str] | None = None,
+        left_on: Names | None = None,
+        right_on: Names | None = None,
     ) -> Dataset:
         """Join this dataset (the left side) with another dataset (the right side).
 
         Args:
-            other: The right side. Without `suffix`, the two sides may share only key columns.
+            other: The right side, as a dataset or a data frame. Without `suffix`, the two sides may
+                share only key columns.
             on: The key columns, or a mapping from left column names to right column names.
             how: The join type. `inner` returns the matching pairs of rows. `left`, `right` and
                 `full` also keep the unmatched rows of the left side, the right side or both. `semi`
@@ -711,6 +717,8 @@ class Dataset:
             asof: The time column of an as-of join, or a mapping as for `on`. Each left row matches
                 only the latest right row at or before its time. If several rows tie, the row with
                 the greatest values is used. Only inner and left joins support this.
+            left_on: The left key columns. With `right_on`, this is another way to write `on`.
+            right_on: The right key columns, in the same order.
 
         Returns:
             A dataset with the joined rows, in no particular order.
@@ -725,34 +733,39 @@ class Dataset:
             >>> sales.join(shops, on="shop").take(5)
             [{'shop': 1, 'amount': 3, 'city': 'Oslo'}]
         """
+        if left_on is not None or right_on is not None:
+            on = pair_keys(on, left_on, right_on)
         step = build_join(on, how, broadcast, suffix, where, asof)
-        return Dataset(_node(step, self._table, self._table_of(other)), self._peer or other._peer)
+        right = _as_dataset(other)
+        return Dataset(_node(step, self._table, right._table), self._peer or right._peer)
 
     def union(self, *others: Dataset) -> Dataset:
         """Combine the rows of several datasets, keeping duplicates.
 
         Args:
-            others: The datasets to add. Columns are matched by name, and a column that a dataset
-                lacks is filled with nulls.
+            others: The datasets or data frames to add. Columns are matched by name, and a column
+                that a dataset lacks is filled with nulls.
 
         Returns:
             A dataset with all the rows, in no particular order.
         """
-        others = flatten_arguments(others)
+        others = tuple(map(_as_dataset, flatten_arguments(others)))
         branches: list[Node] = []
-        for table in [self._table, *map(self._table_of, others)]:
+        for table in (dataset._table for dataset in (self, *others)):
             branches += table.inputs if isinstance(table.step, Union) else [table]
         peer = next((dataset._peer for dataset in (self, *others) if dataset._peer), None)
         return Dataset(_node(Union(), *branches), peer)
 
     @with_argument_hints
-    def sort(self, *order: Names | Sql) -> Dataset:
+    def sort(self, *order: Names | Sql, descending: bool | Sequence[bool] = False) -> Dataset:
         """Sort the rows.
 
         By default, the order is ascending and nulls come last.
 
         Args:
             order: Column names or SQL `ORDER BY` terms, as in `sort("n desc", "name")`.
+            descending: Whether to reverse the order of all columns, or a list with one value for
+                each column, as in Polars.
 
         Returns:
             A dataset with the rows in that order.
@@ -762,7 +775,8 @@ class Dataset:
             >>> peerdisco.from_items([2, 3, 1]).sort("value desc").take(2)
             [3, 2]
         """
-        terms = [term for clause in flatten_arguments(order) for term in self._parse_order(clause)]
+        clauses = apply_directions(flatten_arguments(order), descending, self._table.names)
+        terms = [term for clause in clauses for term in self._parse_order(clause)]
         if not terms:
             raise TypeError("sort needs an order, such as 'n desc'")
         return self._then(Sort(terms))
@@ -1072,7 +1086,10 @@ class Dataset:
             refuse_attribute(self, name, DATASET_HINTS, f": {_IN_SQL}" if is_column else "")
 
         def __getitem__(self, _key: object) -> NoReturn:
-            raise TypeError(f"a dataset takes no []: {_IN_SQL}, and limit(10) gives rows")
+            raise TypeError(
+                f"a dataset takes no []: {_IN_SQL}. To count a column's values, use "
+                'group_by("a").count(). To get rows, use head(10)'
+            )
 
     def _parse_order(self, clause: str | Sql) -> list[Expression]:
         try:
@@ -1129,12 +1146,6 @@ class Dataset:
         is_filter = step.method == "filter"
         return Dataset(node, self._peer, self._table.schema if is_filter else None)
 
-    @staticmethod
-    def _table_of(other: Dataset) -> Node:
-        if not isinstance(other, Dataset):
-            raise TypeError(f"expected a dataset, as of read or from_items; got {other!r:.100}")
-        return other._table
-
 
 @with_short_tracebacks
 class Groups:
@@ -1179,6 +1190,10 @@ class Groups:
         if split_aggregates(tuple(results.values())) is None:
             _check_unsorted(self._rows._node, "agg", "give it its own, as in first(x order by t)")
         return aggregated
+
+    def count(self) -> Dataset:
+        """Return a dataset with the keys, and each group's number of rows in the column `count`."""
+        return self.agg(count="count(*)")
 
     def _aggregate_by_hidden_keys(self, results: Mapping[str, Expression]) -> Dataset:
         """Group by computed keys under temporary column names, and compute the aggregates.
@@ -1238,6 +1253,14 @@ class _Text(str):
     """A string that a REPL or notebook displays without quotes or escaped newlines."""
 
     __repr__ = str.__str__
+
+
+def _as_dataset(table: Any) -> Dataset:
+    if isinstance(table, Dataset):
+        return table
+    if not is_table(table):
+        raise TypeError(f"expected a dataset or a data frame; got a {type(table).__name__}")
+    return from_items(table.to_arrow() if isinstance(table, Rows) else table)
 
 
 def _node(step: Step, *inputs: Node, **fields: Any) -> Node:

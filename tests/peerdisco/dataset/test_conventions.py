@@ -121,6 +121,21 @@ def test_columns_that_do_not_line_up_are_refused():
         from_items({"a": 1, "b": "xy"})
 
 
+def test_arguments_of_polars_have_their_usual_meaning():
+    pl = pytest.importorskip("polars")
+    left = pl.DataFrame({"k": [1, 1, 2, 3], "unit price": [5, 7, 6, 6]})
+    right = pl.DataFrame({"id": [1, 2], "name": ["a", "b"]})
+    for compute in (
+        lambda table: table.sort("unit price", "k", descending=True),
+        lambda table: table.sort(["k", "unit price"], descending=[False, True]),
+        lambda table: table.join(right, left_on="k", right_on=["id"]).sort("unit price"),
+    ):
+        expected = compute(left)
+        assert compute(from_items(left)).to_polars(**HERE)[expected.columns].equals(expected)
+    counts = from_items(left).union(left).group_by("k").count().sort("k")
+    assert counts.head(**HERE)["count"] == [4, 2, 2]
+
+
 def test_a_summary_agrees_with_pandas():
     pytest.importorskip("pandas")
     chance = random.Random(1)
@@ -170,9 +185,11 @@ def test_arrays_from_map_arrive_stacked_in_a_batch(tmp_path):
 
 
 def test_a_mistake_has_no_internal_frames_unless_it_passes_through_a_function():
-    with pytest.raises(BadQuery) as caught:
-        from_items(ORDERS).filter("idd > 1")
-    assert [frame.filename for frame in traceback.extract_tb(caught.tb)] == [__file__]
+    orders = from_items(ORDERS)
+    for mistake in (lambda: orders.filter("idd > 1"), lambda: orders.dtypes, lambda: orders["id"]):
+        with pytest.raises((BadQuery, AttributeError, TypeError)) as caught:
+            mistake()
+        assert {frame.filename for frame in traceback.extract_tb(caught.tb)} == {__file__}
 
     def inner(_):
         return from_items(ORDERS).filter("idd > 1")
