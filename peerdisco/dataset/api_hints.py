@@ -101,11 +101,11 @@ ARGUMENT_HINTS = {
 def refuse_attribute(owner: object, name: str, hints: Mapping[str, str], fallback: str) -> NoReturn:
     """Raise AttributeError for an unknown attribute, with a hint about what to use instead.
 
-    `fallback` is appended to the message if there is no hint and no similar attribute.
+    `fallback` is appended to the message if there is no hint. It replaces a suggested name.
     """
     advice = "" if name.startswith("_") else _find_hint(name, hints)
     public = [attribute for attribute in dir(type(owner)) if not attribute.startswith("_")]
-    hint = f": {advice}" if advice else did_you_mean(name, public) or fallback
+    hint = f": {advice}" if advice else fallback or did_you_mean(name, public)
     raise AttributeError(f"{type(owner).__name__} has no {name!r}{hint}")
 
 
