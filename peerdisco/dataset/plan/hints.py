@@ -48,7 +48,8 @@ def about_dates_in_strings(message: str, step: Step, inputs: Sequence[pa.Schema]
     ]
     if strings:
         name = strings[0] if len(strings) == 1 else "COLUMN"
+        cast = f"{name if name.isidentifier() else quoted(name)}::date"
         yield (
-            "\nIf a string column holds dates, as the partition folders of other programs do, "
-            f"convert it with read(..., schema={{{name!r}: 'date'}})."
+            f"\nIf a string column contains dates, cast it as in {cast}. For CSV and Parquet, you "
+            f"can also pass schema={{{name!r}: 'date'}} to read."
         )

@@ -98,10 +98,10 @@ def _problems(use: Use, field: pa.Field) -> Iterator[str]:
     is_only_ordered = rest[:1] in ([], [ORDER])
     for inner in types_within(data_type):
         if inner == JSON and not (words[0] in ("->>", "operator_cast") or "json" in words[0]):
+            column = name if name.isidentifier() else "COLUMN"
             yield (
-                f"{name!r} holds JSON that has no one type: take its text as in x->>'$', or a "
-                "number as in try_cast(x->>'$' as double); or name its type in schema=, so that "
-                "max_bad_records= can set other values aside"
+                f"{name!r} holds JSON that has no one type, such as both strings and numbers. Use "
+                f"({column}->>'$') for its text, or try_cast({column}->>'$' as double) for a number"
             )
         elif is_hidden(inner) and (pa.types.is_decimal256(inner) or not is_only_ordered):
             yield (
