@@ -649,6 +649,17 @@ class Dataset:
             check_column_names("group_by", *keys, *named)
         return Groups(self, flatten_arguments(keys), constants_to_sql(named))
 
+    def agg(self, /, **columns: Result) -> Dataset:
+        """Compute SQL aggregates over all rows, like `group_by().agg(...)`.
+
+        Args:
+            columns: The output columns, each defined by a SQL aggregate, as in `total="sum(x)"`.
+
+        Returns:
+            A dataset with one row.
+        """
+        return self.group_by().agg(**columns)
+
     @with_argument_hints
     def distinct(self, *keys: Names, keep: str | Sql | None = None) -> Dataset:
         """Remove duplicate rows, keeping one row for each distinct key.

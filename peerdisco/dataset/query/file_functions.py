@@ -48,12 +48,12 @@ _TYPES = {
 """The types to which options are cast, so that `header=1` and a string parameter work too."""
 _CSV_OPTIONS = "header delim skip quote encoding thousands nullstr names columns all_varchar"
 _OPTIONS = {
-    "csv": f"{_CSV_OPTIONS} auto_detect dateformat timestampformat",
-    "excel": "sheet header",
-    "parquet": "hive_partitioning hive_types",
+    "csv": f"{_CSV_OPTIONS} types auto_detect dateformat timestampformat",
+    "excel": "types sheet header",
+    "parquet": "types hive_partitioning hive_types",
     **dict.fromkeys(("json", "jsonl"), "columns format"),
 }
-"""The options that `read` implements for each format, besides `types` and `filename`."""
+"""The options that `read` implements for each format, besides `filename`."""
 _WITHOUT_EFFECT = (
     *("sample_size", "files_to_sniff", "maximum_sample_files", "parallel", "buffer_size"),
     *("max_line_size", "maximum_line_size", "maximum_object_size", "union_by_name"),
@@ -69,6 +69,7 @@ _SAME_AS_READ: dict[str, tuple[object, ...]] = {
 }
 """The values of further options with which DuckDB does what `read` does anyway."""
 _REMEDIES = {
+    "types": "cast the column in the query, or list all columns in columns=",
     "ignore_errors": "leave it out, and pass max_bad_records to the action",
     "decimal_separator": "leave it out, or give a format, as in types={'price': '1.234,5'}",
     "hive_partitioning": "only Parquet files have partition columns, so parse filename=true",
@@ -131,7 +132,7 @@ class _Call:
         if value is None:
             raise BadQuery(f"the option {written} of {self.function} cannot be NULL")
         plain = value.lower() if isinstance(value, str) else value
-        if name in (*_OPTIONS[self.format].split(), "types", "filename"):
+        if name in (*_OPTIONS[self.format].split(), "filename"):
             self.options[name] = value
         elif name not in _WITHOUT_EFFECT and plain not in _SAME_AS_READ.get(name, ()):
             remedy = _REMEDIES.get(name, "leave it out")
@@ -180,7 +181,7 @@ def _read_json(call: _Call) -> Dataset:
     layout = call.options.get("format", "auto").lower()
     if layout != "auto" and layout not in _JSON_FORMATS:
         refuse(f"the option format='{layout}' of {call.function}", "leave it out")
-    return call.read(_JSON_FORMATS.get(layout, call.format), call.types("types", "columns"))
+    return call.read(_JSON_FORMATS.get(layout, call.format), call.types("columns"))
 
 
 class _CsvCall:
@@ -215,6 +216,7 @@ class _CsvCall:
         if not (self._names and self._has_header):
             return self._read_typed(types, settings)
         self._check_count("names or columns", self._names)
+        self._check_equal_headers()
         stored = dict(zip(map(str.lower, self._names), self._stored_names, strict=True))
         types = {stored.get(name.lower(), name): kind for name, kind in types.items()}
         dataset = self._read_typed(types, settings)
@@ -299,6 +301,19 @@ class _CsvCall:
             names = self._names or self._stored_names
             types |= {name: str for name in names if name.lower() not in declared}
         return types
+
+    def _check_equal_headers(self) -> None:
+        """DuckDB assigns new names by position, whereas `read` matches the files by name."""
+        cluster = LazyCluster(self._call.peer)
+        dialect = {"skip": 0} | self._dialect
+        expected = list(map(str.lower, self._stored_names))
+        for file in list_files(cluster, self._call.paths)[1:]:
+            names = read_column_names(cluster, [file], self._options.get("encoding"), dialect)
+            if names and list(map(str.lower, names)) != expected:
+                raise BadQuery(
+                    f"{file.name} has other columns or another order than the first file, so names "
+                    "by position are ambiguous. Leave them out, and rename the columns in the query"
+                )
 
     def _check_count(self, option: str, entries: Sequence[str]) -> None:
         if len(entries) != len(self._stored_names):

@@ -57,6 +57,12 @@ def list_mentioned_names(trees: Sequence[Tree]) -> frozenset[str]:
     return lowercase_names(names)
 
 
+def list_bare_names(trees: Sequence[Tree]) -> frozenset[str]:
+    """Return the lowercase column names that statements use without naming a table."""
+    paths = (part.get("column_names", ()) for part in walk_syntax(list(trees)))
+    return lowercase_names(path[0] for path in paths if len(path) == 1)
+
+
 def hide_from_stars(select: Tree, find_columns: Callable[[Tree], Sequence[str]]) -> Tree:
     """Exclude from each `*` of a SELECT the columns that `find_columns` returns for its tables."""
     parts = list(_walk_joins(select["from_table"]))

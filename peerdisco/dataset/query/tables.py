@@ -14,6 +14,7 @@ from dataclasses import replace
 from functools import partial
 from typing import Any, NoReturn
 
+from peerdisco.client.warnings import warn
 from peerdisco.dataset.plan.binding import build_node
 from peerdisco.dataset.plan.nodes import Node, walk
 from peerdisco.dataset.plan.python_steps import Read
@@ -22,6 +23,7 @@ from peerdisco.dataset.query.catalog import Catalog, Location
 from peerdisco.dataset.query.folder_columns import (
     find_added_columns,
     hide_from_stars,
+    list_bare_names,
     list_mentioned_names,
 )
 from peerdisco.dataset.query.grammar import file_format, refuse, table_path, walk_syntax
@@ -48,9 +50,9 @@ _EXTENSIONS = ("csv", "tsv", "txt", "json", "jsonl", "parquet", "xlsx", "gz")
 class FolderColumns(enum.Enum):
     """Where the partition columns of a pattern are visible. The first valid choice applies."""
 
+    NOWHERE = enum.auto()  # as before 0.7.0, when a name could only mean something else
     BY_NAME = enum.auto()
     IN_INNER_STARS = enum.auto()  # as in `SELECT year FROM (FROM 'sales/*/*')`
-    NOWHERE = enum.auto()  # The query means something else by that name.
 
 
 def bind_script(script: Script, catalog: Catalog) -> tuple[Tables, list[ResultColumn]]:
@@ -62,14 +64,26 @@ def bind_script(script: Script, catalog: Catalog) -> tuple[Tables, list[ResultCo
                 "a table that was passed: rename one of them"
             )
     tables = Tables(script, catalog, FolderColumns.BY_NAME)
-    try:
-        return tables, tables.bind()
-    except BadQuery:
-        for choice in list(FolderColumns)[1:] if tables.folder_columns else ():
-            with suppress(BadQuery):
-                other = Tables(script, catalog, choice)
-                return other, other.bind()
-        raise
+    for choice in FolderColumns if tables.folder_columns else ():
+        with suppress(BadQuery):
+            chosen = Tables(script, catalog, choice)
+            columns = chosen.bind()
+            if choice is FolderColumns.NOWHERE:
+                _warn_of_shadowed_columns(tables)
+            return chosen, columns
+    return tables, tables.bind()
+
+
+def _warn_of_shadowed_columns(tables: Tables) -> None:
+    """Warn if DuckDB might read a name as a partition column, although it is valid without that."""
+    bare_names = list_bare_names([statement.tree for statement in tables.script.statements])
+    for columns in tables.folder_columns.values():
+        for column in (column for column in columns if column.lower() in bare_names):
+            warn(
+                f"{column!r} means an alias or another table's column here, and not the partition "
+                "column of that name. For the partition column, qualify the name, or read the "
+                "files with read_parquet(...)"
+            )
 
 
 class Tables:

@@ -38,7 +38,6 @@ from peerdisco.dataset.sources.formats import (
     FORMATS,
     detect_format,
     format_from_name,
-    formats_from_names,
 )
 from peerdisco.dataset.sources.json_files import sample_rows, with_documents
 from peerdisco.dataset.sources.json_lines import json_tables
@@ -54,6 +53,8 @@ from peerdisco.spec.written_output import shown
 from peerdisco_common.local_paths import with_slashes
 from peerdisco_common.plural import plural
 from peerdisco_common.urls import TAG, is_foreign
+
+_COMPRESSIONS = (".gz", ".bz2", ".xz", ".zst")
 
 
 def remembered_source(location: object, peer: Peer) -> Source | None:
@@ -201,7 +202,8 @@ def _json_lines_source(source: Source, columns: Columns | None) -> Source:
 
 def _check_folder(folder: str, files: Sequence[File]) -> None:
     """Raise BadInput if the files of a plain folder have several formats."""
-    formats = formats_from_names(files)
+    # Only the last extension counts, so that a copy such as `a.csv.bak` is not taken for data.
+    formats = {_outer_format(file.name): file.name for file in reversed(files)}
     if len(formats) > 1:
         [(extension, _)] = Counter(Path(file.name).suffix for file in files).most_common(1)
         examples = " and ".join([*formats.values()][:2])
@@ -210,3 +212,10 @@ def _check_folder(folder: str, files: Sequence[File]) -> None:
             f"{folder} has files of several formats, such as {examples}: choose the files with a "
             f"pattern, as in read({pattern!r})"
         )
+
+
+def _outer_format(name: str) -> str:
+    """Return the format that a file's last extension stands for, ignoring any compression."""
+    extensions = (suffix.lower() for suffix in reversed(Path(name).suffixes))
+    last = next((suffix for suffix in extensions if suffix not in _COMPRESSIONS), "")
+    return format_from_name(f"file{last}")

@@ -31,7 +31,8 @@ CACHED_MAX = 128
 _REFUSED = {
     "WINDOW": "a window belongs in with_columns, select or filter, and not in agg, a key, an order "
     "or another window",
-    "SUBQUERY": "a subquery would see only the rows of one task: use a window, or a join",
+    "SUBQUERY": "a subquery would see only the rows of one task: use peerdisco.query, a join, or a "
+    "window such as x = max(x) over ()",
     "STAR": "name each column; with_columns keeps all the others",
     "POSITIONAL_REFERENCE": "call the column by its name",
     "COLLATE": "tasks compare texts by their bytes: use lower() or strip_accents()",

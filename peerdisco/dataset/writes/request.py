@@ -101,7 +101,8 @@ def _choose_format(target: str, requested: str | None) -> str:
     if file_format not in formats:
         raise BadJob(
             f"unknown format {file_format!r}: write supports {', '.join(formats)}. End the name "
-            "with one of their extensions, such as .csv, or pass the format"
+            "with one of their extensions, such as .csv, or pass the format. For other formats, "
+            "such as Excel, use to_pandas()"
         )
     return file_format
 

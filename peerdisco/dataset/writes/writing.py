@@ -24,8 +24,8 @@ from peerdisco.client.resolve import Peer
 from peerdisco.dataflow.columns.folders import noted
 from peerdisco.dataset.execution.folders import Layout
 from peerdisco.dataset.execution.running import Run, pin_listings
-from peerdisco.dataset.plan.nodes import Node, has_unsampled_column, is_from_csv
-from peerdisco.dataset.results import Rows
+from peerdisco.dataset.plan.nodes import Node, has_unsampled_column, is_from_csv, walk
+from peerdisco.dataset.sources.folders import is_plain_folder
 from peerdisco.dataset.sources.listing import Listing
 from peerdisco.dataset.writes import notices, repeating
 from peerdisco.dataset.writes.committing import (
@@ -85,13 +85,28 @@ def _write_file(run: Run, rows: Node, target: str, form: str) -> Job:
             f"cannot write {target}: a path names one file, not a folder. For parts, write to "
             "tag://name, or to file:///folder if all nodes see it"
         )
+    _check_outside_sources(rows, target)
     try:
         Path(target).parent.mkdir(parents=True, exist_ok=True)
     except OSError as error:
         raise BadJob(f"cannot create the folder of {target}: {error.strerror}") from None
     result = run.result(rows)
-    Rows(result.urls, result.schema, result.job).save(target, form)
+    result.rows().save(target, form)
     return result.job
+
+
+def _check_outside_sources(rows: Node, target: str) -> None:
+    """Raise BadJob if the query reads a whole folder that would contain its own output."""
+    sources = (node.source for node in walk(rows) if node.source and node.source.is_folder)
+    for folder in (entry for source in sources for entry in source.inputs):
+        if (
+            is_plain_folder(folder)
+            and Path(str(folder)).resolve() in Path(target).resolve().parents
+        ):
+            raise BadJob(
+                f"cannot write {target}: the query reads all files in {folder}, so its next run "
+                "would read these rows too. Write them to another folder"
+            )
 
 
 def _add(run: Run, rows: Node, request: Request, listings: Sequence[Listing]) -> Job:

@@ -134,6 +134,7 @@ def test_arguments_of_polars_have_their_usual_meaning():
         assert compute(from_items(left)).to_polars(**HERE)[expected.columns].equals(expected)
     counts = from_items(left).union(left).group_by("k").count().sort("k")
     assert counts.head(**HERE)["count"] == [4, 2, 2]
+    assert counts.agg(total="sum(count)").take(1, **HERE) == [{"total": 8}]
 
 
 def test_a_summary_agrees_with_pandas():

@@ -299,3 +299,14 @@ def test_a_workbook_that_cannot_be_read_completely_is_refused(save, monkeypatch)
     monkeypatch.setattr(source, "find_spec", lambda _: None)
     with pytest.raises(BadInput, match=r"pip install '\.\[excel\]'"):
         read(path)
+
+
+def test_a_zero_among_dates_is_pointed_out(tmp_path):
+    workbook = openpyxl.Workbook()
+    for value in ("day", 45000, 0):
+        workbook.active.append([value])
+    for cell in workbook.active["A"][1:]:
+        cell.number_format = "yyyy-mm-dd"
+    workbook.save(tmp_path / "days.xlsx")
+    with pytest.warns(UserWarning, match="'day' mixes dates and times"):
+        read(tmp_path / "days.xlsx")

@@ -150,6 +150,20 @@ def test_a_folder_is_read_at_any_depth_and_listed_for_each_action(put):
     assert 4 == read("in [2026]", "files").count(**HERE)
 
 
+@pytest.mark.parametrize(("data", "stray"), [("a.csv", "a.csv.bak"), ("a.jsonl", "meta.json")])
+def test_a_stray_file_in_a_folder_is_not_taken_for_data(put, data, stray):
+    put(f"in/{data}", "{}\n")
+    put(f"in/{stray}", "{}\n")
+    with pytest.raises(BadInput, match="several formats"):
+        read("in")
+
+
+def test_a_query_cannot_write_into_the_folder_that_it_reads(put):
+    put("in/a.csv", "n\n1\n")
+    with pytest.raises(BadJob, match="its next run would read these rows too"):
+        read("in").write("in/out/all.csv", **HERE)
+
+
 def test_unrelated_tables_in_a_folder_are_pointed_out(put):
     put("shop/orders.csv", "id,amount\n1,2\n")
     put("shop/people.csv", "id,name\n1,Ada\n")

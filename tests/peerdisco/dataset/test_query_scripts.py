@@ -118,7 +118,7 @@ def check(text, judged=None):
         "select * from parquet_scan('sales/*/*/*', hive_partitioning=false) where id = 1",
         "select year, sum(n)::int from 'sales/**/*.parquet' where city = 'Oslo' group by year",
         "create view v as from 'sales/**/*.parquet'; select n from v where year = 2026",
-        "from range(2028) r(year) where exists (from 'sales/**/*.parquet' where year = r.year)",
+        "from range(2028) r(year) where exists (from 'sales/**/*.parquet' s where s.year = r.year)",
     ],
     ids=lambda text: text[:50],
 )
@@ -162,9 +162,32 @@ def test_a_star_leaves_out_the_partition_columns_of_a_pattern(text):
     check(text.format("*"), text.format("id, n, range" if "range" in text else "id, n"))
 
 
-def test_a_query_that_means_something_else_by_a_partition_column_still_runs():
-    text = "select year from 'sales/**/*.parquet', range(7, 8) r(year) limit 1"
-    assert [{"year": 7}] == result_of(text).to_pylist()
+@pytest.mark.parametrize(
+    "text",
+    [
+        "select distinct year from 'sales/**/*.parquet', range(6, 7) r(year)",
+        "select n as year from 'sales/**/*.parquet' where year = 6",
+    ],
+)
+def test_a_query_that_means_something_else_by_a_partition_column_keeps_that_meaning(text):
+    with pytest.warns(UserWarning, match="'year' means an alias or another table's column"):
+        assert [{"year": 6}] == result_of(text).to_pylist()
+
+
+@pytest.mark.filterwarnings("ignore:.*leaves out the columns of folders")
+def test_another_tables_column_adds_no_key_to_a_natural_join():
+    text = """
+        select count(*) as n from 'sales/**/*.parquet'
+        natural join (select 1 as id, 2026 as year) o where o.year = 2026
+    """
+    assert [{"n": 2}] == result_of(text).to_pylist()
+
+
+def test_names_by_position_need_equal_headers(tmp_path):
+    (tmp_path / "1.csv").write_text("a,b\n1,2\n")
+    (tmp_path / "2.csv").write_text("b,a\n3,4\n")
+    with pytest.raises(BadQuery, match=r"2\.csv has other columns or another order"):
+        query(f"from read_csv('{tmp_path}/*.csv', header=true, names=['x', 'y'])")
 
 
 def test_an_argument_is_a_table_or_a_parameter_as_the_query_names_it():
@@ -194,6 +217,7 @@ def test_a_schema_without_a_mapping_is_a_prefix_of_tags(nodes):
 
 ERRORS = {
     "from shop": "shop is a schema",
+    "from read_json('a.json', types={id: 'DOUBLE'})": "the option types",
     "use shop; from t": "'t' is ambiguous",
     "create view shop.v as from t; from shop.v": "'t' is ambiguous",
     "create view t as select 1; from t": "cannot create or drop 't'",

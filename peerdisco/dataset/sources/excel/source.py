@@ -59,6 +59,7 @@ _TYPES = {
     frozenset({Kind.TIME, Kind.DURATION}): pa.duration("us"),
 }
 """The types of columns with these kinds of cells, which are never inferred from strings."""
+_VALUE_KINDS = frozenset({Kind.NUMBER, Kind.BOOLEAN, Kind.DATE, Kind.TIME, Kind.DURATION})
 _ONE_AT_A_TIME = threading.Lock()
 """Keeps a single workbook in memory. Threads would gain nothing, since the libraries are Python."""
 
@@ -132,6 +133,12 @@ def _sample_sheet(
         kinds = frozenset(list_kinds(cells, strings))
         if kinds in _TYPES:
             types[column] = _TYPES[kinds]
+        elif len(kinds & _VALUE_KINDS) > 1 and column.lower() not in declared:
+            mixed = " and ".join(sorted(f"{kind.name.lower()}s" for kind in kinds & _VALUE_KINDS))
+            warnings.append(
+                f"{name}: the column {column!r} mixes {mixed}, so its type may be unexpected. "
+                "Correct the cells, or name the column's type in schema="
+            )
         has_thousands = thousands and any(thousands in text for text in strings if text)
         if kinds == {Kind.TEXT} and not has_thousands:
             stored_as_text.append(column)
