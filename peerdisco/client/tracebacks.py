@@ -29,7 +29,9 @@ def with_short_traceback(function: Callable[P, T]) -> Callable[P, T]:
         try:
             return function(*arguments, **named)
         except BaseException as error:
-            if _is_expected(error) and not _has_foreign_frame(error):
+            # The notes of an interrupt name the job that the program was waiting for.
+            is_waiting = isinstance(error, KeyboardInterrupt) and hasattr(error, "__notes__")
+            if is_waiting or (_is_expected(error) and not _has_foreign_frame(error)):
                 error.__traceback__ = None
             raise
 
@@ -45,8 +47,6 @@ def with_short_tracebacks(cls: type[T]) -> type[T]:
 
 
 def _is_expected(error: BaseException) -> bool:
-    if isinstance(error, KeyboardInterrupt):
-        return hasattr(error, "__notes__")  # The notes name the job that the program waited for.
     if type(error) in (TypeError, ValueError, AttributeError) and _was_raised_on_purpose(error):
         return True
     # A function's exception from a node has the JobError as its cause.

@@ -84,6 +84,7 @@ def test_a_waiting_action_names_the_other_job_and_an_interrupt_says_how_to_stop(
     assert f"The slots are used by {hog.name}" in waiting
     assert interrupted.startswith("The job continues in the cluster; `peerdisco job kill dataset@")
     assert caught.value._render_traceback_() == ["KeyboardInterrupt"]
+    assert caught.tb.tb_next is None
 
 
 def test_streams_of_a_dataset_share_one_job_until_something_changes(cluster, tmp_path):
