@@ -6,9 +6,10 @@ import datetime as dt
 import math
 import operator
 import secrets
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import replace
 from functools import partial
-from itertools import accumulate, compress, pairwise
+from itertools import accumulate, pairwise
 from numbers import Number, Real
 from typing import Any, Literal
 
@@ -18,8 +19,7 @@ from peerdisco.client.runs.current import Parts, Steps
 from peerdisco.dataset.plan.join_step import Join
 from peerdisco.dataset.plan.nodes import Node, walk
 from peerdisco.dataset.plan.python_steps import DRAW_BITS, Draw
-from peerdisco.dataset.sql.engine import quoted
-from peerdisco.dataset.sql.expressions import Sql, column, expression
+from peerdisco.dataset.sql.expressions import Expression, Sql, column, expression
 from peerdisco.dataset.tables.batches import FORMATS
 from peerdisco.dataset.tables.schemas import lowercase_names
 from peerdisco.errors import BadQuery
@@ -186,19 +186,17 @@ def pair_keys(on: object, left_on: Names | None, right_on: Names | None) -> dict
     return dict(zip(left, right, strict=True))
 
 
-def apply_directions(
-    clauses: Sequence[Any], descending: bool | Sequence[bool], columns: Collection[str]
-) -> list[Any]:
-    """Add `desc` to the sort clauses that `descending` selects. `columns` are in lowercase."""
-    flags = descending if isinstance(descending, Sequence) else [descending] * len(clauses)
-    if len(flags) != len(clauses) or not all(isinstance(flag, bool) for flag in flags):
+def list_directions(descending: bool | Sequence[bool], count: int) -> Sequence[bool]:
+    """Validate the `descending` argument of a sort, and return one value for each clause."""
+    flags = descending if isinstance(descending, Sequence) else [descending] * count
+    if len(flags) != count or not all(isinstance(flag, bool) for flag in flags):
         raise TypeError("descending must be True, False, or a list with one of them per column")
-    directed = list(clauses)
-    for position in compress(range(len(clauses)), flags):
-        clause = clauses[position]
-        if not isinstance(clause, str):
-            raise TypeError('write the direction into the SQL, as in sql("x * $k desc", k=2)')
-        directed[position] = (
-            f"{quoted(clause) if clause.lower() in columns else f'({clause})'} desc"
-        )
-    return directed
+    return flags
+
+
+def reverse_term(term: Expression) -> Expression:
+    """Make a sort term descending. Nulls stay where the term puts them."""
+    direction, _, nulls = term.order.partition(" ")
+    if direction == "DESC":
+        raise TypeError(f"{term.shown!r} is already descending: leave out descending=")
+    return replace(term, order=f"DESC {nulls}", shown=f"{term.shown} (descending)")

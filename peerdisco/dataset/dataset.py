@@ -40,7 +40,6 @@ from peerdisco.dataset.arguments import (
     Format,
     Names,
     Result,
-    apply_directions,
     build_join,
     build_samples,
     check_column_names,
@@ -48,7 +47,9 @@ from peerdisco.dataset.arguments import (
     check_integer,
     constants_to_sql,
     flatten_arguments,
+    list_directions,
     pair_keys,
+    reverse_term,
 )
 from peerdisco.dataset.databases.address import Secret
 from peerdisco.dataset.databases.reading import database_source
@@ -786,8 +787,13 @@ class Dataset:
             >>> peerdisco.from_items([2, 3, 1]).sort("value desc").take(2)
             [3, 2]
         """
-        clauses = apply_directions(flatten_arguments(order), descending, self._table.names)
-        terms = [term for clause in clauses for term in self._parse_order(clause)]
+        clauses = flatten_arguments(order)
+        directions = list_directions(descending, len(clauses))
+        terms = [
+            reverse_term(term) if is_reversed else term
+            for clause, is_reversed in zip(clauses, directions, strict=True)
+            for term in self._parse_order(clause)
+        ]
         if not terms:
             raise TypeError("sort needs an order, such as 'n desc'")
         return self._then(Sort(terms))
@@ -1019,7 +1025,8 @@ class Dataset:
     def summary(self, **options: Any) -> Summary:
         """Like `describe`, but add the mean, standard deviation and quartiles of numbers.
 
-        These statistics are computed from all rows, and ignore nulls and NaNs as in pandas.
+        The added statistics are computed from all rows, and ignore nulls and NaNs as in pandas. As
+        in SQL, `count` and `max` treat NaN as a value.
 
         Args:
             options: The job options that all actions accept. See `Dataset`.

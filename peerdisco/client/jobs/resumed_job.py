@@ -17,7 +17,7 @@ from peerdisco import jobpack
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import BadJob, NotFound, Refused, Unavailable
 from peerdisco.client.jobs.plain_names import ask_for_full_name, instead_of_shorthand
-from peerdisco.client.jobs.traits import OF_COLUMNS
+from peerdisco.client.jobs.traits import OF_COLUMNS, OF_READ_OPTIONS
 from peerdisco.client.storage.folders import TEXT
 from peerdisco.client.warnings import warn
 from peerdisco.messages import EARLIER_MAX, WIRE, ErrorKind, JobSpec, Reuse, StageSpec
@@ -200,6 +200,9 @@ def _stage_misfits(
         yield f"it had the stages {theirs}, and this job has {ours}. {remedy}"
     if any(not number or old.stages[number].inputs for number in taken):
         yield from _retyped(_traits(old, OF_COLUMNS), _traits(new, OF_COLUMNS))
+        earlier, current = _traits(old, OF_READ_OPTIONS), _traits(new, OF_READ_OPTIONS)
+        if any(current.get(name, options) != options for name, options in earlier.items()):
+            yield f"it passed other options to read, such as skip or null_values. {remedy}"
     for number in taken:
         had, has = _traits(old, number), _traits(new, number)
         stage = new.stages[number].name

@@ -32,6 +32,11 @@ Jobs before 0.4.0 have none, and their clients ignore them.
 """
 OF_QUERY_TIMES = -2
 """The stage number of the traits that are named after the `query_times` of a job."""
+OF_READ_OPTIONS = -3
+"""The stage number of the traits that hash the options of `read` for each input of a query.
+
+Jobs before 0.7.0 have none.
+"""
 
 
 def recorded_query_times(spec: JobSpec) -> tuple[str, ...]:
@@ -59,6 +64,8 @@ def traits_of(
             found = _of_pipeline(stages[stage.name])
             if hasattr(type(process := stages[stage.name]["process"]), "peerdisco_trait"):
                 found[DATASET] = _hash(process.peerdisco_trait, own_modules()) or spec.name
+                options = process.read_options if not number else ()
+                traits += [(OF_READ_OPTIONS, name, _hash(text)) for name, text in options]
         else:
             found = _of_map(spec, plan) if stage.name == "map" else _of_reduce(plan.functions)
         found["encoding='bytes'"] = _raw_inputs(spec, plan, number)

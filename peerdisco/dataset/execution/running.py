@@ -247,6 +247,7 @@ class Run:
     ) -> Iterator[tuple[str, pipelines.Stage]]:
         description = Description(plan)
         session = per_process(Session)
+        read_options = tuple((key, source.options) for key, source in inputs.items())
         for name, stage in zip(description.names, plan.stages, strict=True):
             is_first = stage is plan.stages[0]
             is_last = stage is plan.stages[-1]
@@ -263,7 +264,12 @@ class Run:
             job_stage = pipelines.Stage(
                 name,
                 process=Process(
-                    stage.program, is_last, bool(target), session, layout if is_last else None
+                    stage.program,
+                    is_last,
+                    bool(target),
+                    session,
+                    layout if is_last else None,
+                    read_options if is_first else (),
                 ),
                 input_chain={key: source.reader for key, source in inputs.items()}
                 if is_first

@@ -49,12 +49,12 @@ class _Kept(NamedTuple):
 
 
 _kept: WeakKeyDictionary[Node, _Kept] = WeakKeyDictionary()
-_lock = threading.RLock()
+_locks: WeakKeyDictionary[Node, threading.RLock] = WeakKeyDictionary()
 
 
 def reuse_or_collect(query: Node, cluster: Cluster, collect: Callable[[], Rows]) -> Rows:
     """Return the rows of the query's previous stream if they are current, or else `collect()`."""
-    with _lock:
+    with _locks.setdefault(query, threading.RLock()):
         state = _describe_state(query, cluster)
         kept = _kept.get(query)
         if kept is None or not _is_current(kept, state) or _is_purged(kept.rows):

@@ -48,7 +48,8 @@ class Process:
     """The function that every task of one query stage runs.
 
     `is_written` is True if the query's result goes to the job's `output` target, and False if the
-    result is stored with the job.
+    result is stored with the job. `read_options` has the name of each input and its options as
+    text, which `resume` compares.
     """
 
     program: Program
@@ -56,6 +57,7 @@ class Process:
     is_written: bool
     session: Callable[[int], Session]
     layout: Layout | None = None
+    read_options: tuple[tuple[str, str], ...] = ()
 
     peerdisco_ignores_labels = True
     """One call receives all inputs of a task, even if they come from different partitions."""

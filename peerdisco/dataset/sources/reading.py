@@ -135,6 +135,7 @@ def build_source(
         Read(decoding.as_read, True),
         encoding=encoding or "",
         is_stored=not any(isinstance(file.place, Path) for file in files),
+        options=repr(sorted(dialect.items())) if dialect else "",
         is_folder=bool(folders),
         listings=listings,
     )

@@ -46,6 +46,7 @@ class Source:
         spellings: Variants of the column names, in another letter case, that some files use.
         is_files: Whether `inputs` come from the user, and may be patterns, folders or tags.
         is_stored: Whether the files are read in place, instead of being uploaded for each action.
+        options: The CSV and Excel options that the user passed, as text.
         is_folder: Whether the user passed a plain folder, and so has not chosen the files.
         statistics: Size estimates, which are collected only if a join needs them.
         bounds: Comparisons that all rows used by the query satisfy.
@@ -73,6 +74,7 @@ class Source:
     spellings: Sequence[str] = ()
     is_files: bool = True
     is_stored: bool = False
+    options: str = ""
     is_folder: bool = False
     statistics: Statistics | None = None
     bounds: Sequence[tuple[str, str, Any]] = ()

@@ -74,6 +74,10 @@ def _to_numpy(column: Any) -> Any:
     if types.is_fixed_size_list(column.type) and not column.null_count:
         inner = _to_numpy(pa.chunked_array([column.combine_chunks().flatten()]))
         return inner.reshape(len(column), column.type.list_size, *inner.shape[1:])
+    if types.is_fixed_size_list(column.type):  # The items behind a null would turn all into floats.
+        arrays = iter(_to_numpy(column.drop_null()))
+        is_valid = column.is_valid().to_pylist()
+        return np.fromiter((next(arrays) if valid else None for valid in is_valid), object)
     if (types.is_integer(column.type) and column.null_count) or has_json(column.type):
         return np.fromiter(column.to_pylist(), object, len(column))  # floats would round integers
     return np.array(column.to_numpy())

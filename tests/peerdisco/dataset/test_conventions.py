@@ -137,6 +137,18 @@ def test_arguments_of_polars_have_their_usual_meaning():
     assert counts.agg(total="sum(count)").take(1, **HERE) == [{"total": 8}]
 
 
+def test_descending_keeps_nulls_last_in_every_term():
+    table = from_items({"a": [1, 2, None, 2], "b": [1, 2, 3, 4]})
+    assert table.sort("a, b", descending=True).head(**HERE)["b"] == [4, 2, 1, 3]
+
+
+def test_a_missing_array_does_not_change_the_type_of_the_others():
+    big = 2**60 + 1
+    arrays = from_items([0, 1]).map(lambda n: {"a": None if n else np.full((1, 1), big)})
+    (batch,) = arrays.collect(**HERE).batches(format="numpy")
+    assert (batch["a"][0].tolist(), batch["a"][1]) == ([[big]], None)
+
+
 def test_a_summary_agrees_with_pandas():
     pytest.importorskip("pandas")
     chance = random.Random(1)

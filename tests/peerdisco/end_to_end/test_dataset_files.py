@@ -12,7 +12,7 @@ pytest.importorskip("duckdb")
 import pyarrow as pa
 from pyarrow import parquet
 
-from peerdisco import DDFS, BadInput, from_items, jobpack, read
+from peerdisco import DDFS, BadInput, BadJob, from_items, jobpack, read
 from peerdisco.client.cluster import Cluster
 from peerdisco.spec.wire_versions import Feature, supports
 
@@ -102,3 +102,22 @@ def test_new_options_and_formats_are_cached_apart_and_need_new_nodes(cluster, tm
         spec = jobpack.parse(cluster.job_pack(result.jobs[0].name)).spec
         assert needs_new_nodes == supports(spec.wire, Feature.MORE_FORMATS)
         assert ("sheet" in options) == any(one.module == "openpyxl" for one in spec.libraries)
+
+
+def test_resume_refuses_other_options_of_read(cluster, tmp_path):
+    def check(row):
+        assert row["v"] != 10 or (tmp_path / "fixed").exists()
+        return row
+
+    def collect(null, **options):
+        rows = read(f"{tmp_path}/*.csv", null_values=[null], peer=cluster).map(check)
+        return rows.collect(single_task=False, max_cores=1, retries=0, **options)
+
+    (tmp_path / "1.csv").write_text("v\n1\n-9\n2\n")
+    (tmp_path / "2.csv").write_text("v\n10\n")
+    with pytest.raises(AssertionError) as failure:
+        collect("NA")
+    (tmp_path / "fixed").touch()
+    with pytest.raises(BadJob, match="it passed other options to read"):
+        collect("-9", resume=failure.value.__cause__.job)
+    assert collect("NA", resume=failure.value.__cause__.job)["v"] == [1, -9, 2, 10]
