@@ -1,5 +1,5 @@
+import os
 import sys
-from contextlib import suppress
 from peerdisco import Job, result_iterator
 
 def map(line, params):
@@ -13,6 +13,8 @@ def reduce(iter, params):
 
 if __name__ == '__main__':
     job = Job().run(input=sys.argv[1:] or [__file__], map=map, reduce=reduce)
-    with suppress(BrokenPipeError), sys.stdout:  # The reader may stop early, as `head` does.
+    try:
         for word, count in result_iterator(job.wait(show=True)):
-            print(word, count)
+            print(word, count, flush=True)
+    except BrokenPipeError:  # The reader has stopped early, as `head` does.
+        os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
