@@ -17,7 +17,7 @@ from hashlib import blake2b
 from urllib.parse import unquote
 
 from peerdisco.messages import Input, JobSpec
-from peerdisco_common.urls import TAG
+from peerdisco_common.urls import TAG, split_token
 
 PARQUET = "parquet"
 FORMATS = {"text": "txt", "csv": "csv", "jsonl": "jsonl", PARQUET: "parquet"}
@@ -46,7 +46,7 @@ _PART = re.compile(
 )
 _MARK = re.compile(r"[0-9a-f]{8}")
 _LOGIN = re.compile(r"(?<=://)(?:[^/]*|[^/:]*:[^@]*)@")
-_TAG_LOGIN = re.compile(r"tag://[^/\s']{0,1024}@[^/\s'@]{0,256}/")
+_TAG_IN_SQL = re.compile(r"tag://(?:[^'\n]|'')+")
 _QUERY = re.compile(r"\?.*?(?=::|$)")
 
 
@@ -120,12 +120,12 @@ def resumed_writers(spec: JobSpec) -> tuple[str, ...]:
 
 def shown(url: str) -> str:
     """A URL without its login and its query, which may be credentials."""
-    return without_tag_tokens(url) if is_tag(url) else _QUERY.sub("", _LOGIN.sub("", url))
+    return split_token(url)[0] if is_tag(url) else _QUERY.sub("", _LOGIN.sub("", url))
 
 
-def without_tag_tokens(text: str) -> str:
-    """Replace each `tag://USER:TOKEN@HOST/NAME` in a string with `tag://NAME`."""
-    return _TAG_LOGIN.sub("tag://", text)
+def without_tag_tokens(sql: str) -> str:
+    """Replace each `tag://USER:TOKEN@HOST/NAME` in a SQL text with `tag://NAME`."""
+    return _TAG_IN_SQL.sub(lambda url: split_token(url[0])[0], sql)
 
 
 def without_credentials(text: str, url: str) -> str:
