@@ -175,6 +175,9 @@ if not TYPE_CHECKING:  # hidden from type checkers, so that they still report un
             hint = next((text for start, text in _HINTS if name.startswith(start)), "")
             raise AttributeError(f"module {__name__!r} has no attribute {name!r}{hint}")
         home = _HOMES.get(name, "peerdisco.client")
-        value: object = getattr(import_module(home), name)
+        from peerdisco_common.garbage import paused_collection
+
+        with paused_collection():
+            value: object = getattr(import_module(home), name)
         globals()[name] = value
         return value

@@ -11,6 +11,7 @@ position. Add new fields at the end, with a default, and never reorder fields. U
 from __future__ import annotations
 
 import enum
+import re
 from collections.abc import Iterator
 from itertools import chain, repeat
 
@@ -233,6 +234,8 @@ ALWAYS_SHOWN = tuple(
     for one in (KEYS_APART, COLUMNS_MIXED, NOT_REUSED, NOT_CACHED, COLUMN_LEFT_OUT, FIRST_FAILED)
 )
 """Clients always show the warnings that start with one of these strings."""
+TASK_WARNING = re.compile(r"WARNING: (?!\[|node lost)")
+"""Matches a node's events that are a task's warnings, and not reports of failed attempts."""
 NO_SLOT = "has had no slot for a minute"
 """A phrase in the warning from `coordination/scheduling/starvation.py`."""
 

@@ -7,14 +7,16 @@ import math
 import secrets
 import threading
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from numbers import Integral
 from types import NoneType
 from urllib.parse import quote
 
 from peerdisco.client.earlier_nodes import filtered, newer_release, newer_route
 from peerdisco.client.errors import BadInput, BadJob, NotFound, Refused, Unavailable
+from peerdisco.client.local_jobs import LOCAL_JOBS
 from peerdisco.client.names import owner, unique_job_name
+from peerdisco.client.reused_answers import ask_once
 from peerdisco.client.runs.current import Steps, current_attempt
 from peerdisco.client.schedules import ProgramUpload, Schedules
 from peerdisco.client.secrets import Secrets
@@ -139,7 +141,8 @@ class Cluster:
 
     def status(self) -> ClusterView:
         """Return a summary of the cluster's state and health."""
-        return self.session.call("GET", "/api/v1/status", ClusterView)
+        request = functools.partial(self.session.call, "GET", "/api/v1/status", ClusterView)
+        return ask_once((self.session, "status"), request)
 
     def python(self) -> str:
         """Return the cluster's Python version as `major.minor`, or "" if it is unknown."""
@@ -281,6 +284,7 @@ class Cluster:
             wait_s: How many seconds the node may spend searching, and then again on counting sizes.
                 With 0, the node searches only jobs that it has cached, and omits sizes.
         """
+        self._publish(LOCAL_JOBS.list_unpublished(prefix))
         query = {"prefix": prefix, "after": after, "limit": limit, "wait_s": wait_s}
         query |= {"state": state, "owner": owner, "name": name}
         timeout_s = RESPONSE_TIMEOUT_S + 2 * wait_s
@@ -334,7 +338,7 @@ class Cluster:
         with WAITS.waiting_for(name, wait_s):
             job = self.session.call(
                 "GET",
-                _job_path(name),
+                self._locate_job(name),
                 JobView,
                 query=query,
                 timeout_s=wait_s + 10,
@@ -343,12 +347,14 @@ class Cluster:
         if job.state.is_final:
             Steps.current.note_ended(name, is_visible=not job.items)
             Steps.current.work.note_status(job)
-        return job
+        return LOCAL_JOBS.restore_statistics(job)
 
     def events(self, name: str, *, after: int = 0, limit: int = 1000) -> tuple[EventView, ...]:
         """Return up to `limit` job events whose numbers are greater than `after`, oldest first."""
         query = {"after": after, "limit": limit}
-        return self.session.call("GET", f"{_job_path(name)}/events", EventList, query=query).events
+        return self.session.call(
+            "GET", f"{self._locate_job(name)}/events", EventList, query=query
+        ).events
 
     def add_items(
         self, name: str, first: int, blocks: Sequence[Block], *, close: bool = False
@@ -360,7 +366,7 @@ class Cluster:
         """
         new = (NewBlock(count=b.count, url=b.url, data=b.data, values=b.values) for b in blocks)
         body = NewItems(first=first, blocks=tuple(new), close=close)
-        self.session.command("POST", f"{_job_path(name)}/items", value=body)
+        self.session.command("POST", f"{self._locate_job(name)}/items", value=body)
 
     def done_batches(
         self,
@@ -380,7 +386,7 @@ class Cluster:
             said_after: If set, include the warnings that calls issued after this event number.
             lines: Whether to include the lines that calls printed along with the warnings.
         """
-        path, query = f"{_job_path(name)}/batches", {"after": after, "wait_s": wait_s}
+        path, query = f"{self._locate_job(name)}/batches", {"after": after, "wait_s": wait_s}
         if said_after is not None:
             query |= {"said_after": said_after, "lines": int(lines)}
         with WAITS.waiting_for(name, wait_s):
@@ -388,23 +394,25 @@ class Cluster:
 
     def job_pack(self, name: str) -> bytes:
         """Return the serialized job (the job pack) exactly as it was submitted."""
-        with RemoteFile(self.session, f"{_job_path(name)}/pack", name) as file:
+        with RemoteFile(self.session, f"{self._locate_job(name)}/pack", name) as file:
             return file.read()
 
     def resumable_stages(self, name: str) -> tuple[str, ...]:
         """Return the stages of a failed or killed job that have tasks that `resume` can reuse."""
-        path = f"{_job_path(name)}/resumable"
+        path = f"{self._locate_job(name)}/resumable"
         return self.session.call("GET", path, ResumableStages, timeout_s=SUBMIT_TIMEOUT_S).stages
 
     def stage_outputs(self, name: str, stage: int) -> tuple[str, ...]:
         """Return the output URLs of a finished stage, or raise NotFound if they are unavailable."""
-        return self.session.call("GET", f"{_job_path(name)}/stages/{stage}", OutputList).outputs
+        return self.session.call(
+            "GET", f"{self._locate_job(name)}/stages/{stage}", OutputList
+        ).outputs
 
     def ready_outputs(self, name: str, stage: int) -> tuple[str, ...]:
         """Return the URLs of the outputs that a stage has produced so far."""
         query = {"partial": 1}
         try:
-            path = f"{_job_path(name)}/stages/{stage}"
+            path = f"{self._locate_job(name)}/stages/{stage}"
             return self.session.call("GET", path, OutputList, query=query).outputs
         except NotFound:  # the job has just ended, or the node reports only finished stages
             return ()
@@ -415,7 +423,7 @@ class Cluster:
 
     def bad_records(self, name: str) -> BadRecordList:
         """Return the first 1,000 records that a job has skipped, and the total number skipped."""
-        return self.session.call("GET", f"{_job_path(name)}/bad-records", BadRecordList)
+        return self.session.call("GET", f"{self._locate_job(name)}/bad-records", BadRecordList)
 
     def tasks(
         self, name: str, stage: int = 0, *, only: str = "all", first: int = 0, limit: int = 100
@@ -430,7 +438,7 @@ class Cluster:
             limit: The maximum number of tasks in the page.
         """
         query = {"only": only, "first": first, "limit": limit}
-        path = f"{_job_path(name)}/stages/{stage}/tasks"
+        path = f"{self._locate_job(name)}/stages/{stage}/tasks"
         return self.session.call("GET", path, TaskList, query=query)
 
     def cache(self, job: str | None = None, *, owner: str | None = None) -> CacheList:
@@ -468,11 +476,11 @@ class Cluster:
 
     def timeline(self, name: str) -> JobTimeline:
         """Return when each node ran the job's tasks, and which tasks were slow."""
-        return self.session.call("GET", f"{_job_path(name)}/timeline", JobTimeline)
+        return self.session.call("GET", f"{self._locate_job(name)}/timeline", JobTimeline)
 
     def stacks(self, name: str, stage: int, task: int) -> tuple[StackView, ...]:
         """Return a stack trace of each running attempt of a task, without interrupting the task."""
-        path = f"{_job_path(name)}/stages/{stage}/tasks/{task}/stack"
+        path = f"{self._locate_job(name)}/stages/{stage}/tasks/{task}/stack"
         return self.session.call("GET", path, StackList, timeout_s=COUNT_TIMEOUT_S).stacks
 
     def rerun(self, name: str, *, token: str | None = None) -> str:
@@ -485,7 +493,7 @@ class Cluster:
         prefix = name.partition("@")[0].replace(":", "-")[:100]
         # A restarted run receives the same name, so it does not create a second copy.
         query = {"name": Steps.current.read(f"rerun {name}", dict, lambda: unique_job_name(prefix))}
-        path = f"{_job_path(name)}/rerun"
+        path = f"{self._locate_job(name)}/rerun"
         if Steps.current.work.is_watched and self.job(name).appends:
             raise BadJob(
                 f"a scheduled run cannot rerun {name}, because its schedule would not know of that "
@@ -500,12 +508,12 @@ class Cluster:
     def kill(self, name: str) -> None:
         """Stop a job."""
         Steps.current.work.excuse_job(name)
-        self.session.command("POST", f"{_job_path(name)}/kill", headers=_user_header())
+        self.session.command("POST", f"{self._locate_job(name)}/kill", headers=_user_header())
 
     def purge(self, name: str) -> None:
         """Stop a job, and delete it and its results."""
         Steps.current.work.excuse_job(name)
-        self.session.command("DELETE", _job_path(name), headers=_user_header())
+        self.session.command("DELETE", self._locate_job(name), headers=_user_header())
 
     def purge_all(self, names: Sequence[str]) -> None:
         """Delete several jobs and their results, much faster than calling `purge` for each job.
@@ -514,6 +522,7 @@ class Cluster:
         """
         if isinstance(names, str):
             raise TypeError("purge_all takes a list of names; for one job, call purge")
+        self._publish(names)
         for name in names:
             Steps.current.work.excuse_job(name)
         for start in range(0, len(names), PURGES_MAX):
@@ -537,6 +546,7 @@ class Cluster:
 
         Returns a dictionary that maps the name of each needed job to the reason.
         """
+        self._publish(names)
         path, jobs = "/api/v1/retention/needed", JobNames(jobs=tuple(names))
         needed = self.session.call("POST", path, NeededJobs, value=jobs, timeout_s=COUNT_TIMEOUT_S)
         return needed.reasons
@@ -881,6 +891,15 @@ class Cluster:
         else:
             self.session.command("PUT", path, value=TokenValue(token=value), headers=headers)
 
+    def _locate_job(self, name: str) -> str:
+        """Return the path of a job's routes. A job that ran in this process is published first."""
+        self._publish([name])
+        return f"/api/v1/jobs/{quote(name, safe='')}"
+
+    def _publish(self, names: Iterable[str]) -> None:
+        for name in names if self.session.is_embedded else ():
+            LOCAL_JOBS.publish(name)
+
     def _next_sequence(self) -> int:
         with self._lock:
             self._sequence += 1
@@ -921,10 +940,6 @@ def _node_path(name: str) -> str:
 
 def _given(**values: object) -> dict[str, object]:
     return {name: value for name, value in values.items() if value is not None}
-
-
-def _job_path(name: str) -> str:
-    return f"/api/v1/jobs/{quote(name, safe='')}"
 
 
 def _blob_path(blob: str) -> str:

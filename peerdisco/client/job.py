@@ -94,6 +94,8 @@ class Job(Future):
     _inline_job: InlineJob | None = None
     _run_arguments: dict[str, Any] | None = None
     """The arguments of `run`, if this object has submitted the job."""
+    _final_status: JobView | None = None
+    """The status with which `wait` last saw the job succeed."""
     _has_shown_messages = False
     _shown_forecasts: tuple[str, ...] = ()
     _known_side_results: SideResultReader | None = None
@@ -223,8 +225,8 @@ class Job(Future):
         options = {"input": input, "save_results": save_results, "cache": cache}
         return self._submit_job({**options, "secrets": secrets, DISCO_PACK: pack})
 
-    def _submit_job(self, arguments: dict[str, Any]) -> Self:
-        name = unique_job_name(self.name.partition("@")[0])
+    def _submit_job(self, arguments: dict[str, Any], name: str = "") -> Self:
+        name = name or unique_job_name(self.name.partition("@")[0])
         self._inline_job = None
         self._output = written_output.shown(str(arguments.get("output") or ""))
         if arguments.get("runner") == "inline":
@@ -462,7 +464,9 @@ class Job(Future):
         A job is pickled if its own methods serve as task functions, such as `map`.
         """
         here = ("_peer", "_inline_job", "_run_arguments", "_completion", "_known_side_results")
-        return {**self.__dict__, **dict.fromkeys(here)}
+        state = {**self.__dict__, **dict.fromkeys(here)}
+        state.pop("_final_status", None)
+        return state
 
     @contextmanager
     def _noting_interrupts(self) -> Iterator[None]:
@@ -490,6 +494,7 @@ class Job(Future):
         if resumes and not self._has_shown_messages and (reason := why_nothing_resumed(job)):
             sys.stderr.write(f"peerdisco: {reason}\n")
         self._show_messages()
+        self._final_status = job
         return ResultUrls(job.results, self.cluster, self._output)
 
     def _with_hint(self, error: JobError, job: JobView) -> JobError:

@@ -11,21 +11,23 @@ from __future__ import annotations
 import os
 from contextlib import suppress
 from dataclasses import replace
-from functools import lru_cache, partial
+from functools import cached_property, lru_cache, partial
+from http import HTTPStatus
 from typing import TYPE_CHECKING
 
 import msgspec
 
 from peerdisco.client.cluster import Cluster
-from peerdisco.client.errors import NoCluster, WrongCluster
+from peerdisco.client.errors import NoCluster, NotFound, WrongCluster
 from peerdisco.client.target import LOCAL, BadPeer, Target, parse_target
+from peerdisco.client.tokens import Tokens
 from peerdisco.client.transport.connection import (
     NETWORK_ERRORS,
     Connection,
     pinned_context,
     unchecked_context,
 )
-from peerdisco.client.transport.forking import ModuleLock
+from peerdisco.client.transport.forking import ModuleLock, renew_in_children
 from peerdisco.client.transport.session import Session
 from peerdisco.host import own_client
 from peerdisco.host.configuration import PEER, read_configuration
@@ -86,6 +88,40 @@ def connect(peer: Peer = None) -> Cluster:
             if not text:
                 _default.cache_clear()
         return find_one()
+
+
+def would_start_node(peer: Peer) -> bool:
+    """Return True if `connect` would start the embedded node for lack of any cluster.
+
+    Raises NoCluster, as `connect` does.
+    """
+    if peer or _configured() or _started or _default.cache_info().currsize:
+        return False
+    return _find_local_node() is None
+
+
+class LazyCluster(Cluster):
+    """A cluster that is looked for at the first request, since that may start an embedded node."""
+
+    def __init__(self, peer: Peer) -> None:
+        self._peer = peer
+        self.ends_with_us = peer == EMBEDDED
+        self.renew()
+        renew_in_children(self)
+
+    @cached_property
+    def session(self) -> Session:  # type: ignore[override]  # `Cluster` has a plain attribute.
+        return connect(self._peer).session
+
+    @cached_property
+    def tokens(self) -> Tokens:  # type: ignore[override]  # `Cluster` has a plain attribute.
+        return Tokens(self.session)
+
+    def attributes(self, name: str, *, token: str | None = None) -> dict[str, str]:
+        # A pattern such as `*.csv` is first looked up as a tag. A new node would have no tags.
+        if would_start_node(self._peer):
+            raise NotFound(HTTPStatus.NOT_FOUND, f"there is no tag {name}")
+        return super().attributes(name, token=token)
 
 
 def find(peer: Peer = None) -> Cluster:
@@ -190,6 +226,10 @@ def _meet(address: Address, fingerprint: str) -> bool:
 
 @lru_cache(maxsize=1)
 def _default() -> Cluster:
+    return _find_local_node() or _embedded()
+
+
+def _find_local_node() -> Cluster | None:
     try:
         if is_node(LOCAL):
             return _cluster(Target((LOCAL,)))
@@ -209,7 +249,7 @@ def _default() -> Cluster:
             "is also in `identity/client` in its data directory. For a node of the program's own, "
             f"set PEERDISCO={EMBEDDED}"
         )
-    return _embedded()
+    return None
 
 
 def _embedded(*, is_asked_for: bool = False) -> Cluster:
@@ -218,6 +258,7 @@ def _embedded(*, is_asked_for: bool = False) -> Cluster:
 
         _started.append(_cluster(Target((start(is_asked_for=is_asked_for),))))
         _started[0].ends_with_us = True
+        _started[0].session.is_embedded = True
     return _started[0]
 
 

@@ -4,17 +4,35 @@ from __future__ import annotations
 
 import sys
 import warnings
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
 
 _OWN = __name__.partition(".")[0]
+_deferred: ContextVar[list[str] | None] = ContextVar("deferred_warnings", default=None)
 
 
 def warn(message: str) -> None:
     """Warn at the line of the user's program that led here."""
+    deferred = _deferred.get()
+    if deferred is not None:
+        deferred.append(message)
+        return
     level, frame = 1, sys._getframe()  # noqa: SLF001 - the frames that `stacklevel` counts
     while frame.f_back is not None and frame.f_globals.get("__name__", "").startswith(_OWN):
         level, frame = level + 1, frame.f_back
     warnings.warn(message, stacklevel=level)
+
+
+@contextmanager
+def deferred_warnings() -> Iterator[list[str]]:
+    """Collect the messages that this thread passes to `warn`, instead of issuing them."""
+    messages: list[str] = []
+    token = _deferred.set(messages)
+    try:
+        yield messages
+    finally:
+        _deferred.reset(token)
 
 
 def did_you_mean(name: str, known: Iterable[str], cutoff: float = 0.6) -> str:

@@ -21,9 +21,8 @@ from peerdisco.client.call_limits import limits_of
 from peerdisco.client.errors import BadJob
 from peerdisco.client.job import Job
 from peerdisco.client.jobs.first_rows import Preview
-from peerdisco.client.jobs.inline import LazyCluster
 from peerdisco.client.jobs.inputs import Input
-from peerdisco.client.resolve import Peer
+from peerdisco.client.resolve import LazyCluster, Peer
 from peerdisco.client.submitting.stages import accepts, checked_resources
 from peerdisco.client.tracebacks import with_short_traceback, with_short_tracebacks
 from peerdisco.client.warnings import warn

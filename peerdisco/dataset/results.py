@@ -15,6 +15,8 @@ import pyarrow as pa
 from peerdisco.client.job import Job
 from peerdisco.client.jobs.first_rows import ROWS_MAX, FirstRows, build_preview
 from peerdisco.client.jobs.records import COLUMNS, Records
+from peerdisco.client.local_jobs import LOCAL_JOBS
+from peerdisco.client.resolve import EMBEDDED, LazyCluster
 from peerdisco.client.results import ResultUrls, result_iterator
 from peerdisco.dataflow.columns.frames import with_exact_floats
 from peerdisco.dataflow.records import result_tables
@@ -47,6 +49,29 @@ HEAD_SHOWN_MAX = 100
 """The number of rows up to which a notebook displays the whole result of `head`."""
 
 
+KEPT_BYTES_MAX = 256 << 10
+"""A result up to this stored size is downloaded only once, and then kept in memory."""
+
+
+class StoredTables:
+    """The tables that a query's job has stored. Each loop reads them from the start."""
+
+    def __init__(self, urls: ResultUrls, schema: pa.Schema, is_small: bool) -> None:
+        self.schema = visible_schema(schema)
+        self._urls = urls
+        self._is_small = is_small
+        self._kept: list[pa.Table] | None = None
+
+    def __iter__(self) -> Iterator[pa.Table]:
+        if self._is_small and self._kept is None:
+            self._kept = list(self._download())
+        yield from self._download() if self._kept is None else self._kept
+
+    def _download(self) -> Iterator[pa.Table]:
+        stored = result_iterator(self._urls, reader=result_tables)
+        return (conformed(part.table, self.schema) for part in stored if part)
+
+
 class Rows(Records):
     """The result of `Dataset.collect` or `Dataset.head`.
 
@@ -67,19 +92,20 @@ class Rows(Records):
 
     def __init__(
         self,
-        urls: ResultUrls,
-        schema: pa.Schema,
+        stored: StoredTables,
         job: Job,
         count: int | None = None,
         limit: int | None = None,
     ) -> None:
         # `count` is the number of rows, if it is known. Stored rows beyond `limit` are ignored.
-        super().__init__(job.cluster, lambda _: map(iter_rows, self._tables()))
-        self._urls = urls
+        # Reading rows that this process has computed must not start the embedded node.
+        cluster = LazyCluster(EMBEDDED) if LOCAL_JOBS.is_unpublished(job.name) else job.cluster
+        super().__init__(cluster, lambda _: map(iter_rows, self._tables()))
+        self._stored = stored
         self._count = count
         self._limit = limit
         self._cursor = _Cursor()
-        self.schema = visible_schema(schema)
+        self.schema = stored.schema
         self.jobs = (job,)
         shown = ROWS_MAX if limit is None else min(limit, HEAD_SHOWN_MAX)
         self._first_rows = FirstRows(lambda _: [self._named_rows()], shown, self.schema.names)
@@ -89,7 +115,7 @@ class Rows(Records):
         limit = check_integer("count", count, 0)
         limit = limit if self._limit is None else min(limit, self._limit)
         known_count = None if self._count is None else min(limit, self._count)
-        return Rows(self._urls, self.schema, self.jobs[0], known_count, limit)
+        return Rows(self._stored, self.jobs[0], known_count, limit)
 
     def show(self, count: int = ROWS_MAX) -> None:
         """Print the first `count` rows as a table."""
@@ -193,8 +219,7 @@ class Rows(Records):
         return ({VALUE: row} if is_bare else row for row in self)
 
     def _tables(self) -> Iterator[pa.Table]:
-        stored = result_iterator(self._urls, reader=result_tables)
-        tables: Iterator[pa.Table] = (conformed(part.table, self.schema) for part in stored if part)
+        tables = iter(self._stored)
         if self._limit is not None:
             tables = _slice_tables(tables, 0, self._limit)
         return chain(tables, [empty_table(self.schema)])

@@ -159,6 +159,7 @@ class CurrentTask:
         ask: Gets side results of other tasks.
         pipe: Runs a shell command; see `peerdisco/worker/process/subprocesses.py`.
         call_host: Returns the process's event loop, which it starts at the first use.
+        temporary_folder: Where the task spills data. In a worker, that is the working directory.
     """
 
     facts: TaskFacts | None = None
@@ -168,6 +169,7 @@ class CurrentTask:
     ask: Ask = field(default=lambda _: {})
     pipe: Pipe = field(default=_no_programs)
     call_host: Callable[[], CallHost] = field(default=_no_loop)
+    temporary_folder: str = "."
     _stepping: ContextVar[TaskFacts | None] = field(
         default_factory=lambda: ContextVar("stepping", default=None)
     )
@@ -199,14 +201,20 @@ class CurrentTask:
             self._stepping.reset(outer)
 
     @contextmanager
-    def lent(self, ask: Ask, pipe: Pipe, call_host: Callable[[], CallHost]) -> Iterator[None]:
-        """Set these for an inline job's task, and restore the outer task afterwards."""
-        outer, before = self.facts, (self.ask, self.pipe, self.call_host)
-        self.ask, self.pipe, self.call_host = ask, pipe, call_host
+    def lent(
+        self, ask: Ask, pipe: Pipe, call_host: Callable[[], CallHost], temporary_folder: str = "."
+    ) -> Iterator[None]:
+        """Set these attributes for an inline job's task, and restore the outer task afterwards."""
+        outer = self.facts
+        before = self.ask, self.pipe, self.call_host, self.temporary_folder
+        self.ask = ask
+        self.pipe = pipe
+        self.call_host = call_host
+        self.temporary_folder = temporary_folder
         try:
             yield
         finally:
-            self.ask, self.pipe, self.call_host = before
+            self.ask, self.pipe, self.call_host, self.temporary_folder = before
             self.enter(outer)
 
     def note_fork(self) -> None:

@@ -21,6 +21,7 @@ from contextlib import (
     nullcontext,
     suppress,
 )
+from enum import Enum
 from functools import cache
 from hashlib import file_digest
 from pathlib import Path
@@ -70,6 +71,14 @@ MEMORY_BYTES_MAX = 256 << 20
 HERE = "this process"
 
 
+class Setting(Enum):
+    """How much of a worker process a task finds."""
+
+    WORKER = "its own working directory, the ready-made functions as builtins, and shell commands"
+    DISCREET = "only the side results of other tasks, and a folder for temporary files"
+    BARE = "nothing, as in the simulator"
+
+
 class LocalRunner:
     """Runs tasks of one job, one at a time.
 
@@ -78,15 +87,13 @@ class LocalRunner:
         folder: The absolute path of the folder for all files.
         fetch: Opens an input that is not on this machine, given the URLs of its replicas.
         warn: Gets each warning of a task.
-        set_up_process: Whether a task finds what it finds in a worker process: its own working
-            directory, the ready-made functions as builtins, `get`, and shell commands. Tasks in
-            the simulator have none of these.
+        setting: How much of a worker process the tasks find.
         calls: Opens the event loop of a task, if the job has calls with limits.
 
     Attributes:
         side_results: What the tasks have `put`.
         counters: The sums of each stage, by its number.
-        records_in, records_out: The same for records.
+        records_in, records_out, bytes_in: The same for records, and for the sizes of inputs.
         findings: Those of the stages that were repeated.
         repeated: The numbers of these stages.
         contributions: The stage, name, size and URL of each contribution so far.
@@ -100,7 +107,7 @@ class LocalRunner:
         *,
         fetch: Callable[[Sequence[str]], IO[bytes]] | None = None,
         warn: Callable[[str], None] = lambda _: None,
-        set_up_process: bool = True,
+        setting: Setting = Setting.WORKER,
         calls: Callable[[], AbstractContextManager[CallHost]] | None = None,
     ) -> None:
         self._calls = calls
@@ -109,7 +116,7 @@ class LocalRunner:
         self._folder = folder
         self._fetch = fetch
         self._warn = warn
-        self._sets_up_process = set_up_process
+        self._setting = setting
         self._files = LocalFiles(folder)
         self._attempts = 0
         self._persistent: Persistent | None = None
@@ -121,6 +128,7 @@ class LocalRunner:
         self.counters: dict[int, dict[str, int]] = {}
         self.records_in: dict[int, int] = {}
         self.records_out: dict[int, int] = {}
+        self.bytes_in: dict[int, int] = {}
         self._bad_records: list[BadRecordView] = []
         self._tallies: dict[int, Tally] = {}
         self.findings: Findings = ()
@@ -145,6 +153,7 @@ class LocalRunner:
         self.counters.clear()
         self.records_in.clear()
         self.records_out.clear()
+        self.bytes_in.clear()
         self._tallies.clear()
 
     def repeats(self) -> bool:
@@ -159,7 +168,13 @@ class LocalRunner:
         self._bad_records = [one for one in self._bad_records if one.stage != name]
         self.contributions = [one for one in self.contributions if one[0] != stage]
         self.side_results = dict(self._put_before)
-        for sums in (self.counters, self.records_in, self.records_out, self._tallies):
+        for sums in (
+            self.counters,
+            self.records_in,
+            self.records_out,
+            self.bytes_in,
+            self._tallies,
+        ):
             del sums[stage]
         return True
 
@@ -229,8 +244,7 @@ class LocalRunner:
             ranges_path=self._ranges,
         )
         ending = ExitStack()
-        process = self._as_in_a_worker(work, ending) if self._sets_up_process else nullcontext()
-        with process, Objects.restored(), ending:
+        with self._set_up(work, ending), Objects.restored(), ending:
             segments = self._run(request)
         if spec.stages[stage].calls:  # its objects were closed
             self._persistent = None
@@ -285,6 +299,9 @@ class LocalRunner:
         self.counters[stage] = summed([*self.counters.get(stage, {}).items(), *context.counters])
         self.records_in[stage] = self.records_in.get(stage, 0) + task.records_in
         self.records_out[stage] = self.records_out.get(stage, 0) + task.records_out
+        self.bytes_in[stage] = self.bytes_in.get(stage, 0) + sum(
+            local.size for local in request.inputs
+        )
         given = request.assignment.inputs if request.assignment.is_scan or not stage else ()
         tally, source = self._tallies.setdefault(stage, {}), given[0].name if given else None
         add_to(tally, source, bad_records_in(context.counters), task.records_in)
@@ -306,6 +323,13 @@ class LocalRunner:
                 url = file_digest(file, "sha256").hexdigest()
             self._files_of[url] = put.url
             self.contributions += ((stage, name, size, url) for name, size in put.contributed)
+
+    def _set_up(self, work: Path, ending: ExitStack) -> AbstractContextManager[None]:
+        if self._setting is Setting.WORKER:
+            return self._as_in_a_worker(work, ending)
+        if self._setting is Setting.DISCREET:
+            return RUNNING.lent(self._ask, RUNNING.pipe, RUNNING.call_host, str(work))
+        return nullcontext()
 
     @contextmanager
     def _as_in_a_worker(self, work: Path, ending: ExitStack) -> Iterator[None]:

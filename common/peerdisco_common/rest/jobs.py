@@ -281,6 +281,8 @@ class JobView(JobSummary, frozen=True, kw_only=True):
         schedule: The schedule that has started this run, if any.
         parent_run: The run whose program has submitted this job, if any.
         appends: Whether the job appends rows to a table, so that a rerun would add them again.
+        task_warnings: The warnings that the tasks of an ended job have issued, such as those of
+            readers. Nodes before 0.7.0 send null.
     """
 
     version: int = 0
@@ -309,6 +311,7 @@ class JobView(JobSummary, frozen=True, kw_only=True):
     schedule: str = ""
     parent_run: str = ""
     appends: bool = False
+    task_warnings: tuple[str, ...] | None = None
 
 
 class ResumableStages(View, frozen=True, kw_only=True):

@@ -13,9 +13,9 @@ import shutil
 import tempfile
 import time
 import weakref
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
-from functools import cached_property, partial
+from functools import partial
 from itertools import count
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -26,14 +26,12 @@ from peerdisco.client.jobs.output import check_target, store_parts
 from peerdisco.client.jobs.packing import packed
 from peerdisco.client.jobs.planning import planned
 from peerdisco.client.opening import open_any
-from peerdisco.client.resolve import Peer, connect
+from peerdisco.client.resolve import LazyCluster, Peer
 from peerdisco.client.results import ResultUrls
 from peerdisco.client.storage.chunks import size_for
 from peerdisco.client.tagging.tagnames import default_token
 from peerdisco.client.tagging.walking import expand
 from peerdisco.client.transport.connection import Body
-from peerdisco.client.transport.forking import renew_in_children
-from peerdisco.client.transport.session import Session
 from peerdisco.client.warnings import warn
 from peerdisco.dataflow.record_stream import Batch, RecordWriter
 from peerdisco.jobpack import Pack, parse, payload
@@ -57,7 +55,7 @@ from peerdisco.spec.written_output import (
     is_tag,
 )
 from peerdisco.worker.loading import PlainLoader
-from peerdisco.worker.local import LocalRunner, live_functions
+from peerdisco.worker.local import LocalRunner, Setting, live_functions
 from peerdisco.worker.process.environment import temporary_variables
 from peerdisco_common.plural import plural
 from peerdisco_common.rest.bad_records import BadRecordList
@@ -76,13 +74,21 @@ Outputs = dict[tuple[int, int], list[Input]]
 class InlineJob:
     """Runs a whole job, one task after the other, and is then its `JobHost`.
 
+    With `is_discreet`, the program does not notice the tasks: they leave its working directory and
+    its builtins alone, and their warnings are only collected. Such tasks must not run user code.
+
     Attributes:
         cluster: The cluster for reading the results; their files exist as long as this object does.
+        task_warnings: The distinct warnings of a discreet job's tasks.
     """
 
     ends_with_us = True
 
-    def __init__(self, peer: Peer, name: str, arguments: dict[str, Any]) -> None:
+    def __init__(
+        self, peer: Peer, name: str, arguments: dict[str, Any], *, is_discreet: bool = False
+    ) -> None:
+        self._is_discreet = is_discreet
+        self.task_warnings: dict[str, None] = {}
         has_reduce = arguments["reduce"] is not None or is_total(arguments["sort"])
         if arguments["partitions"] in (1, AUTO) and (has_reduce or arguments.get("pipeline")):
             arguments = arguments | {"partitions": TASKS_MIN}
@@ -131,7 +137,8 @@ class InlineJob:
 
     def _run(self, spec: JobSpec, functions: dict[str, Any]) -> JobView:
         began = time.time_ns() / 1e9
-        runner = self.cluster.runner(spec, functions)
+        on_warning = self.task_warnings.setdefault if self._is_discreet else None
+        runner = self.cluster.runner(spec, functions, on_warning)
         inputs = list(split_inputs(_first_inputs(self.cluster, spec), spec))
         runner.sample(inputs)
         parts = _first_parts(spec, inputs)
@@ -156,19 +163,7 @@ class InlineJob:
                 made = _run_stage(runner, stage, tasks)
             parts = [TaskOutput(*source) for source, some in made.items() for _ in some]
             before = len(tasks)
-            counters = visible(runner.counters.get(stage, {}).items())
-            stages.append(
-                StageView(
-                    name=step.name,
-                    done=before,
-                    records_in=runner.records_in.get(stage, 0),
-                    records_out=runner.records_out.get(stage, 0),
-                    counters=counters,
-                    description=step.description,
-                    decided=decided(spec.stages, stage, runner.contributions_before),
-                    repeated=stage in runner.repeated,
-                )
-            )
+            stages.append(_describe_stage(runner, spec, stage, tasks, made))
             self._outputs.append([one.urls[0] for some in made.values() for one in some])
         self._bad_records = runner.bad_records
         return JobView(
@@ -223,6 +218,24 @@ class _LocalTask(NamedTuple):
             is_alone=self.is_alone,
             share=self.share,
         )
+
+
+def _describe_stage(
+    runner: LocalRunner, spec: JobSpec, stage: int, tasks: Sequence[_LocalTask], outputs: Outputs
+) -> StageView:
+    step = spec.stages[stage]
+    return StageView(
+        name=step.name,
+        done=len(tasks),
+        records_in=runner.records_in.get(stage, 0),
+        records_out=runner.records_out.get(stage, 0),
+        bytes_in=runner.bytes_in.get(stage, 0),
+        bytes_out=sum(output.size for labelled in outputs.values() for output in labelled),
+        counters=visible(runner.counters.get(stage, {}).items()),
+        description=step.description,
+        decided=decided(spec.stages, stage, runner.contributions_before),
+        repeated=stage in runner.repeated,
+    )
 
 
 def _scan_tasks(
@@ -285,6 +298,11 @@ def run_again(
             f"cannot read the functions of {job}, perhaps from a node of an older version: {error}"
         ) from error
     pack = parse(data)
+    if len(pack.spec.stages) < len(names):
+        raise BadJob(
+            f"job {job} ran in this process, so it has no task to debug. To run the query on the "
+            "embedded node, pass peer=':embedded:'"
+        )
     if pack.spec.environment is not None:
         warn(OWN_LIBRARIES.format("debug"))
     functions = _loaded(data, pack) if arguments is None else planned(arguments).functions
@@ -368,29 +386,21 @@ def _loaded(data: bytes, pack: Pack) -> dict[str, Any]:
     return functions | {"params": loader.load(pickled.params, pickled.modules)}
 
 
-class LazyCluster(Cluster):
-    """A cluster that is looked for at the first request, since that may start an embedded node."""
-
-    def __init__(self, peer: Peer) -> None:
-        self._peer = peer
-        self.ends_with_us = False
-        self.renew()
-        renew_in_children(self)
-
-    @cached_property
-    def session(self) -> Session:  # type: ignore[override]  # an attribute there
-        return connect(self._peer).session
-
-
 class _Workspace(LazyCluster):
     """A cluster with a temporary folder, which is deleted once no result URL refers to it."""
 
     def __init__(self, peer: Peer) -> None:
         super().__init__(peer)
         self.folder = Path(tempfile.mkdtemp(prefix="peerdisco-"))
-        weakref.finalize(self, shutil.rmtree, self.folder, ignore_errors=True)
+        weakref.finalize(self, _remove_own_folder, self.folder, os.getpid())
 
-    def runner(self, spec: JobSpec, functions: dict[str, Any]) -> LocalRunner:
+    def runner(
+        self,
+        spec: JobSpec,
+        functions: dict[str, Any],
+        on_warning: Callable[[str], None] | None = None,
+    ) -> LocalRunner:
+        """Return a runner for a job's tasks, which are discreet if `on_warning` is given."""
         loaded = live_functions(functions)
         fetch = partial(open_any, self)
         calls = None
@@ -398,7 +408,20 @@ class _Workspace(LazyCluster):
             from peerdisco.client.jobs.inline_calls import InlineCalls  # it needs asyncio
 
             calls = InlineCalls(spec).task
-        return LocalRunner(spec, lambda: loaded, self.folder, fetch=fetch, warn=warn, calls=calls)
+        return LocalRunner(
+            spec,
+            lambda: loaded,
+            self.folder,
+            fetch=fetch,
+            warn=on_warning or warn,
+            calls=calls,
+            setting=Setting.DISCREET if on_warning else Setting.WORKER,
+        )
+
+
+def _remove_own_folder(folder: Path, owner_process: int) -> None:
+    if os.getpid() == owner_process:  # A forked child that exits must leave its parent's results.
+        shutil.rmtree(folder, ignore_errors=True)
 
 
 class _LocalUploads(LazyCluster):

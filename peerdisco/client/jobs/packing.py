@@ -5,12 +5,16 @@ A job that cannot be pickled, or that the nodes would refuse, is refused before 
 
 from __future__ import annotations
 
+import math
 import os
 import time
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from contextvars import copy_context
 from dataclasses import dataclass
-from itertools import chain, tee
+from functools import partial
+from itertools import accumulate, chain, tee
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -41,7 +45,7 @@ from peerdisco.client.runs.current import current_run, has_interval
 from peerdisco.client.storage.chunks import CHUNK_BYTES
 from peerdisco.client.storage.folders import with_partition_types
 from peerdisco.client.transport.forking import PICKLING
-from peerdisco.client.warnings import warn
+from peerdisco.client.warnings import deferred_warnings, warn
 from peerdisco.messages import INPUTS_MAX, Cut, FileGroups, Grouping, JobSpec, Split
 from peerdisco.spec.stage_inputs import read_later
 from peerdisco.spec.table_folders import name_in_table
@@ -60,6 +64,10 @@ KEEP_S = 3600.0
 """How long a failed job keeps its Raft group, through which clients find its outputs."""
 CACHED_CUT = Cut("", CHUNK_BYTES, is_growing=True, split_bytes=CHUNK_BYTES)
 """How a job with `cache` cuts each file, whatever the cluster and the other inputs are."""
+SMALL_INPUTS_BYTES = 1 << 20
+FILE_OVERHEAD_BYTES = 16 << 10
+INPUTS_AT_ONCE = 8
+"""Inputs of up to this total size, counting an overhead for each file, are uploaded together."""
 
 
 def packed(
@@ -88,7 +96,7 @@ def packed(
         if any(isinstance(entry, Path) for one in sources for entry in one.found):
             count = sum(count_inputs(one.found, split=one.plan.splits) for one in sources)
             _check(_build(spec, plan.functions, []), count, packages)
-        pushed = [(one, _push(cluster, name, one, old, cuts)) for one in sources]
+        pushed = list(zip(sources, _push_all(cluster, name, sources, old, cuts), strict=True))
         files = tuple(file for _, some in pushed for file in some.pushed)
         if spec.reuse is not None and spec.reuse.ranges:  # ranges must outlive the resumed job
             files += ((spec.reuse.ranges,),)
@@ -219,6 +227,32 @@ def _find(cluster: Cluster, name: str, plan: JobPlan, protected: OnProtectedTag)
         plan.set_reader(typed)  # an inline job runs these functions, not the pack's
     wire = Feature.TABLES.since if reads_partitions(plan.functions, names, stored_again) else 1
     return _Source(name, plan, found, in_tables, wire, types)
+
+
+def _push_all(
+    cluster: Cluster,
+    job: str,
+    sources: Sequence[_Source],
+    old: ResumedJob | None,
+    cuts: Sequence[Cut],
+) -> list[PackInputs]:
+    """Upload the local files of all inputs. Small inputs share one round trip."""
+    uploads = [partial(_push, cluster, job, source, old, cuts) for source in sources]
+    paths = [[entry for entry in source.found if isinstance(entry, Path)] for source in sources]
+    # A run must repeat its requests in the same order, and a thread cannot be interrupted.
+    if sum(map(bool, paths)) < 2 or current_run() or not _are_small(chain.from_iterable(paths)):
+        return [upload() for upload in uploads]
+    with deferred_warnings() as warnings, ThreadPoolExecutor(INPUTS_AT_ONCE) as pool:
+        futures = [pool.submit(copy_context().run, upload) for upload in uploads]
+    for message in warnings:
+        warn(message)
+    return [future.result() for future in futures]
+
+
+def _are_small(paths: Iterable[Path]) -> bool:
+    sizes = (path.stat().st_size if path.is_file() else math.inf for path in paths)
+    totals = accumulate(size + FILE_OVERHEAD_BYTES for size in sizes)
+    return all(total <= SMALL_INPUTS_BYTES for total in totals)
 
 
 def _push(

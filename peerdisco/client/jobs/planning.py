@@ -177,7 +177,7 @@ def planned(arguments: Mapping[str, Any]) -> JobPlan:
     """Make the plan of a job from its arguments, which may be incomplete. Raises BadJob."""
     try:
         named = arguments_by_input(arguments)
-        plan = _plan_named(named) if named else _plan(arguments)
+        plan = _plan_named(named) if named else _plan(arguments, {})
         _check_listed(plan)
     except BadOption as error:
         raise BadJob(str(error)) from error.__cause__
@@ -209,7 +209,8 @@ def _check_resume(values: Mapping[str, Any], stages: Sequence[str]) -> None:
 
 
 def _plan_named(named: Mapping[str, Mapping[str, Any]]) -> JobPlan:
-    plans = {name: _plan(arguments) for name, arguments in named.items()}
+    checked_stages: dict[int, dict[str, Any]] = {}
+    plans = {name: _plan(arguments, checked_stages) for name, arguments in named.items()}
     first = next(iter(plans.values()))
     functions = {**first.functions, "by_input": {n: one.functions for n, one in plans.items()}}
     for one in plans.values():  # the job stores these only once, not per input
@@ -218,11 +219,11 @@ def _plan_named(named: Mapping[str, Mapping[str, Any]]) -> JobPlan:
     return first._replace(functions=functions, by_input=plans)
 
 
-def _plan(arguments: Mapping[str, Any]) -> JobPlan:
+def _plan(arguments: Mapping[str, Any], checked_stages: dict[int, dict[str, Any]]) -> JobPlan:
     if arguments.get(DISCO_PACK) is not None:
         plan = _plan_foreign(arguments)
     elif arguments.get("pipeline") is not None:
-        plan = _plan_pipeline(arguments)
+        plan = _plan_pipeline(arguments, checked_stages)
     else:
         plan = _plan_classic(arguments)
     if plan.options.max_failed_inputs and plan.stages[0].grouping is not Grouping.SPLIT:
@@ -249,7 +250,9 @@ def _plan_foreign(arguments: Mapping[str, Any]) -> JobPlan:
     return JobPlan(pack.stages, values, functions, splits=True, worker=pack.worker)
 
 
-def _plan_pipeline(arguments: Mapping[str, Any]) -> JobPlan:
+def _plan_pipeline(
+    arguments: Mapping[str, Any], checked_stages: dict[int, dict[str, Any]]
+) -> JobPlan:
     classic = [name for name in CLASSIC_OPTIONS if arguments.get(name) not in (None, ())]
     if classic and classic != ["partitions"]:
         raise BadJob(
@@ -257,7 +260,7 @@ def _plan_pipeline(arguments: Mapping[str, Any]) -> JobPlan:
             "functions"
         )
     values = checked(arguments)
-    stages, by_stage = described_stages(values["pipeline"])
+    stages, by_stage = described_stages(values["pipeline"], checked_stages)
     for stage in stages[1:] if values.get("partitions") == AUTO else ():
         if stage.grouping is Grouping.GROUP_LABEL and stage.concurrent:
             raise BadJob(

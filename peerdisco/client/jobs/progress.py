@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 import msgspec
 
 from peerdisco.client.jobs.links import linked
-from peerdisco.messages import ALWAYS_SHOWN
+from peerdisco.messages import ALWAYS_SHOWN, TASK_WARNING
 from peerdisco.spec.library_notes import PREPARING, differences_in
 from peerdisco_common.bounded import BoundedDict
 from peerdisco_common.plural import plural
@@ -38,7 +38,6 @@ DIFFERENCES_REMEMBERED_MAX = 1000
 _shown_differences: BoundedDict[tuple[str, ...], None] = BoundedDict(DIFFERENCES_REMEMBERED_MAX)
 """The warnings about library versions that were shown; every job of a program gets the same."""
 
-_TASK_WARNING = re.compile(r"WARNING: (?!\[|node lost)")
 _PRINTED = re.compile(r"MSG: \[[^]]*\] (.*)", re.DOTALL)
 
 
@@ -123,10 +122,14 @@ def show_printed(events: Iterable[EventView]) -> None:
 
 def show_warnings(events: Iterable[EventView]) -> None:
     """Write the warnings of tasks, but not those about failures that the job has overcome."""
-    for event in events:
-        is_shown = event.text.startswith(ALWAYS_SHOWN)
-        if event.node and _TASK_WARNING.match(event.text) and not is_shown:
-            sys.stderr.write(for_stream(event.text, sys.stderr) + "\n")
+    write_warnings(event.text for event in events if event.node and TASK_WARNING.match(event.text))
+
+
+def write_warnings(warnings: Iterable[str]) -> None:
+    """Write the warnings of tasks, except those that a job's status has already shown."""
+    for warning in warnings:
+        if not warning.startswith(ALWAYS_SHOWN):
+            sys.stderr.write(for_stream(warning, sys.stderr) + "\n")
 
 
 def show_forecasts(job: JobView, shown: Container[str]) -> None:

@@ -9,6 +9,7 @@ from pathlib import Path
 
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import PeerdiscoError
+from peerdisco.client.file_cache import FILE_CACHE
 from peerdisco.client.tagging.walking import expand
 from peerdisco.messages import FileGroups
 from peerdisco.stores.urls import locate
@@ -56,17 +57,24 @@ def measure_files(cluster: Cluster, inputs: Sequence[Sequence[str]]) -> Sizes:
 
 
 def _find_sizes(cluster: Cluster, urls: Sequence[str]) -> Iterator[tuple[str, int | None]]:
-    blobs = [blob_id(url) for url in urls if url.startswith(BLOB)]
-    for start in range(0, len(blobs), LISTED_BLOBS_MAX):
-        query = {"ids": ",".join(blobs[start : start + LISTED_BLOBS_MAX])}
-        listed = cluster.session.call("GET", "/api/v1/blobs", BlobList, query=query)
-        yield from ((blob.url, blob.size) for blob in listed.blobs)
+    yield from _find_blob_sizes(cluster, [url for url in urls if url.startswith(BLOB)])
     for url in urls:
         if url.startswith(FILE):
             yield url, Path(file_path(url)).stat().st_size
         elif is_foreign(url):
             system, name = locate(url)
             yield url, system.size(name)  # The listing of a pattern has usually cached this.
+
+
+def _find_blob_sizes(cluster: Cluster, urls: Sequence[str]) -> Iterator[tuple[str, int | None]]:
+    sizes = {url: FILE_CACHE.get((cluster.session, blob_id(url))) for url in urls}
+    yield from sizes.items()
+    unknown = [blob_id(url) for url, size in sizes.items() if size is None]
+    for start in range(0, len(unknown), LISTED_BLOBS_MAX):
+        query = {"ids": ",".join(unknown[start : start + LISTED_BLOBS_MAX])}
+        for blob in cluster.session.call("GET", "/api/v1/blobs", BlobList, query=query).blobs:
+            FILE_CACHE.put((cluster.session, blob.id), blob.size)
+            yield blob.url, blob.size
 
 
 def choose_groups(

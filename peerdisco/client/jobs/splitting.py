@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Container, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
+from functools import partial
 from itertools import islice
 from pathlib import Path
 from typing import NamedTuple
@@ -15,6 +16,7 @@ from urllib.error import HTTPError
 
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import PeerdiscoError
+from peerdisco.client.file_cache import FILE_CACHE
 from peerdisco.client.tagging.walking import expand
 from peerdisco.messages import Split
 from peerdisco.spec.input_versions import checksum, validator_of_headers, validator_of_info
@@ -139,11 +141,16 @@ def opened_in_ranges(cluster: Cluster, url: str) -> _File:
 
 
 def _blob(cluster: Cluster, blob: str) -> _File:
-    def read_at(offset: int, size: int) -> bytes:
+    def download(offset: int, size: int) -> bytes:
         with cluster.open_blob(blob, start=offset, stop=offset + size) as file:
             return file.read()
 
-    return _File(cluster.blob_size(blob), "", read_at)
+    def read_at(offset: int, size: int) -> bytes:
+        key = cluster.session, blob, offset, size
+        return FILE_CACHE.get_or_read(key, partial(download, offset, size), len)
+
+    size = FILE_CACHE.get_or_read((cluster.session, blob), partial(cluster.blob_size, blob))
+    return _File(size, "", read_at)
 
 
 def _document(url: str) -> _File:

@@ -65,7 +65,7 @@ def traits_of(
             if hasattr(type(process := stages[stage.name]["process"]), "peerdisco_trait"):
                 found[DATASET] = _hash(process.peerdisco_trait, own_modules()) or spec.name
                 options = process.read_options if not number else ()
-                traits += [(OF_READ_OPTIONS, name, _hash(text)) for name, text in options]
+                traits += [(OF_READ_OPTIONS, name, _hash(text, [])) for name, text in options]
         else:
             found = _of_map(spec, plan) if stage.name == "map" else _of_reduce(plan.functions)
         found["encoding='bytes'"] = _raw_inputs(spec, plan, number)

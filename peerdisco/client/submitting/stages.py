@@ -133,12 +133,14 @@ StageFunctions = dict[str, dict[str, Any]]
 
 
 def described_stages(
-    pipeline: Pipeline,
+    pipeline: Pipeline, checked: dict[int, dict[str, Any]] | None = None
 ) -> tuple[tuple[messages.StageSpec, ...], dict[str, dict[str, Any]]]:
     """Return the stages' specs for the coordinator, and their functions by stage name.
 
-    Raises BadJob and BadOption.
+    `checked` keeps the functions of each `Stage` object by its ID, for a caller that describes
+    several pipelines with common stages. Raises BadJob and BadOption.
     """
+    checked = {} if checked is None else checked
     if isinstance(pipeline, str) or not isinstance(pipeline, Iterable):
         raise BadJob(f"pipeline must be a list of (grouping, Stage) pairs; got {pipeline!r:.100}")
     stages: list[messages.StageSpec] = []
@@ -167,7 +169,9 @@ def described_stages(
         if described.concurrent and not stages:
             raise BadJob(f"stage {name!r} cannot be concurrent: no stage runs before the first")
         stages.append(described)
-        functions[name] = _functions(name, stage)
+        if id(stage) not in checked:
+            checked[id(stage)] = _functions(name, stage)
+        functions[name] = dict(checked[id(stage)])
     if not stages:
         raise BadJob("the pipeline has no stage")
     return tuple(stages), functions

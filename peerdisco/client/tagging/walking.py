@@ -7,9 +7,11 @@ it visits a tag. All tags of one tree are read with the same token, as in Disco.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
+from functools import partial
 
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import NotFound
+from peerdisco.client.reused_answers import ask_once
 from peerdisco.client.storage.entries import as_stored
 from peerdisco.client.tagging.tagnames import canonizetag, istag, parse_tag
 from peerdisco_common.urls import tag_name, tag_url
@@ -40,7 +42,8 @@ def expand(
             continue
         inner_token = tag.token if tag.token is not None else token
         try:
-            inner = cluster.tag(tag.name, token=inner_token).urls
+            request = partial(cluster.tag, tag.name, token=inner_token)
+            inner = ask_once((cluster.session, tag.name, inner_token), request).urls
         except NotFound:
             if not ignore_missing:
                 raise

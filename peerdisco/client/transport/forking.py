@@ -41,6 +41,13 @@ class ModuleLock:
         """Replace the lock by a free one, whichever thread held it."""
         self._lock = threading.Lock()
 
+    def try_acquire(self) -> bool:
+        """Take the lock and return True, or return False at once if another caller holds it."""
+        return self._lock.acquire(blocking=False)
+
+    def release(self) -> None:
+        self._lock.release()
+
     def __enter__(self) -> None:
         self._lock.acquire()
 

@@ -106,6 +106,7 @@ class Session:
 
     Attributes:
         is_replaced: Whether another cluster responded to the latest request.
+        is_embedded: Whether the cluster is this program's embedded node.
     """
 
     def __init__(self, target: Target, *, retry_timeout_s: float = RETRY_TIMEOUT_S) -> None:
@@ -116,6 +117,7 @@ class Session:
         self._context: ssl.SSLContext | None = None
         self._cluster = ""
         self.is_replaced = False
+        self.is_embedded = False
         self._has_warned = False
         self._discovered_at = float("-inf")
         self._live_count = 0

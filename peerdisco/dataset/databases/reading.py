@@ -72,7 +72,7 @@ def database_source(
         show_warnings(job.cluster.events(job.name))
     (serialized,) = values_of_job(job, SCHEMA_KEY)
     schema = pa.ipc.read_schema(pa.py_buffer(serialized))
-    source = Result(job, job.results()[1], schema).source()
+    source = Result(job, job.status(), job.results()[1], schema).source()
     return replace(
         source,
         read=replace(source.read, decode=partial(decode_tables, schema)),

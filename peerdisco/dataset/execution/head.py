@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from dataclasses import replace
 
-from peerdisco.client.jobs.inline import LazyCluster
+from peerdisco.client.resolve import LazyCluster
 from peerdisco.dataset.execution.planning import map_sources
 from peerdisco.dataset.execution.running import Run
 from peerdisco.dataset.plan.nodes import Node, has_unsampled_column, walk

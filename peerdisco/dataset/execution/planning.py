@@ -90,9 +90,19 @@ def allows_one_task(cluster: Cluster) -> bool:
 def plan_query(query: Node, cluster: Cluster, choices: Choices | None = None) -> PhysicalPlan:
     """Optimize a logical plan and convert it to job stages. Raises BadQuery if it is invalid."""
     choices = choices or Choices()
+    return plan_stages(optimize_query(query, cluster, choices), cluster, choices)
+
+
+def optimize_query(query: Node, cluster: Cluster, choices: Choices) -> Node:
+    """Return the optimized logical plan of a query, without the files that it can skip."""
     query = optimize(_with_statistics(query, cluster), keeps_reading=not choices.may_read_less)
     if choices.may_read_less:
         query = skip_folders(query, lambda source: list_files(cluster, source.inputs))
+    return query
+
+
+def plan_stages(query: Node, cluster: Cluster, choices: Choices) -> PhysicalPlan:
+    """Convert an optimized logical plan to job stages."""
     plan = lower(query, allows_runtime_filters=choices.may_read_less)
     if _fits_one_task(plan, cluster, choices) and not shortcuts.may_multiply_rows(query):
         return shortcuts.as_single_task(plan)
@@ -108,8 +118,13 @@ def _fits_one_task(plan: PhysicalPlan, cluster: Cluster, choices: Choices) -> bo
         return False
     if choices.keeps_parts and shortcuts.has_part_per_input(plan):
         return False
+    return has_small_inputs(plan, cluster, 1) and choices.allows_one_task()
+
+
+def has_small_inputs(plan: PhysicalPlan, cluster: Cluster, tasks: int) -> bool:
+    """Return True if a plan reads less than the limit of a single task, multiplied by `tasks`."""
     loads = (_measure(node, cluster) for node in plan.reads.values())
-    return all(total < 1 for total in accumulate(loads)) and choices.allows_one_task()
+    return all(total < tasks for total in accumulate(loads))
 
 
 def _measure(read: Node, cluster: Cluster) -> float:

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Iterator, Mapping
+from contextlib import nullcontext, suppress
 from dataclasses import replace
 from functools import cached_property, partial
 from importlib import import_module
@@ -16,18 +17,23 @@ import pyarrow as pa
 
 from peerdisco.client.call_limits import files_sent, spent_by
 from peerdisco.client.cluster import Cluster
+from peerdisco.client.errors import NotFound
 from peerdisco.client.job import Job
-from peerdisco.client.jobs.inline import LazyCluster
 from peerdisco.client.jobs.planning import collect_arguments
-from peerdisco.client.jobs.progress import show_warnings
+from peerdisco.client.jobs.progress import show_warnings, write_warnings
 from peerdisco.client.jobs.prompt import choose_display
 from peerdisco.client.jobs.side_results import findings_of, values_of_job
 from peerdisco.client.jobs.traits import recorded_query_times
-from peerdisco.client.resolve import Peer
+from peerdisco.client.local_jobs import LOCAL_JOBS
+from peerdisco.client.names import unique_job_name
+from peerdisco.client.resolve import EMBEDDED, LazyCluster, Peer
 from peerdisco.client.results import ResultUrls
+from peerdisco.client.reused_answers import reused_answers
+from peerdisco.client.runs.current import current_run
 from peerdisco.client.submitting import stages as pipelines
 from peerdisco.client.warnings import did_you_mean
 from peerdisco.dataset.execution.folders import Layout
+from peerdisco.dataset.execution.in_process import fits_process, may_run_here, run_here
 from peerdisco.dataset.execution.inference import Bindings
 from peerdisco.dataset.execution.limits import assign_call_limits
 from peerdisco.dataset.execution.planning import (
@@ -36,10 +42,13 @@ from peerdisco.dataset.execution.planning import (
     choose,
     find_sql_inputs,
     map_sources,
+    optimize_query,
     plan_query,
+    plan_stages,
 )
 from peerdisco.dataset.execution.session import Session
 from peerdisco.dataset.execution.tasks import Process
+from peerdisco.dataset.plan.binding import build_node
 from peerdisco.dataset.plan.describing import Description, shorten
 from peerdisco.dataset.plan.exchanges import Exchange, Sharing
 from peerdisco.dataset.plan.nodes import Node, walk
@@ -50,7 +59,7 @@ from peerdisco.dataset.plan.query_root import list_query_texts
 from peerdisco.dataset.plan.query_times import find_times, restore_times
 from peerdisco.dataset.plan.sql_steps import Group
 from peerdisco.dataset.plan.stages import PhysicalPlan, Stage
-from peerdisco.dataset.results import Rows
+from peerdisco.dataset.results import KEPT_BYTES_MAX, Rows, StoredTables
 from peerdisco.dataset.sources import decoding
 from peerdisco.dataset.sources.listing import Lister, Listing, table_id
 from peerdisco.dataset.sources.source import Source
@@ -63,6 +72,7 @@ from peerdisco.program.per_process import per_process
 from peerdisco.spec.call_limits import CallLimits
 from peerdisco.spec.stage_inputs import NO_INPUT
 from peerdisco.spec.written_output import shown
+from peerdisco_common.rest.jobs import JobView
 
 LIBRARIES = ("duckdb", "numpy", "pyarrow")
 OPTIONS = (
@@ -82,21 +92,25 @@ SUBJECT_CHARACTERS_MAX = 60
 class Result(NamedTuple):
     """A finished query: its job, the URLs of its stored rows, and their schema.
 
-    `row_count` is the number of stored rows, or None if the job's status does not prove it.
+    `status` is the job's final status. `row_count` is the number of stored rows, or None if the
+    status does not prove it.
     """
 
     job: Job
+    status: JobView
     urls: ResultUrls
     schema: pa.Schema
     row_count: int | None = None
 
     def rows(self) -> Rows:
         """Return the stored rows, for the user to read."""
-        return Rows(self.urls, self.schema, self.job, self.row_count)
+        last = self.status.stages[-1]
+        is_small = 0 < last.bytes_out <= KEPT_BYTES_MAX and not last.reused
+        return Rows(StoredTables(self.urls, self.schema, is_small), self.job, self.row_count)
 
     def source(self) -> Source:
         """Return a source from which another query can read the stored rows."""
-        last = self.job.status().stages[-1]
+        last = self.status.stages[-1]
         return Source(
             f"the result of {self.job.name}",
             self.urls,
@@ -147,6 +161,10 @@ class Run:
         self._query_times = query_times
         self._limits: dict[int, CallLimits] = {}
         self._sql = ""
+        self._full_name = ""
+        """The exact name of the job, if it must not receive a new name."""
+        self._subject = ""
+        """The label of the job in listings, once it is known."""
         self._previous_job: Any = self._options.get("resume")
         """The previous job, whose calls count towards the `max_calls` limit of the next job."""
         packages = self._options.get("packages")
@@ -163,32 +181,66 @@ class Run:
         exception that `Job.result` raises.
         """
         self._sql = "\n\n".join(reversed(list_query_texts(query)))
-        query = self._with_limits(self._prepare(query), output.get("output", ""))
-        choices = replace(self._choices(), keeps_parts=is_reused or "output" in output)
-        if not self._is_inline:
-            choices = replace(choices, allows_one_task=partial(allows_one_task, self.cluster))
-        plan = plan_query(query, self.cluster, choices)
-        job = Job(self._name, self._peer)
-        arguments = self._arguments(plan, output.get("output", ""), layout) | output
-        arguments["query_times"] = find_times(query) or self._query_times or None
-        job._submit_job(collect_arguments(job, arguments))  # noqa: SLF001 - for internal options
+        target = output.get("output", "")
+        is_stored = is_reused or "output" in output
+        may_stay_here = not (is_stored or self._show) and may_run_here(self._peer, self._options)
+        # The inline runner calls the user's functions in this block. A run records its requests.
+        with nullcontext() if self._is_inline or current_run() else reused_answers():
+            query = self._with_limits(self._prepare(query), target)
+            choices = replace(self._choices(), keeps_parts=is_stored)
+            # An embedded node that has not started yet would allow a single task.
+            if not (self._is_inline or may_stay_here):
+                choices = replace(choices, allows_one_task=partial(allows_one_task, self.cluster))
+            optimized = optimize_query(query, self.cluster, choices)
+            plan = plan_stages(optimized, self.cluster, choices)
+            if not self._full_name:
+                self._subject = _subject(plan, target)
+            job = Job(self._name, self._peer)
+            arguments = self._arguments(plan, target, layout) | output
+            arguments["query_times"] = find_times(query) or self._query_times or None
+            arguments = collect_arguments(job, arguments)
+            if may_stay_here and fits_process(optimized, plan, self.cluster):
+                result = self._compute_here(plan, arguments)
+                if result is not None:
+                    return result
+            job._submit_job(arguments, self._full_name)  # noqa: SLF001 - for internal options
         self._previous_job = None if self._is_inline else job
-        job.result(
-            show=self._show
-            if self._is_inline
-            else choose_display(self._show, job.cluster, job.name)
-        )
-        if not self._is_inline:
+        return _build_result(job, job.cluster, self._wait(job), plan, target)
+
+    def _wait(self, job: Job) -> JobView:
+        """Wait until a job has succeeded, show its warnings, and return its status."""
+        show = self._show if self._is_inline else choose_display(self._show, job.cluster, job.name)
+        job.result(show=show)
+        status = job._final_status  # noqa: SLF001 - This saves a request.
+        assert status is not None
+        if status.task_warnings is not None:
+            write_warnings(status.task_warnings)
+        elif not self._is_inline:
             show_warnings(job.cluster.events(job.name))
-        notes = partial(values_of_job, job)
-        schema_updates = partial(findings_of, job)
-        schema = Bindings(planning_engine(), [plan.root], notes, schema_updates).schema(plan.root)
-        status = job.status()
-        urls = ResultUrls(status.results, job.cluster, shown(output.get("output", "")))
-        last = status.stages[-1]
-        # A task whose output was taken from another job may not report its number of rows.
-        is_counted = last.records_out and not (last.reused or output.get("output"))
-        return Result(job, urls, schema, last.records_out if is_counted else None)
+        return status
+
+    def _compute_here(self, plan: PhysicalPlan, arguments: dict[str, Any]) -> Result | None:
+        """Run a job in this process. Returns None if the embedded node must run it instead."""
+        name = unique_job_name(self._name.partition("@")[0])
+        inline_job = run_here(name, arguments)
+        if inline_job is None:
+            return None
+        status = inline_job.job(name)
+        result = _build_result(Job(name, EMBEDDED), inline_job.cluster, status, plan, "")
+        LOCAL_JOBS.add(status, partial(self._publish, result))
+        return result
+
+    def _publish(self, result: Result) -> None:
+        """Copy rows that this process has computed to the embedded node, in a job of their name."""
+        with suppress(NotFound):  # An interrupted call may have submitted the job.
+            result.job.wait(show=False)
+            return
+        run = Run(EMBEDDED, {"owner": result.status.owner, "show": False})
+        run._full_name = result.job.name
+        run._subject = self._subject
+        run._sql = self._sql
+        source = result.source()
+        run.result(build_node(source.read, source=source))
 
     def explain(self, query: Node) -> str:
         """Plan a query as `result` would, and return a readable description of its stages."""
@@ -257,7 +309,7 @@ class Run:
                 "tasks_min": self._tasks_min(stage),
                 "beside": tuple(sorted(stage.beside)),
                 "divides": _may_divide(stage),
-                "subject": _subject(plan, target) if is_first else "",
+                "subject": self._subject if is_first else "",
                 "plan": description.steps(self._sql) if is_first else (),
                 "calls": tuple(self._limits[number] for number in _limited_steps(stage)),
             }
@@ -304,6 +356,30 @@ class Run:
         if self._is_inline or self._options["partitions"] != "auto" or not has_groups:
             return 0
         return GROUP_TASKS_PER_SLOT * self.cluster.slots()
+
+
+class _EndedJob(NamedTuple):
+    """Answers questions about a job from its final status, without further requests."""
+
+    cluster: Cluster
+    final_status: JobView
+
+    def status(self) -> JobView:
+        return self.final_status
+
+
+def _build_result(
+    job: Job, cluster: Cluster, status: JobView, plan: PhysicalPlan, target: str
+) -> Result:
+    ended = _EndedJob(cluster, status)
+    notes = partial(values_of_job, ended)
+    schema_updates = partial(findings_of, ended)
+    schema = Bindings(planning_engine(), [plan.root], notes, schema_updates).schema(plan.root)
+    urls = ResultUrls(status.results, cluster, shown(target))
+    last = status.stages[-1]
+    # A task whose output was taken from another job may not report its number of rows.
+    is_counted = last.records_out and not (last.reused or target)
+    return Result(job, status, urls, schema, last.records_out if is_counted else None)
 
 
 def _subject(plan: PhysicalPlan, target: str) -> str:

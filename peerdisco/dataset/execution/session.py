@@ -9,6 +9,7 @@ from typing import Any, TypeVar
 
 from peerdisco.dataset.sql.engine import Engine, sql_bytes
 from peerdisco.functions.contributions import contributions_version
+from peerdisco.spec.running_task import RUNNING
 
 T = TypeVar("T")
 
@@ -32,7 +33,8 @@ class Session:
         if not hasattr(self, "engine"):
             self.engine = unused_engine()
             unused_engine.cache_clear()
-            self.engine.limit(sql_bytes(memory_bytes), os.path.abspath("spill"))
+            folder = os.path.abspath(os.path.join(RUNNING.temporary_folder, "spill"))
+            self.engine.limit(sql_bytes(memory_bytes), folder)
         return self
 
     def get_or_compute(self, name: str, make: Callable[[], T]) -> T:

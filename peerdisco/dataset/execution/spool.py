@@ -9,6 +9,8 @@ from typing import IO
 
 import pyarrow as pa
 
+from peerdisco.spec.running_task import RUNNING
+
 TABLE_BYTES = 1 << 12
 """The estimated memory overhead of a table, in addition to its data."""
 
@@ -51,7 +53,9 @@ class Spools:
             self._tables.setdefault(key, []).append(table if self._room > 0 else self._spill(table))
 
     def _spill(self, table: pa.Table) -> range:
-        self._file = self._file or tempfile.TemporaryFile(dir=".")  # noqa: SIM115 - see `close`
+        if self._file is None:
+            folder = RUNNING.temporary_folder
+            self._file = tempfile.TemporaryFile(dir=folder)  # noqa: SIM115 - see `close`
         start = self._file.seek(0, io.SEEK_END)
         return range(start, start + self._file.write(serialize_table(table)))
 

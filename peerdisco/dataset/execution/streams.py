@@ -10,34 +10,22 @@ import threading
 import time
 from collections.abc import Callable
 from contextlib import suppress
-from pathlib import Path
 from typing import NamedTuple
 from weakref import WeakKeyDictionary
 
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import NotFound
+from peerdisco.client.local_jobs import LOCAL_JOBS
 from peerdisco.client.runs.current import peeking
 from peerdisco.client.transport.forking import PICKLING
 from peerdisco.dataset.plan.nodes import Node, walk
 from peerdisco.dataset.plan.python_steps import Function
 from peerdisco.dataset.results import Rows
-from peerdisco.dataset.sources.files import File, list_files
+from peerdisco.dataset.sources.files import list_files
+from peerdisco.dataset.sources.versions import find_version
 from peerdisco.program.fingerprint import Fingerprint, Unkeyable
 from peerdisco.program.modules import own_modules_by_value
-from peerdisco.stores.urls import locate
-from peerdisco_common.rest.file_names import readable
-from peerdisco_common.urls import BLOB, JOB, RAW
 
-CHANGE_MARKS = (
-    "mtime",
-    "LastModified",
-    "Last-Modified",
-    "last_modified",
-    "updated",
-    "ETag",
-    "etag",
-)
-"""The entries of fsspec's `info` that reveal a changed file, as the various stores name them."""
 UNCHECKED_S = 5.0
 """How long rows are reused if their inputs cannot be checked. That suffices for one statement."""
 
@@ -73,7 +61,7 @@ def _describe_state(query: Node, cluster: Cluster) -> object:
     nodes = walk(query)
     sources = [node.source for node in nodes if node.source and node.source.is_files]
     files = [file for source in sources for file in list_files(cluster, source.inputs)]
-    marks = list(map(_describe_file, files))
+    marks = list(map(find_version, files))
     functions = [node.step.function for node in nodes if isinstance(node.step, Function)]
     if None not in marks:
         with suppress(Unkeyable), PICKLING, own_modules_by_value():
@@ -81,24 +69,9 @@ def _describe_state(query: Node, cluster: Cluster) -> object:
     return None
 
 
-def _describe_file(file: File) -> object:
-    """Return a value that changes with the file, or None if changes cannot be detected."""
-    if isinstance(file.place, Path):
-        status = file.place.stat()
-        return status.st_size, status.st_mtime_ns, status.st_ino
-    url = readable(file.place)[0]
-    if url.startswith((BLOB, RAW, JOB)):  # These contents never change.
-        return url
-    with suppress(Exception):  # Some files are accessible only from the nodes.
-        system, path = locate(url)
-        system.invalidate_cache()
-        facts = system.info(path)
-        if marks := [facts[name] for name in CHANGE_MARKS if facts.get(name)]:
-            return facts.get("size"), marks
-    return None
-
-
 def _is_purged(rows: Rows) -> bool:
+    if LOCAL_JOBS.is_unpublished(rows.jobs[0].name):
+        return False
     try:
         with peeking():
             rows.jobs[0].status()

@@ -11,9 +11,8 @@ from functools import cached_property
 from typing import Any, NoReturn
 
 from peerdisco.client.errors import BadInput
-from peerdisco.client.jobs.inline import LazyCluster
 from peerdisco.client.jobs.inputs import TablePattern
-from peerdisco.client.resolve import Peer
+from peerdisco.client.resolve import LazyCluster, Peer
 from peerdisco.dataset.dataset import Dataset, read
 from peerdisco.dataset.query.advice import advise_for_sql
 from peerdisco.dataset.query.folder_columns import expand_home, list_folder_columns

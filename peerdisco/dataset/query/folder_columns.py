@@ -9,9 +9,8 @@ import os
 from collections.abc import Callable, Iterator, Sequence
 from urllib.parse import unquote
 
-from peerdisco.client.jobs.inline import LazyCluster
 from peerdisco.client.jobs.inputs import TablePattern
-from peerdisco.client.resolve import Peer
+from peerdisco.client.resolve import LazyCluster, Peer
 from peerdisco.dataset.plan.nodes import Node
 from peerdisco.dataset.query.grammar import walk_syntax
 from peerdisco.dataset.sources.files import list_files

@@ -14,8 +14,7 @@ from pathlib import Path
 from typing import Any, BinaryIO, cast
 
 from peerdisco.client.cluster import Cluster
-from peerdisco.client.jobs.inline import LazyCluster
-from peerdisco.client.resolve import Peer
+from peerdisco.client.resolve import LazyCluster, Peer
 from peerdisco.dataflow.errors import BadRow
 from peerdisco.dataflow.formats import text_of
 from peerdisco.dataflow.reader_kinds import ReaderKind, reads

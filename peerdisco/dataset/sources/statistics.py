@@ -8,18 +8,25 @@ from __future__ import annotations
 import io
 import math
 from collections.abc import Collection, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from datetime import date, datetime
 from decimal import Decimal
+from functools import partial
+from pathlib import Path
 from typing import Any, NamedTuple, TypeVar
 
 import pyarrow as pa
 
 from peerdisco.client.cluster import Cluster
+from peerdisco.client.file_cache import FILE_CACHE
+from peerdisco.client.runs.current import current_run
 from peerdisco.dataflow.columns.footers import metadata_of
 from peerdisco.dataflow.formats import text_of
-from peerdisco.dataset.sources.files import File, inspect_files
+from peerdisco.dataset.sources.files import FILES_AT_ONCE, File, inspect_files
+from peerdisco.dataset.sources.versions import find_version
 from peerdisco.dataset.tables.schemas import RequiredColumns
+from peerdisco_common.urls import is_foreign
 
 T = TypeVar("T")
 
@@ -32,6 +39,8 @@ ROW_BYTES = 100
 """The assumed size of a row, for formats that do not store a row count."""
 DISTINCT_BYTES_MIN = 4
 """The minimum stored size per row of a dictionary-encoded column with all-distinct values."""
+PARSED_FOOTER_FACTOR = 4
+"""The estimated ratio of a parsed footer's size in memory to its stored size."""
 OTHERS = ""
 """A placeholder name for all columns whose names are unknown."""
 
@@ -125,11 +134,7 @@ def statistics_from_footers(
     The minimum and maximum are collected only for the `compared` columns.
     """
     sample = _sample_evenly(files, FILES_MAX)
-    inspected = inspect_files(
-        cluster,
-        sample,
-        lambda content, _: (metadata_of(content), content.seek(0, io.SEEK_END)),
-    )
+    inspected = _read_footers(cluster, sample)
     if isinstance(inspected, Exception):
         return Statistics()
     footers = [footer for footer, _ in inspected]
@@ -159,6 +164,34 @@ def statistics_from_footers(
     rows = sum(footer.num_rows for footer in footers) * len(files) / max(1, len(sample))
     file_bytes = sum(size for _, size in inspected) * len(files) / max(1, len(sample))
     return Statistics(rows, columns, is_counted=True, file_bytes=file_bytes)
+
+
+def _read_footers(cluster: Cluster, files: Sequence[File]) -> list[tuple[Any, int]] | Exception:
+    """Return the metadata and the size of each file, opening only those that may have changed."""
+
+    def read_footer(content: Any, _file: File) -> tuple[Any, int]:
+        return metadata_of(content), content.seek(0, io.SEEK_END)
+
+    if current_run():  # A restarted run must inspect the same files as before.
+        return inspect_files(cluster, files, read_footer)
+    with ThreadPoolExecutor(FILES_AT_ONCE) as pool:
+        map_files = pool.map if any(map(_is_remote, files)) else map
+        versions = list(map_files(partial(find_version, is_fresh=False), files))
+    footers = [FILE_CACHE.get(("footer", version)) for version in versions]
+    missing = [number for number, footer in enumerate(footers) if footer is None]
+    inspected = inspect_files(cluster, [files[number] for number in missing], read_footer)
+    if isinstance(inspected, Exception):
+        return inspected
+    for number, (metadata, size) in zip(missing, inspected, strict=True):
+        footers[number] = metadata, size
+        if versions[number] is not None:
+            parsed_bytes = PARSED_FOOTER_FACTOR * metadata.serialized_size
+            FILE_CACHE.put(("footer", versions[number]), (metadata, size), parsed_bytes)
+    return footers
+
+
+def _is_remote(file: File) -> bool:
+    return not isinstance(file.place, Path) and is_foreign(file.place[0])
 
 
 def as_number(value: object) -> float | None:

@@ -465,15 +465,25 @@ def function_names(kind: str) -> frozenset[str]:
     The kinds are "macro", "aggregate", "unnest" and "volatile". The last three include the macros
     that call such a function.
     """
-    test = "stability = 'VOLATILE'" if kind == "volatile" else "function_type = 'aggregate'"
-    rows = planning_engine().rows(
-        "SELECT DISTINCT function_name, macro_definition FROM duckdb_functions() "
-        f"WHERE function_type = 'macro' OR {test}"
-    )
-    calls = [(name, re.findall(r'(\w+)"?\(', body)) for name, body in rows if body]
+    functions = _list_special_functions()
+    calls = [(name, re.findall(r'(\w+)"?\(', body)) for name, body, _, _ in functions if body]
     if kind == "macro":
         return frozenset(name for name, _ in calls)
-    names = {"unnest", "unlist"} if kind == "unnest" else {name for name, body in rows if not body}
+    names = {
+        "unnest": {"unnest", "unlist"},
+        "aggregate": {name for name, _, is_aggregate, _ in functions if is_aggregate},
+        "volatile": {name for name, _, _, is_volatile in functions if is_volatile},
+    }[kind]
     while more := {name for name, called in calls if names.intersection(called)} - names:
         names |= more
     return frozenset(names)
+
+
+@cache
+def _list_special_functions() -> list[tuple[Any, ...]]:
+    """List DuckDB's macros, aggregates and volatile functions. The query takes 50 ms."""
+    return planning_engine().rows(
+        "SELECT DISTINCT function_name, if(function_type = 'macro', macro_definition, NULL), "
+        "function_type = 'aggregate' AS is_aggregate, stability = 'VOLATILE' AS is_volatile "
+        "FROM duckdb_functions() WHERE function_type = 'macro' OR is_aggregate OR is_volatile"
+    )

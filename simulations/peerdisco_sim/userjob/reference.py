@@ -25,7 +25,7 @@ from peerdisco.dataflow import read_records
 from peerdisco.messages import Grouping, Input
 from peerdisco.worker.failure import explain
 from peerdisco.worker.loading import FunctionCache
-from peerdisco.worker.local import LocalRunner
+from peerdisco.worker.local import LocalRunner, Setting
 from peerdisco.worker.local_files import LocalFiles
 from peerdisco_common.urls import file_path
 from peerdisco_sim.userjob.load import Piece, Program
@@ -116,7 +116,7 @@ def _runner(program: Program, root: Path) -> LocalRunner:
     spec = jobpack.new_spec("alone", program.plan.stages, program.plan.values, owner="alone")
     (root / PACK).write_bytes(jobpack.build(spec, program.plan.functions))
     load = functools.partial(FunctionCache(LocalFiles(root)).load, PACK, PACK)
-    return LocalRunner(spec, load, root, set_up_process=False)
+    return LocalRunner(spec, load, root, setting=Setting.BARE)
 
 
 def _input(piece: Piece, path: Path) -> Input:

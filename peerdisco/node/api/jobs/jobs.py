@@ -11,7 +11,7 @@ from aiohttp import web
 from msgspec.structs import asdict
 
 from peerdisco import jobpack
-from peerdisco.messages import TaskError
+from peerdisco.messages import TASK_WARNING, TaskError
 from peerdisco.node.api.failures import translate_storage_errors
 from peerdisco.node.api.jobs.calls import describe_calls
 from peerdisco.node.api.masking import Mask, choose_mask, mask_credentials
@@ -453,6 +453,7 @@ class JobsApi:
             schedule=job.run.schedule if job.run else "",
             parent_run=job.parent_run,
             appends=job.appends,
+            task_warnings=tuple(map(mask, _list_task_warnings(job))),
         )
 
 
@@ -475,6 +476,12 @@ def _list_warnings(job: JobStatus) -> tuple[str, ...]:
         *select_urgent(job.events, is_active=is_active),
         *(f"WARNING: {lack}" for lack in lacks),
     )
+
+
+def _list_task_warnings(job: JobStatus) -> list[str]:
+    """Return the warnings of an ended job's tasks, which saves its client a request for events."""
+    events = () if job.status is JobPhase.ACTIVE else job.events
+    return [event.message for event in events if event.node and TASK_WARNING.match(event.message)]
 
 
 def _describe_omitted_events(after: int, number: int, at: float) -> EventView:

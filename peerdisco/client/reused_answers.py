@@ -1,0 +1,37 @@
+"""Sends each of a few requests only once while a query is planned and submitted.
+
+Several parts of the planner need the cluster's status or the entries of the same tag. Each request
+costs a round trip, and the answers would only differ if the cluster changed at that moment.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Hashable, Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
+from typing import Any, TypeVar
+
+T = TypeVar("T")
+
+_answers: ContextVar[dict[Hashable, Any] | None] = ContextVar("reused_answers", default=None)
+
+
+@contextmanager
+def reused_answers() -> Iterator[None]:
+    """Let `ask_once` reuse answers in this block, which must not wait for the cluster to change."""
+    token = _answers.set({})
+    try:
+        yield
+    finally:
+        _answers.reset(token)
+
+
+def ask_once(question: Hashable, ask: Callable[[], T]) -> T:
+    """Return `ask()`, or the earlier answer to the same question within `reused_answers`."""
+    answers = _answers.get()
+    if answers is None:
+        return ask()
+    if question not in answers:
+        answers[question] = ask()
+    answer: T = answers[question]
+    return answer
