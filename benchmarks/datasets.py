@@ -33,6 +33,7 @@ says how the peers are installed. The last line is one JSON object, with null fo
                                         the same in a good one: the larger of both ratios
     tiny       tiny_query_x_job         the README's query on three rows over a word count of one
                                         line, in wall time
+               tiny_query_requests      how many of that query's requests wait for each other
     words      words_x_job              a word count as a dataset, over a job with a combiner
     spill      spill_worker_mb          the largest worker of query 18 with memory="1G"
     csv        csv_x_duckdb             a filter and a group-by over 1 GB of orders, without
@@ -83,7 +84,7 @@ TINY_TIMES = 5
 """How often the tiny works run in each round."""
 KEYS = ("tpch_equal", "tpch_x_peer", "tpch_x_duckdb", "tpch_x_duckdb_unhinted")
 KEYS += ("tpch_x_dask_unhinted", "tpch_x_sail", "tpch22_x_sail")
-KEYS += ("worst_order_x_best", "tiny_query_x_job")
+KEYS += ("worst_order_x_best", "tiny_query_x_job", "tiny_query_requests")
 KEYS += ("words_x_job", "spill_worker_mb", "csv_x_duckdb", "jsonl_x_duckdb", "window_x_duckdb")
 KEYS += ("upsert_x_rewrite", "upsert_random_x_rewrite")
 KEYS += ("tpch_sql_equal", "tpcds_sql_equal", "tpcds_x_sail", "tpcds_worst_x_sail")
@@ -150,7 +151,8 @@ def tiny(options: Any) -> Figures:
         for work in [*works] * TINY_TIMES:
             ours.do(work)
         query, job = _medians(ours, works, TINY_TIMES * options.rounds, "seconds")
-    return {"tiny_query_x_job": round(query / job, 2)}
+        counts = [ours.do("tiny_query_requests")["summary"][0] for _ in range(options.rounds)]
+    return {"tiny_query_x_job": round(query / job, 2), "tiny_query_requests": median(counts)}
 
 
 def small(options: Any) -> Figures:

@@ -159,7 +159,7 @@ class CurrentTask:
         ask: Gets side results of other tasks.
         pipe: Runs a shell command; see `peerdisco/worker/process/subprocesses.py`.
         call_host: Returns the process's event loop, which it starts at the first use.
-        temporary_folder: Where the task spills data. In a worker, that is the working directory.
+        temporary_folder: Where the task creates its own files. A worker uses its working directory.
     """
 
     facts: TaskFacts | None = None

@@ -17,6 +17,7 @@ from datasets_parts.data import cells, counted_cells
 from datasets_parts.events import CHECKS, WINDOWS
 from datasets_parts.orders import AGGREGATES, CONDITION, KEYS, ROW_BYTES, path_of
 from datasets_parts.queries import QUERIES, WORST_ORDER, Database
+from datasets_parts.round_trips import count_round_trips
 from datasets_parts.small_files import small_file_works
 from datasets_parts.suites import break_ties, find_tables, saved_queries
 from jobs_parts.data import files
@@ -81,6 +82,7 @@ def session(data: Path) -> Iterator[Mapping[str, Work]]:
             **{name: partial(window, *texts) for name, texts in WINDOWS.items()},
             **daily_works(data, peers),
             "tiny_query": tiny_query,
+            "tiny_query_requests": lambda: [count_round_trips(tiny_query)],
             "tiny_job": tiny_job,
             "words": words,
             "words_job": words_job,

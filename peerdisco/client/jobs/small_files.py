@@ -25,8 +25,11 @@ FILES_MAX = 100_000
 LARGE_FILES_MAX = 2_000
 """The job lists the files that stay alone, so an input with more of them is not grouped."""
 GROUP_BYTES = 32 << 20
-LENGTH_MAX = 128
-"""The limits on the average size of a group, in bytes and in files."""
+LENGTH_MAX = 256
+"""The limits on the average size of a group, in bytes and in files.
+
+A task opens all files of its group, which may be twice as long. Most systems allow 1,024 files.
+"""
 CACHED_LENGTH = 16
 """The average length of a group with `cache`, where it must not change from one day to the next."""
 TASKS_PER_SLOT = 2

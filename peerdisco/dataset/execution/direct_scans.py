@@ -28,6 +28,7 @@ from peerdisco.dataset.sql.types import is_hidden, to_duckdb_name
 from peerdisco.dataset.tables.schemas import lowercase_names
 from peerdisco.errors import BadQuery
 from peerdisco.functions.readers import parquet_reader
+from peerdisco.spec.running_task import RUNNING
 from peerdisco.worker.messages import LocalInput
 from peerdisco_common.display import few
 
@@ -130,10 +131,11 @@ def _link_file(file: BinaryIO, footer: bytes, number: int, ending: ExitStack) ->
 
     DuckDB caches footers by path, so the path contains a hash of the footer.
     """
-    link = Path(f"scan-{number}-{blake2b(footer, digest_size=16).hexdigest()}")
-    link.symlink_to(DESCRIPTORS / str(file.fileno()))
-    ending.callback(link.unlink)
-    return str(link)
+    name = f"scan-{number}-{blake2b(footer, digest_size=16).hexdigest()}"
+    link = f"{RUNNING.temporary_folder}/{name}"
+    os.symlink(f"{DESCRIPTORS}/{file.fileno()}", link)
+    ending.callback(os.unlink, link)
+    return link
 
 
 def _is_plain(field: pa.Field) -> bool:
