@@ -225,8 +225,10 @@ class Job(Future):
         options = {"input": input, "save_results": save_results, "cache": cache}
         return self._submit_job({**options, "secrets": secrets, DISCO_PACK: pack})
 
-    def _submit_job(self, arguments: dict[str, Any], name: str = "") -> Self:
-        name = name or unique_job_name(self.name.partition("@")[0])
+    def _submit_job(self, arguments: dict[str, Any]) -> Self:
+        return self._submit_as(unique_job_name(self.name.partition("@")[0]), arguments)
+
+    def _submit_as(self, name: str, arguments: dict[str, Any]) -> Self:
         self._inline_job = None
         self._output = written_output.shown(str(arguments.get("output") or ""))
         if arguments.get("runner") == "inline":

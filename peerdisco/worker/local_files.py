@@ -22,7 +22,7 @@ class LocalFiles:
         self._root = str(root)
 
     def open_read(self, path: str) -> BinaryIO:
-        return open(os.path.join(self._root, path), "rb")
+        return Path(self._root, path).open("rb")
 
     def open_write(self, path: str) -> BinaryIO:
         target = os.path.join(self._root, path)

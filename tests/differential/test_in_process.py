@@ -60,7 +60,7 @@ def folder(database, tmp_path_factory):
 
 @pytest.fixture(autouse=True)
 def _without_cluster(folder, monkeypatch):
-    submit = Job._submit_job
+    submit = Job._submit_as
 
     def submit_to_named_peer(job, *arguments):
         if job._peer is None:
@@ -68,7 +68,7 @@ def _without_cluster(folder, monkeypatch):
         return submit(job, *arguments)
 
     monkeypatch.chdir(folder)
-    monkeypatch.setattr(Job, "_submit_job", submit_to_named_peer)
+    monkeypatch.setattr(Job, "_submit_as", submit_to_named_peer)
     monkeypatch.setattr(planning, "SINGLE_TASK_DEFAULT", True)
     for module in (in_process, "peerdisco.client.resolve"):
         name = getattr(module, "__name__", module)

@@ -203,7 +203,8 @@ class Run:
                 result = self._compute_here(plan, arguments)
                 if result is not None:
                     return result
-            job._submit_job(arguments, self._full_name)  # noqa: SLF001 - for internal options
+            name = self._full_name or unique_job_name(self._name.partition("@")[0])
+            job._submit_as(name, arguments)  # noqa: SLF001 - for internal options
         self._previous_job = None if self._is_inline else job
         return _build_result(job, job.cluster, self._wait(job), plan, target)
 
