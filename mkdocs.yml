@@ -48,7 +48,7 @@ nav:
       - docs/secrets.md
       - docs/resources.md
       - docs/ddfs.md
-      - docs/commands.md
+      - docs/shell-commands.md
       - docs/worker-protocol.md
       - docs/failures-and-scheduling.md
       - docs/simulate-jobs.md
@@ -67,7 +67,7 @@ nav:
       - docs/reference/backups.md
       - docs/reference/call-errors.md
       - docs/reference/call-limits.md
-      - docs/reference/calls.md
+      - docs/reference/map-and-executor.md
       - docs/reference/checks.md
       - docs/reference/commands.md
       - docs/reference/csv.md
@@ -86,7 +86,7 @@ nav:
       - docs/reference/nodes.md
       - docs/reference/outputs.md
       - docs/reference/package-rules.md
-      - docs/reference/pages.md
+      - docs/reference/web-ui.md
       - docs/reference/python.md
       - docs/reference/reuse-rules.md
       - docs/reference/scheduling.md
@@ -100,6 +100,7 @@ nav:
       - REST API: peerdisco/node/api/README.md
   - Development:
       - CONTRIBUTING.md
+      - SECURITY.md
       - docs/architecture.md
       - docs/reliability.md
       - docs/decisions/README.md

@@ -13,23 +13,15 @@ import re
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from functools import cache, cached_property
-from pathlib import Path, PurePosixPath
+from pathlib import PurePosixPath
 
 import pytest
 
+from tests.repository import PACKAGES, ROOT
+
 pytestmark = pytest.mark.quick
 
-ROOT = Path(__file__).parents[1]
 
-PACKAGES = {
-    "peerdisco": "peerdisco",
-    "peerdisco_common": "common/peerdisco_common",
-    "peerdisco_gossip": "gossip/peerdisco_gossip",
-    "peerdisco_election": "election/peerdisco_election",
-    "peerdisco_dht": "dht_storage/peerdisco_dht",
-    "peerdisco_webui": "webui/peerdisco_webui",
-    "peerdisco_sim": "simulations/peerdisco_sim",
-}
 COMMON = "peerdisco_common"
 LEAVES = ("peerdisco_gossip", "peerdisco_election", "peerdisco_dht", "peerdisco_webui")
 
@@ -532,6 +524,17 @@ def test_the_source_keeps_the_rule(rule, modules):
         f"{module.path}:{line}: {what}" for module in modules for line, what in rule(module)
     ]
     assert [] == offences, "\n".join(offences)
+
+
+def test_no_test_file_imports_another():
+    importing = re.compile(r"^from (tests(?:\.\w+)*\.test_\w+) import", re.MULTILINE)
+    offences = [
+        f"{path} imports {module}"
+        for path in sorted((ROOT / "tests").rglob("*.py"))
+        for module in importing.findall(path.read_text(encoding="utf-8"))
+        if module.rpartition(".")[2] != path.stem  # A subprocess may import the file itself.
+    ]
+    assert [] == offences
 
 
 def test_no_file_is_in_an_import_cycle(graph):

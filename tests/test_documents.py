@@ -17,7 +17,7 @@ from peerdisco.node.startup.capacity import EMBEDDED_OPTIONS
 from peerdisco.node.startup.settings import known_settings
 from peerdisco.spec.resources import THREAD_VARIABLES
 from peerdisco.worker.process.subprocesses import INHERITED
-from tests.test_architecture import PACKAGES, ROOT
+from tests.repository import PACKAGES, ROOT
 
 pytestmark = pytest.mark.quick
 

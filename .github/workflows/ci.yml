@@ -30,6 +30,11 @@ jobs:
       - uses: mamba-org/setup-micromamba@v2
       - run: git config --global --add safe.directory '*'
       - run: .ci/run
+      - uses: actions/upload-artifact@v4
+        if: always()
+        with:
+          name: test-durations
+          path: build/reports
 
   windows:
     # These runners cannot start a Linux node, so this job runs only the steps that need no cluster.

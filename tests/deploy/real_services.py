@@ -13,7 +13,7 @@ import sys
 import pytest
 
 from tests.deploy import debian
-from tests.deploy.test_deployment_files import instructions
+from tests.deploy.dockerfiles import instructions
 from tests.wheels import build_wheel
 
 pytestmark = pytest.mark.timeout(1800)

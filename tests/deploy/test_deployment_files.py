@@ -19,10 +19,9 @@ import pytest
 
 from peerdisco.deploy.units import system_unit, user_unit
 from peerdisco.errors import ConfigurationError
+from tests.deploy.dockerfiles import DEPLOY, instructions
 from tests.deploy.machines import NETWORK, WAIT_S, Network, until
 
-DEPLOY = Path(__file__).parents[2] / "deploy"
-DOCKERFILE = DEPLOY / "docker/Dockerfile"
 COMPOSE = DEPLOY / "docker/compose.yaml"
 MANIFEST = DEPLOY / "kubernetes/peerdisco.yaml"
 SBATCH = DEPLOY / "slurm/node.sbatch"
@@ -45,11 +44,6 @@ def judge(*command, **variables):
 def documents(path):
     """YAML comes with the data libraries, which only the main Python has."""
     return list(pytest.importorskip("yaml").safe_load_all(path.read_text()))
-
-
-def instructions(name):
-    """The arguments of an instruction of the Dockerfile."""
-    return re.findall(rf"^{name} (.*)", DOCKERFILE.read_text().replace("\\\n", ""), re.MULTILINE)
 
 
 def container(network, name):

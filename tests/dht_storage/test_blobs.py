@@ -13,7 +13,7 @@ from peerdisco_dht.blobs.identity import chunk_list_of
 from peerdisco_dht.blobs.service import HOLD
 from peerdisco_dht.blobs.verification import TRUSTED_S
 from tests.dht_storage.conftest import in_cluster
-from tests.dht_storage.test_scrub import corrupt
+from tests.dht_storage.corruption import corrupt
 
 MIB = 1 << 20
 

@@ -26,26 +26,13 @@ from peerdisco_dht.collection.rules import Generation, decide
 from peerdisco_dht.layout.epochs import EpochResponse, Status
 from peerdisco_dht.registers.acceptors import ACCEPT
 from peerdisco_dht.registers.service import SUBMIT
+from tests.dht_storage.collecting import LEASE_S, TRASH_S, collect, with_calendar
 from tests.dht_storage.conftest import CONFIG, MemoryDisk, in_cluster
-from tests.dht_storage.test_scrub import corrupt
+from tests.dht_storage.corruption import corrupt
 
-LEASE_S = 100.0
-TRASH_S = 50.0
 COLLECTED = replace(CONFIG, lease_s=LEASE_S, trash_s=TRASH_S, collection_interval_s=1e9)
 ROW = BlobRow(7, Where.FILE, Role.REPLICA, Pins(("o/1",)), lease=10.0, touched=2)
 GENERATION = Generation(number=5, began=100.0, trash_s=30.0, released_s=1000.0)
-
-
-def with_calendar(cluster):
-    """Let the calendar run with the loop."""
-    loop = asyncio.get_running_loop()
-    cluster.wall_time = lambda: 1.5e9 + loop.time()
-
-
-async def collect(cluster, number=0, *, dry_run=False):
-    progress = await cluster[number].storage.collector.collect(dry_run=dry_run)
-    assert not progress.failed, progress
-    return progress
 
 
 async def until_gone(cluster, *blobs):

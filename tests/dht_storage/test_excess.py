@@ -13,8 +13,8 @@ from peerdisco_dht.blobs.blob_store import file_path
 from peerdisco_dht.blobs.identity import chunk_list_of, partition_of_blob
 from peerdisco_dht.blobs.messages import Role
 from tests.dht_storage.conftest import CONFIG, in_cluster
-from tests.dht_storage.test_repair import LARGE, all_in_place, fill
-from tests.dht_storage.test_scrub import corrupt
+from tests.dht_storage.corruption import corrupt
+from tests.dht_storage.repairing import LARGE, all_in_place, fill
 
 
 async def put_everywhere(cluster):

@@ -11,7 +11,7 @@ from peerdisco_dht.blobs.blob_store import ROWS, file_path
 from peerdisco_dht.blobs.messages import Role
 from peerdisco_dht.repair.missing import CHECK
 from tests.dht_storage.conftest import CONFIG, in_cluster
-from tests.dht_storage.test_scrub import corrupt, scrubbed
+from tests.dht_storage.corruption import corrupt, scrubbed
 
 pytestmark = pytest.mark.quick
 

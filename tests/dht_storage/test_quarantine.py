@@ -1,7 +1,6 @@
 """Deleted tags: how they are restored, who may do so, and when they are gone for good."""
 
 import asyncio
-from dataclasses import replace
 
 import cbor2
 import pytest
@@ -28,19 +27,11 @@ from peerdisco_dht.tags.head import (
     TagKind,
     Undelete,
 )
-from tests.dht_storage.conftest import CONFIG, in_cluster
-from tests.dht_storage.test_collection import LEASE_S, TRASH_S, collect, with_calendar
+from tests.dht_storage.collecting import LEASE_S, TRASH_S, collect, with_calendar
+from tests.dht_storage.conftest import in_cluster
+from tests.dht_storage.quarantine import COLLECTED, QUARANTINE_S
 
 KIND = TagKind()
-QUARANTINE_S = 1000.0
-COLLECTED = replace(
-    CONFIG,
-    lease_s=LEASE_S,
-    trash_s=TRASH_S,
-    quarantine_s=QUARANTINE_S,
-    collection_interval_s=1e9,
-    repair_interval_s=QUARANTINE_S / 2,
-)
 
 
 def deleted(head, version=3):

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import random
 from dataclasses import replace
 
 import pytest
@@ -12,7 +11,7 @@ from hypothesis import strategies as st
 from msgspec import structs
 
 from peerdisco_common.codec import encode
-from peerdisco_dht import Durability, RemoveNodes, SetVoters
+from peerdisco_dht import RemoveNodes, SetVoters
 from peerdisco_dht.blobs.messages import Offer
 from peerdisco_dht.blobs.pins import Pins
 from peerdisco_dht.blobs.service import HOLD, PUSH
@@ -22,10 +21,9 @@ from peerdisco_dht.repair import repair as repair_module
 from peerdisco_dht.repair.backlog import BACKOFF_S_MAX, BACKOFF_S_MIN, Backlog, Transfer
 from peerdisco_dht.repair.repair import TAKEN_OVER
 from tests.dht_storage.conftest import CONFIG, in_cluster
+from tests.dht_storage.repairing import LARGE, all_in_place, fill, replica_set_of
 
 MIB = 1 << 20
-LARGE = 100_000
-"""Just more than fits into the index."""
 
 
 # -- the backlog, pure
@@ -175,25 +173,6 @@ async def test_throttle_slows_down_for_foreground_work_unless_hurried(cluster):
 
 
 # -- a cluster
-
-
-async def fill(cluster, count, size=LARGE):
-    """Blobs with all their copies."""
-    draws = random.Random(5)
-    blobs = []
-    for number in range(count):
-        node = cluster[number % len(cluster.nodes)]
-        info = await node.storage.blobs.put_bytes(draws.randbytes(size), durability=Durability.ALL)
-        blobs.append(info.id)
-    return blobs
-
-
-def replica_set_of(cluster, blob):
-    return set(next(iter(cluster.network.up.values())).storage.blobs.replica_set(blob))
-
-
-def all_in_place(cluster, blobs):
-    return all(replica_set_of(cluster, blob) <= set(cluster.replicas(blob)) for blob in blobs)
 
 
 @in_cluster(10)

@@ -8,9 +8,10 @@ from dataclasses import replace
 import pytest
 
 from peerdisco_dht import Durability
-from peerdisco_dht.blobs.blob_store import INLINE, SET_ASIDE, file_path
+from peerdisco_dht.blobs.blob_store import SET_ASIDE, file_path
 from peerdisco_dht.repair.scrub import ROW
 from tests.dht_storage.conftest import CONFIG, in_cluster
+from tests.dht_storage.corruption import corrupt, scrubbed, state_of
 
 pytestmark = pytest.mark.quick
 
@@ -25,33 +26,6 @@ async def fill(cluster, sizes=SIZES):
         (await blobs.put_bytes(draws.randbytes(size), durability=Durability.ALL)).id
         for size in sizes
     ]
-
-
-def state_of(node):
-    return node.storage.health.condition().scrub
-
-
-async def scrubbed(cluster, node):
-    """The state after a pass that begins now."""
-    loop = asyncio.get_running_loop()
-    cluster.wall_time = lambda: 1.5e9 + loop.time()
-    began = state_of(node).last
-    silent = await node.storage.health.scrub()
-    assert not silent
-    await cluster.eventually(lambda: state_of(node).last not in (None, began))
-    return node.storage.health.condition().scrub
-
-
-def corrupt(node, blob):
-    """Change a byte in the middle of a copy, in its file or in the index."""
-    for kept in (node.disk.files, node.disk.synced):
-        if (path := file_path(blob)) in kept:
-            data = bytearray(kept[path])
-            data[len(data) // 2] ^= 4
-            kept[path] = data
-    key = INLINE + blob.encode()
-    if key in node.index.rows:
-        node.index.rows[key] = b"X" + node.index.rows[key][1:]
 
 
 @pytest.mark.parametrize("size", SIZES)

@@ -12,9 +12,9 @@ from peerdisco_dht.capacity.usage import UsageQuery
 from peerdisco_dht.errors import NoSuchVersion
 from peerdisco_dht.versions import pages, rules, versioned_tags
 from peerdisco_sim.run.earlier_release import imitate_unversioned, recognise_unversioned
+from tests.dht_storage.collecting import LEASE_S, TRASH_S, collect, with_calendar
 from tests.dht_storage.conftest import in_cluster
-from tests.dht_storage.test_collection import LEASE_S, TRASH_S, collect, with_calendar
-from tests.dht_storage.test_quarantine import COLLECTED, QUARANTINE_S
+from tests.dht_storage.quarantine import COLLECTED, QUARANTINE_S
 
 
 @pytest.fixture

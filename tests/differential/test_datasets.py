@@ -1,7 +1,7 @@
 """Random chains of a dataset's methods, judged by one query of DuckDB on the whole data."""
 
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, closing, contextmanager
+from contextlib import ExitStack, closing
 from functools import partial
 from random import Random
 from unittest.mock import patch
@@ -9,16 +9,15 @@ from unittest.mock import patch
 import pytest
 from hypothesis import strategies as st
 
-from peerdisco import BadQuery, JobError
 from tests.differential.dataset_functions import at_gate
 from tests.differential.examples import MINUTES, SEED, differential
 from tests.peerdisco.end_to_end.conftest import client, forked_daemons, wait_until
 
 pytest.importorskip("duckdb")
-parquet = pytest.importorskip("pyarrow.parquet")
 
-from tests.differential.chains import ORDERS, RANK, Chain, schema_of  # noqa: E402 - needs both
-from tests.differential.dataset_columns import KINDS, aggregates  # noqa: E402
+from tests.differential.actions import act, reported
+from tests.differential.chains import ORDERS, RANK, Chain, schema_of
+from tests.differential.dataset_columns import KINDS, aggregates
 
 PARTITIONS = ["auto", "auto", 1, 2, 3, 7, 300]
 SMALL_LIMITS = {
@@ -30,18 +29,6 @@ SMALL_LIMITS = {
 """With these, a few rows are shuffled after all, come in several batches, and are spilled."""
 seeds = st.integers(0, 1 << 32 if MINUTES else 13)
 """A usual run takes all of a few, so that its cost is known."""
-
-
-@contextmanager
-def reported(chain, seed):
-    """Show the program of a failure. The one right refusal is for types that no row shows."""
-    try:
-        yield chain
-    except Exception as error:
-        asks = "No row has a value for" in str(error) or "its columns are unknown" in str(error)
-        if not (isinstance(error, BadQuery | JobError) and asks and chain.lacks_types):
-            error.add_note("\n".join([f"seed={seed}", *chain.program]))
-            raise
 
 
 def judge(seed, database, folder, **options):
@@ -56,28 +43,6 @@ def judge(seed, database, folder, **options):
         link = chain.sort(link) if action == "best" else link
         chain.program.append(f"{action} of {link} with {options}")
         act(chain, link, action, folder, options)
-
-
-def act(chain, link, action, folder, options):
-    dataset, limit = link.dataset, None
-    if action == "count":
-        assert len(chain.expected(link)) == dataset.count(**options)
-        return
-    if action == "collect":
-        rows = dataset.collect(**options).to_arrow().to_pylist()
-    elif action == "write":
-        target = folder / "written"
-        dataset.write(target.as_uri() if "peer" in options else target, **options)
-        rows = parquet.read_table(target).to_pylist()
-    else:
-        try:
-            rows = dataset.take(limit := chain.random.choice([1, 5, 30]), **options)
-        except BadQuery as error:
-            if "a sort, which is lost in the window" not in str(error):
-                raise
-            return
-        rows = [{"value": row} for row in rows] if [*link.columns] == ["value"] else rows
-    chain.check(link, rows, limit)
 
 
 @pytest.mark.quick

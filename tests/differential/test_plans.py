@@ -18,9 +18,9 @@ import pyarrow as pa  # noqa: E402 - after the skips
 from peerdisco import read  # noqa: E402
 from peerdisco.dataset.execution import planning  # noqa: E402
 from peerdisco.dataset.plan import join_order, joins, rules  # noqa: E402
+from tests.differential.actions import act, reported  # noqa: E402
 from tests.differential.chains import Chain  # noqa: E402
 from tests.differential.shortcuts import eager_shortcuts  # noqa: E402
-from tests.differential.test_datasets import act, reported  # noqa: E402
 
 seeds = st.integers(0, 1 << 32 if MINUTES else 3)
 

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.examples.code_blocks import blocks
 from tests.examples.conftest import TIMEOUT_S
-from tests.examples.test_guide import blocks
 
 GUIDE = Path(__file__).parents[2] / "docs/ddfs.md"
 BEGINNING, *SECTIONS = GUIDE.read_text(encoding="utf-8").split("\n## ")

@@ -6,7 +6,7 @@ from importlib import import_module
 
 import pytest
 
-from tests.test_architecture import ROOT
+from tests.repository import ROOT
 
 EXAMPLE = re.compile(r"^\s+>>> ", re.MULTILINE)
 MODULES = sorted(

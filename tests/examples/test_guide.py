@@ -2,7 +2,6 @@
 
 import json
 import random
-import re
 import subprocess
 import sys
 import time
@@ -13,14 +12,10 @@ from pathlib import Path
 import pytest
 
 from peerdisco.host.free_ports import free_ports
+from tests.examples.code_blocks import blocks
 
 GUIDE = Path(__file__).parents[2] / "docs/jobs.md"
 WAIT_S = 60
-
-
-def blocks(section, language):
-    """The code in a section, without what surrounds it."""
-    return "\n".join(re.findall(rf"^```{language}\n(.*?)^```", section, re.DOTALL | re.MULTILINE))
 
 
 BEGINNING, *SECTIONS = GUIDE.read_text(encoding="utf-8").split("\n## ")

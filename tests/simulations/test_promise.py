@@ -12,7 +12,7 @@ from peerdisco_sim.run.daemon import PEER_PORT
 from peerdisco_sim.run.schedule import Place
 from peerdisco_sim.workloads.programs import count_words
 from peerdisco_sim.world.world import World
-from tests.peerdisco.node.joining.test_layout_group import Spread
+from tests.peerdisco.node.joining.layouts import Spread
 
 NAMES = ("n1", "n2", "n3", "n4", "n5")
 AGREED_S = 5.0

@@ -5,8 +5,8 @@ import json
 
 from peerdisco import Job
 from tests.peerdisco.cli.conftest import command
-from tests.webui.test_job_tabs import get
-from tests.webui.test_pages import HOSTILE
+from tests.webui.job_pages import get
+from tests.webui.parsed_pages import HOSTILE
 
 
 async def test_pages_and_commands_show_bad_records(web, whole_node, tmp_path):

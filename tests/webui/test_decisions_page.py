@@ -5,7 +5,7 @@ import asyncio
 from peerdisco import Job, Stage
 from peerdisco.functions.contributions import contribute
 from peerdisco.messages import Decision
-from tests.webui.test_job_tabs import get
+from tests.webui.job_pages import get
 
 
 async def test_the_pages_of_a_job_and_its_stage_show_decisions(web, whole_node):

@@ -5,7 +5,7 @@ import json
 import re
 
 from peerdisco_webui.pages import tag_history
-from tests.webui.test_data_pages import page, tag
+from tests.webui.stored_data import page, tag
 
 
 async def test_a_button_reverts_unless_the_page_is_outdated(web):

@@ -21,7 +21,8 @@ from peerdisco_webui import Access
 from peerdisco_webui.assets import Assets
 from peerdisco_webui.http.security import by_token
 from peerdisco_webui.pages import frame
-from tests.webui.test_pages import HOSTILE, Page
+from tests.webui.job_pages import get
+from tests.webui.parsed_pages import HOSTILE, Page
 
 REFRESH = {frame.REFRESH_HEADER: "1"}
 
@@ -49,12 +50,6 @@ def retried(cluster, tmp_path_factory):
     job = Job("retried", cluster).run(input=inputs, map=flaky, params="sesame", priority=3)
     job.wait()
     return job.name
-
-
-async def get(web, path, **more):
-    async with web.get(path, **more) as response:
-        assert response.status == 200, await response.text()
-        return await (response.json() if path.startswith("/api") else response.text())
 
 
 async def eventually(web, path, words):

@@ -9,7 +9,7 @@ from peerdisco.stores.urls import open_store
 from peerdisco.worker.loading import WorkerFailed
 from peerdisco.worker.output.folder import Folder
 from tests.azurite import PROGRAM, azurite
-from tests.peerdisco.end_to_end.test_object_stores import check_partitions_and_appends, run, write
+from tests.peerdisco.end_to_end.object_stores import check_partitions_and_appends, run, write
 
 pytestmark = pytest.mark.slow
 PART = "part-00000-0123abcd.txt"

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import csv
 import datetime as dt
 import gzip
 import http.client
@@ -13,7 +12,6 @@ import random
 import socket
 from dataclasses import dataclass
 from pathlib import Path
-from urllib.error import HTTPError
 from urllib.request import Request, urlopen
 
 import psutil
@@ -23,49 +21,9 @@ import peerdisco
 from peerdisco import DDFS, Job, result_iterator
 from peerdisco.client.target import parse_target
 from tests.peerdisco.end_to_end.conftest import client, wait_until
+from tests.peerdisco.end_to_end.downloads import Web
 
 PNG = b"\x89PNG\r\n\x1a\n" + bytes(40)
-
-
-class Web:
-    """GET requests to a node."""
-
-    def __init__(self, node):
-        self.node = node
-
-    def get(self, path, status=200, **headers):
-        request = Request(f"http://{self.node.http}/api/v1/{path}", headers=headers)
-        try:
-            response = urlopen(request, timeout=60)
-        except HTTPError as error:
-            response = error
-        with response:
-            self.headers, body = response.headers, response.read()
-        assert response.status == status, body
-        return body
-
-    def json(self, path, status=200, **headers):
-        return json.loads(self.get(path, status, **headers))
-
-    def csv(self, path):
-        body = self.get(path)
-        assert body.startswith(b"\xef\xbb\xbf")
-        return list(csv.reader(io.StringIO(body.decode("utf-8-sig"), newline="")))
-
-    def lines(self, path):
-        return list(map(json.loads, self.get(f"{path}?format=jsonl").splitlines()))
-
-    def parquet(self, path):
-        parquet = pytest.importorskip("pyarrow.parquet")
-        return parquet.read_table(io.BytesIO(self.get(f"{path}?format=parquet"))).to_pylist()
-
-    def files(self, tag):
-        found = self.json(f"tags/{tag}/files")["files"]
-        return {one["name"]: f"tags/{tag}/files/{one['id']}" for one in found}
-
-    @property
-    def saved_as(self):
-        return self.headers.get_filename()
 
 
 @pytest.fixture

@@ -12,7 +12,7 @@ import peerdisco
 from peerdisco import Job
 from peerdisco.client import JobError
 from peerdisco.demo.nodes import DaemonProcess
-from tests.peerdisco.host.test_allowance import MIB, machine
+from tests.peerdisco.host.control_groups import MIB, machine
 
 IN_CONTAINER = """
 import functools, pathlib, runpy, sys

@@ -7,11 +7,11 @@ import uuid
 
 import pytest
 
-import peerdisco
 from peerdisco import DDFS, Backups, Job, PeerdiscoError
 from peerdisco.client.backup.folders import BackupTarget
 from peerdisco.stores.urls import open_store
 from tests.minio import ADMIN, BUCKET, KEEPER, PREFIX, PROGRAMS, SECRET, TEAM, minio, variables
+from tests.peerdisco.end_to_end.object_stores import check_partitions_and_appends, run, write
 
 pytestmark = pytest.mark.slow
 PART = bytes(51 << 20)
@@ -77,16 +77,6 @@ def place(endpoint, use):
     return Place(endpoint)
 
 
-def run(inputs, **options):
-    return Job("lines").run(
-        input=inputs, map=lambda line, _: [(line, 1)], runner="inline", **options
-    )
-
-
-def write(url, *words):
-    return list(run([f"raw://{one}" for one in words], output=url, output_format="text").result())
-
-
 @pytest.mark.parametrize("name", ["out", "a::b [1]"])
 def test_an_output_is_written_replaced_read_and_saved(place, name):
     write(f"{place.url}/{name}", "old")
@@ -100,22 +90,6 @@ def test_an_output_is_written_replaced_read_and_saved(place, name):
     assert [("ada\t1", 1), ("ben\t1", 1)] == [(line.strip(), n) for line, n in read.result()]
     run(["raw://x"]).result().save(f"{place.url}/{name}.txt")
     assert b"x\t1\n" == place.read(f"{name}.txt")
-
-
-def check_partitions_and_appends(url):
-    pytest.importorskip("duckdb")
-    rows = [{"n": n, "shop": shop} for n, shop in enumerate(["007", "a/b %", None, ""])]
-    steps = [
-        ("replace", None, rows[:1], rows[:1]),
-        ("append", None, rows[1:2], rows[:2]),
-        ("replace", "shop", rows[1:], rows[1:]),
-        ("append", "shop", rows[:2], [*rows[:2], *rows[1:]]),
-        ("replace_partitions", "shop", rows[1:2], rows),
-    ]
-    for mode, by, written, expected in steps:
-        peerdisco.from_items(written).write(url, partition_by=by, mode=mode, runner="inline")
-        assert expected == list(peerdisco.read(f"{url}/").sort("n").collect(runner="inline"))
-    assert 1 == peerdisco.read(f"{url}/").filter("shop = 'a/b %'").count(runner="inline")
 
 
 def test_a_table_is_partitioned_and_added_to(place):

@@ -13,7 +13,7 @@ import duckdb
 import fsspec
 
 from peerdisco import DDFS, BadInput, JobError, from_items, read
-from tests.peerdisco.end_to_end.test_written_output import as_one_file
+from tests.peerdisco.end_to_end.written_files import as_one_file
 
 DAYS = [dt.date(2026, 1, day) for day in (1, 2, 3)]
 

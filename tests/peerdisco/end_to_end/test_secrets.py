@@ -13,7 +13,7 @@ import pytest
 
 import peerdisco as library
 from peerdisco import BadJob, Executor, Job, JobError
-from tests.examples.test_guide import blocks
+from tests.examples.code_blocks import blocks
 
 BOTH = {"secrets": {"API_KEY": "ada-key"}, "env": {"MODEL": "small"}}
 

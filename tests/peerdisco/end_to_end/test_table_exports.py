@@ -13,7 +13,7 @@ from pyarrow import parquet
 
 from peerdisco import DDFS, from_items, read
 from peerdisco.dataflow.columns.folders import NOTE, note_of
-from tests.peerdisco.end_to_end.test_exports import Web
+from tests.peerdisco.end_to_end.downloads import Web
 
 
 @pytest.fixture

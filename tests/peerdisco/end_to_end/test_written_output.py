@@ -10,9 +10,9 @@ from concurrent.futures import ThreadPoolExecutor, wait
 import pytest
 
 from peerdisco import DDFS, BadInput, BadJob, Job, JobError, csv_reader, result_iterator
-from peerdisco.client.storage.parts import PartCache
 from peerdisco.functions import Task, nop_reduce, parquet_reader
 from tests.peerdisco.end_to_end.conftest import wait_until
+from tests.peerdisco.end_to_end.written_files import as_one_file
 
 NUMBERS = [f"raw://{number}" for number in range(4)]
 
@@ -20,12 +20,6 @@ NUMBERS = [f"raw://{number}" for number in range(4)]
 def ten(entry, params):
     for number in range(10):
         yield int(entry), number
-
-
-def as_one_file(ddfs, tag):
-    """What `ddfs://` reads."""
-    file = PartCache(ddfs.cluster).of(list(ddfs.blobs(tag)))
-    return file.read(0, file.size)
 
 
 def test_a_tag_is_replaced_and_read_by_the_next_job(cluster, three, peerdisco):

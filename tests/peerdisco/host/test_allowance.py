@@ -6,26 +6,14 @@ import pytest
 
 from peerdisco.host.hardware import allowance
 from peerdisco.host.hardware.allowance import allowed_cores, allowed_memory
+from tests.peerdisco.host.control_groups import MIB, machine
 
 pytestmark = pytest.mark.quick
-
-MIB = 1 << 20
 
 
 @pytest.fixture(autouse=True)
 def big_machine(monkeypatch):
     monkeypatch.setattr(allowance, "_cores", lambda: 64)
-
-
-def machine(root, groups, files):
-    """A root directory: `/proc/self/cgroup`, and files below `/sys/fs/cgroup`."""
-    (root / "proc/self").mkdir(parents=True)
-    (root / "proc/self/cgroup").write_text(groups)
-    for name, text in files.items():
-        path = root / "sys/fs/cgroup" / name
-        path.parent.mkdir(parents=True, exist_ok=True)
-        path.write_text(text + "\n")
-    return root
 
 
 @pytest.mark.parametrize(

@@ -8,7 +8,7 @@ import pytest
 
 from peerdisco.host.hardware.free_memory import memory_levels, memory_of_tree
 from peerdisco.machine import MemoryLevel
-from tests.peerdisco.host.test_allowance import MIB, machine
+from tests.peerdisco.host.control_groups import MIB, machine
 
 pytestmark = pytest.mark.quick
 

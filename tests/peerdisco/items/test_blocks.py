@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import gc
-import io
 import itertools
 import random
 import weakref
@@ -19,45 +18,12 @@ from peerdisco.dataflow.records import read_records
 from peerdisco.dataflow.values.item_results import ItemError
 from peerdisco.items import blocks, values
 from peerdisco.items.blocks import BlockContent, BlockMaker
-from peerdisco.messages import Assignment, ItemBatch
+from peerdisco.messages import ItemBatch
 from peerdisco.worker.items.loading import VALUES_MAX
-from peerdisco.worker.messages import RunTask
 from peerdisco.worker.service import Service
+from tests.peerdisco.items.block_store import Store, mapped, results, run
 
 pytestmark = pytest.mark.quick
-
-
-class Store(dict):
-    """Blobs, and the files of a worker."""
-
-    def __call__(self, parts):
-        url = f"blob:b3-{len(self):064x}"
-        self[url] = b"".join(parts)
-        return url
-
-    def open_read(self, path):
-        return io.BytesIO(self[path])
-
-    def open_write(self, path):
-        file = io.BytesIO()
-        file.close = lambda: self.update({path: file.getvalue()})
-        return file
-
-
-def run(service, store, batch):
-    """The outcome of a batch, and the file of its results."""
-    task = Assignment("job@1", "", 0, "map", 0, 1, 0, (), 0, True, wire=3, batch=batch)
-    paths = {url: url for url in batch.block.urls}
-    *_, completed = service.run(RunTask(task, "pack", (), "out", 1 << 20, blob_paths=paths))
-    return completed.outcome, io.BytesIO(store.pop("out/0"))
-
-
-def mapped(function, items, clock=lambda: 0.0):
-    store = Store()
-    maker = BlockMaker(store, {})
-    made = maker.of_items(function, items)
-    store["pack"] = maker.pack("job@1", made)
-    return made, partial(run, Service(store, clock=clock), store)
 
 
 def value(rng, shared, depth=0):
@@ -119,13 +85,6 @@ def test_a_long_iterable_of_large_items_is_not_kept_and_fills_several_blocks(mon
     assert max(alive) < 10
     assert max(len(block.values) for block in found) <= 9
     assert sum(block.count for block in found) == 30
-
-
-def results(function, items):
-    """Those of a map, with one batch for each block."""
-    made, batch = mapped(function, zip(items))
-    files = [batch(ItemBatch(0, block.count, 0, 1.0, block))[1] for block in made]
-    return [one for file in files for one in item_results(file, trusted=True)]
 
 
 def increased(row):

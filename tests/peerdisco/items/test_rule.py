@@ -17,7 +17,7 @@ from peerdisco.items.blocks import BlockMaker, CallMaker
 from peerdisco.messages import ItemBatch
 from peerdisco.program import cloudpickle_internals
 from peerdisco.worker.items import loading as item_loading
-from tests.peerdisco.items.test_blocks import Store, mapped, results
+from tests.peerdisco.items.block_store import Store, mapped, results
 
 RATE = THRESHOLD = 1
 UNSET = object()

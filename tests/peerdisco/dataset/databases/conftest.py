@@ -26,3 +26,8 @@ def database(server, monkeypatch):
     server.run("drop schema if exists public, reports cascade; create schema public")
     monkeypatch.setenv("SHOP", server.url)
     return server
+
+
+@pytest.fixture(autouse=True)
+def _without_shortcuts():
+    """Unlike the other tests of datasets, these tests keep the default plans."""

@@ -1,27 +1,20 @@
 """Ephemeral, joining and drained nodes, in simulated clusters."""
 
-import dataclasses
-import random
-
 import pytest
 
 from peerdisco.messages import RunOptions
-from peerdisco.node.node import run_node
 from peerdisco_common.rest.messages import Level
 from peerdisco_common.rest.upkeep import LayoutAction, LayoutRequest
 from peerdisco_dht import Durability
 from peerdisco_gossip import addresses_in
 from peerdisco_sim.campaign.execute import execute
-from peerdisco_sim.run import daemon as daemons
 from peerdisco_sim.run.schedule import Fault, Place, Schedule, WorkloadSpec
 from peerdisco_sim.run.stored import has_intact
 from peerdisco_sim.run.trust import status_of
 from peerdisco_sim.workloads import programs
-from peerdisco_sim.workloads.jobs import _pack
-from peerdisco_sim.world.cluster import Cluster
 from peerdisco_sim.world.machine import disk_of
 from peerdisco_sim.world.processes import computing
-from peerdisco_sim.world.world import World
+from tests.peerdisco.node.scenes import count_slowly
 from tests.simulated import frozen_heap  # noqa: F401 - a fixture
 
 EPHEMERAL = Place(stores=False, ephemeral=True)
@@ -29,81 +22,9 @@ FORGETFUL = {"gossip.remember_ephemeral_s": 10.0}
 THREE = ("a", "b", "c")
 
 
-class Scene:
-    """A cluster whose first node is `a`."""
-
-    def __init__(self, world):
-        self.world = world
-        self.ended: dict[str, str] = {}
-        self.ready = daemons.ReadyNodes(ended=self.ended.__setitem__)
-        self.cluster = Cluster(world, daemons.daemon)
-        self.options: dict[str, dict[str, float]] = {}
-
-    async def run_node(self, machine, config, *arguments, **more):
-        config = dataclasses.replace(config, **self.options.get(config.name, {}))
-        await run_node(machine, config, *arguments, **more)
-
-    def start(self, *names, place=None, settings=None, **options):
-        for name in names:
-            self.options[name] = options
-            seeds = () if name == "a" else ((self.cluster.node("a").ip, daemons.PEER_PORT),)
-            self.cluster.start(name, seeds, self.ready, settings, place)
-            self.until(lambda name=name: self.node(name))
-
-    def node(self, name):
-        return self.ready.of(self.cluster.node(name))
-
-    def runs(self, name):
-        return self.cluster.node(name).is_running
-
-    def do(self, name, work):
-        return self.world.run_until_done(self.cluster.node(name).spawn(work), 60.0)
-
-    def until(self, condition, within_s=120.0):
-        end = self.world.now + within_s
-        while not condition():
-            assert self.world.now < end
-            self.world.run_for(0.1)
-
-    def verdict(self, name="a"):
-        return status_of(self.node(name))[1]
-
-    def settle(self):
-        self.until(lambda: self.verdict().level is Level.GOOD)
-
-    def listed(self):
-        return {one.name: one for one in self.node("a").api.cluster.members()}
-
-    def submit(self, at, job="job", **changes):
-        program = programs.word_count(random.Random(1), 12)
-        functions = {**program.functions, "map": count_slowly}
-        program = dataclasses.replace(program, **{"functions": functions, **changes})
-        return self.do(at, self.node(at).coordination.jobs.submit(_pack(job, program, ())))
-
-    def outcome(self, job="job"):
-        jobs = self.node("a").coordination.jobs
-        while (status := self.do("a", jobs.status(job))).status == "active":
-            self.world.run_for(0.5)
-        return status.status
-
-
-def count_slowly(text, params):
-    computing().spend(3.0)
-    return programs.count_words(text, params)
-
-
 def add_up_slowly(pairs, params):
     computing().spend(20.0)
     return programs.add_up(pairs, params)
-
-
-@pytest.fixture
-def scene(monkeypatch):
-    with World(7) as world:
-        made = Scene(world)
-        monkeypatch.setattr(daemons, "run_node", made.run_node)
-        yield made
-        assert [] == [failure.line() for failure in world.failures]
 
 
 @pytest.mark.parametrize("lasting", [("a",), THREE])

@@ -10,7 +10,6 @@ from peerdisco.worker.messages import decode_request
 from peerdisco_sim.run.schedule import Place
 from peerdisco_sim.workloads.programs import add_up
 from peerdisco_sim.world.processes import computing
-from tests.peerdisco.node.joining.test_coming_and_going import scene  # noqa: F401 - a fixture
 
 MIB = 1 << 20
 SMALL = Place(slots=4, memory_bytes=4096 * MIB)
@@ -41,7 +40,7 @@ class Node:
         began: For each map that has begun, the MiB that it reserved and how many ran with it.
     """
 
-    def __init__(self, scene, name="a", place=SMALL):  # noqa: F811
+    def __init__(self, scene, name="a", place=SMALL):
         scene.start(name, place=place)
         self.scene, self.began = scene, []
         self.processes = scene.cluster.node(name).devices["processes"]
@@ -66,7 +65,7 @@ class Node:
 
 
 @pytest.fixture
-def node(scene):  # noqa: F811
+def node(scene):
     return Node(scene)
 
 

@@ -17,7 +17,7 @@ from tests.peerdisco.node.runner.conftest import (
     serving,
     until,
 )
-from tests.peerdisco.node.runner.test_pool import request_of
+from tests.peerdisco.node.runner.task_requests import request_of
 
 pytestmark = pytest.mark.quick
 

@@ -1,56 +1,29 @@
 """Task processes: shared by short tasks of one job, started ahead, replaced, and ended."""
 
 import asyncio
-import hashlib
 import io
 from unittest.mock import AsyncMock
 
 import pytest
 from msgspec.structs import replace
 
-from peerdisco.messages import Assignment, Finished
+from peerdisco.messages import Finished
 from peerdisco.node.runner.config import ExecutionConfig
 from peerdisco.node.runner.pool import STARTS_MAX, NoSlot, WorkerLost, WorkerPool
 from peerdisco.worker.messages import (
-    InputKind,
     InputsArrived,
     InputsWanted,
-    LocalInput,
-    RunTask,
     encode,
 )
-from peerdisco_sim.world.processes import computing
 from tests.peerdisco.node.runner.conftest import (
     alive,
     nothing,
-    pack_of,
     serving,
     until,
 )
+from tests.peerdisco.node.runner.task_requests import request_of, saying
 
 pytestmark = pytest.mark.quick
-
-
-def obey(line, params):
-    if line == "stall":
-        computing().spend(1000.0)
-    computing().is_doomed = line == "crash"
-    return [(line, 1)]
-
-
-def request_of(machine, name="one", **functions):
-    """A task of the job of that name, whose pack lies on the machine."""
-    data = pack_of({"map": obey, "name": name} | functions)
-    pack = hashlib.sha256(data).hexdigest()
-    machine.disk.files.create(pack).write(0, data)
-    return saying(
-        "x",
-        RunTask(Assignment("job", pack, 0, "map", 0, 0, 0, (), 0, False), pack, (), "out", 1 << 20),
-    )
-
-
-def saying(text, request):
-    return replace(request, inputs=(LocalInput("raw://x", InputKind.TEXT, text=text),))
 
 
 async def run(pool, request):

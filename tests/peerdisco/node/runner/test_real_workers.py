@@ -13,8 +13,8 @@ from peerdisco import functions
 from peerdisco.host.machine import host_machine
 from peerdisco.machine import SameInstallation
 from peerdisco.messages import NOT_CACHED, ErrorKind, Input
+from tests.peerdisco.node.runner.cached_jobs import Jobs, why, words
 from tests.peerdisco.node.runner.conftest import STORAGE_NODE, Runners, serving, until
-from tests.peerdisco.node.runner.test_restore_or_run import Jobs, why, words
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 RAW = [Input(("raw://x",))]

@@ -11,7 +11,6 @@ from peerdisco_common.urls import blob_id
 from peerdisco_sim.run.schedule import Place
 from peerdisco_sim.workloads.programs import add_up
 from peerdisco_sim.world.machine import disk_of
-from tests.peerdisco.node.joining.test_coming_and_going import scene  # noqa: F401 - a fixture
 
 SWEEP_S = 20.0
 
@@ -28,7 +27,7 @@ def out_of_space(pairs, params):
     raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
 
 
-def test_segments_stay_until_a_purge_a_drop_the_expiry_or_a_short_disk(scene):  # noqa: F811
+def test_segments_stay_until_a_purge_a_drop_the_expiry_or_a_short_disk(scene):
     def run(job, reduce=failing, **more):
         functions, options = {"map": once, "reduce": reduce}, RunOptions(retries=0, backups=False)
         scene.submit(

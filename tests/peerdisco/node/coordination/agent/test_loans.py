@@ -12,7 +12,7 @@ from peerdisco.node.coordination.agent.slots import SlotClaim, SlotQueue
 from peerdisco.node.coordination.scheduling.config import Policy
 from peerdisco.node.coordination.state.history import select_urgent
 from peerdisco.node.coordination.state.messages import Event
-from tests.peerdisco.node.coordination.scheduling.test_placement import GB, Site
+from tests.peerdisco.node.coordination.scheduling.sites import GB, Site
 
 
 class Nest(Site):

@@ -6,7 +6,7 @@ import pytest
 
 from peerdisco.messages import GPU, WIRE, Grouping, RunInfo, RunOptions, StageSpec
 from peerdisco.node.coordination import CoordinationConfig, NoNodeFits
-from tests.peerdisco.node.coordination.scheduling.test_placement import GB, Site
+from tests.peerdisco.node.coordination.scheduling.sites import GB, Site
 
 pytestmark = pytest.mark.quick
 

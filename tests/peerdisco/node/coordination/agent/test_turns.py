@@ -11,7 +11,7 @@ from peerdisco.node.coordination.agent.throttled import THROTTLED_PER_SLOT
 from peerdisco.node.coordination.leader_client import LeaderClient
 from peerdisco.node.coordination.state.messages import CallsAsked
 from peerdisco.spec.call_limits import CallGrant, CallRequest, CallResponse
-from tests.peerdisco.node.coordination.scheduling.test_placement import GB, Site
+from tests.peerdisco.node.coordination.scheduling.sites import GB, Site
 
 pytestmark = pytest.mark.quick
 

@@ -15,7 +15,7 @@ from peerdisco.node.coordination.state.snapshots import decode_state, encode_sna
 from peerdisco.node.coordination.state.view import job_status
 from peerdisco.spec.library_notes import PREPARING
 from peerdisco.spec.timing import MICROSECONDS, Timing
-from tests.peerdisco.node.coordination.details.test_details import Job
+from tests.peerdisco.node.coordination.details.logged_job import Job
 
 pytestmark = pytest.mark.quick
 

@@ -3,7 +3,7 @@
 import pytest
 
 from peerdisco.node.coordination.state.pace import estimate_end
-from tests.peerdisco.node.coordination.details.test_details import Job
+from tests.peerdisco.node.coordination.details.logged_job import Job
 
 pytestmark = pytest.mark.quick
 

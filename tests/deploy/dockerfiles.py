@@ -1,0 +1,14 @@
+"""Reads the instructions of a Dockerfile."""
+
+from __future__ import annotations
+
+import re
+from pathlib import Path
+
+DEPLOY = Path(__file__).parents[2] / "deploy"
+DOCKERFILE = DEPLOY / "docker/Dockerfile"
+
+
+def instructions(name):
+    """The arguments of an instruction of the Dockerfile."""
+    return re.findall(rf"^{name} (.*)", DOCKERFILE.read_text().replace("\\\n", ""), re.MULTILINE)

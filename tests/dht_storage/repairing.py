@@ -1,0 +1,29 @@
+"""Fills a simulated storage cluster, and checks where its replicas are."""
+
+from __future__ import annotations
+
+import random
+
+from peerdisco_dht import Durability
+
+LARGE = 100_000
+"""Just more than fits into the index."""
+
+
+async def fill(cluster, count, size=LARGE):
+    """Blobs with all their copies."""
+    draws = random.Random(5)
+    blobs = []
+    for number in range(count):
+        node = cluster[number % len(cluster.nodes)]
+        info = await node.storage.blobs.put_bytes(draws.randbytes(size), durability=Durability.ALL)
+        blobs.append(info.id)
+    return blobs
+
+
+def replica_set_of(cluster, blob):
+    return set(next(iter(cluster.network.up.values())).storage.blobs.replica_set(blob))
+
+
+def all_in_place(cluster, blobs):
+    return all(replica_set_of(cluster, blob) <= set(cluster.replicas(blob)) for blob in blobs)

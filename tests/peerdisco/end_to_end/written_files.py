@@ -1,0 +1,11 @@
+"""Compares a job's written parts with a single saved file."""
+
+from __future__ import annotations
+
+from peerdisco.client.storage.parts import PartCache
+
+
+def as_one_file(ddfs, tag):
+    """What `ddfs://` reads."""
+    file = PartCache(ddfs.cluster).of(list(ddfs.blobs(tag)))
+    return file.read(0, file.size)
