@@ -67,7 +67,7 @@ DATASET_HINTS = {
     "info": "use describe() or summary()",
     "shape height": "use count() and columns",
     "cache materialize": "use persist(), or pass cache=True to an action",
-    "repartition coalesce": "tasks are sized by their data; an action takes partitions=",
+    "coalesce": "use repartition(n)",
 }
 GROUPS_HINTS = {
     "size len": 'use count(), or agg(n="count(*)")',

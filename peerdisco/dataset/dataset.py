@@ -71,6 +71,7 @@ from peerdisco.dataset.plan.python_steps import (
     Tabulate,
     Union,
 )
+from peerdisco.dataset.plan.repartitioning import TASKS_MAX, Repartition, has_chosen_tasks
 from peerdisco.dataset.plan.reshaping import Drop, Rename, Unnest
 from peerdisco.dataset.plan.sampling import add_sample_to_read, make_independent, plan_sample
 from peerdisco.dataset.plan.sql_steps import (
@@ -125,6 +126,7 @@ if TYPE_CHECKING:
     import polars as pl
 
 RESOURCES = ("cpus", "gpus", "memory", "labels")
+ITEM_TASKS = 8
 STEPS_MAX = 100
 """The maximum number of chained steps. Each step deepens a task's SQL and call stack."""
 
@@ -269,7 +271,7 @@ def read_sql(
 
 @with_short_traceback
 def from_items(
-    items: Iterable[Any], *, schema: Columns | None = None, tasks: int = 8, peer: Peer = None
+    items: Iterable[Any], *, schema: Columns | None = None, tasks: int | None = None, peer: Peer = None
 ) -> Dataset:
     """Create a dataset from Python objects or an in-memory table.
 
@@ -281,7 +283,8 @@ def from_items(
             other row goes into the column `value`.
         schema: Column names and types. By default, they are inferred from the items, which is not
             possible for an empty list.
-        tasks: The maximum number of tasks among which the items are divided.
+        tasks: The maximum number of tasks among which the items are divided. By default there are
+            up to eight, and a slow row function uses further slots.
         peer: The cluster to use. See `connect`.
 
     Returns:
@@ -296,7 +299,8 @@ def from_items(
         >>> peerdisco.from_items([{"shop": "north", "amount": 3}])
         <Dataset: shop string, amount int64>
     """
-    source = items_source(items, schema, check_integer("tasks", tasks, 1))
+    count = ITEM_TASKS if tasks is None else check_integer("tasks", tasks, 1)
+    source = replace(items_source(items, schema, count), has_chosen_tasks=tasks is not None)
     return _dataset_from_source(source, peer, schema)
 
 
@@ -540,6 +544,27 @@ class Dataset:
         if not math.isclose(total, 1):
             raise ValueError(f"the shares must add up to 1, as in split(0.8, 0.2); got {total:g}")
         return tuple(map(self._apply_sample, build_samples(self._node, fractions, seed)))
+
+    def repartition(self, tasks: int) -> Dataset:
+        """Divide the rows evenly among a number of tasks, for the steps that follow.
+
+        A slow row function uses the free slots without this call. Use it before a function of
+        batches, a function that needs `gpus` or `memory`, or to choose the number of written parts.
+
+        Args:
+            tasks: The number of tasks. There are fewer if there are too few rows.
+
+        Returns:
+            A dataset with the same rows, in no particular order.
+
+        Example:
+            >>> import peerdisco
+            >>> sorted(peerdisco.from_items([1, 2, 3]).repartition(2).map(str).collect())
+            ['1', '2', '3']
+        """
+        if check_integer("tasks", tasks, 1) > TASKS_MAX:
+            raise ValueError(f"repartition takes at most {TASKS_MAX:,} tasks; got {tasks:,}")
+        return self._then(Repartition(int(tasks)))
 
     def map(
         self, function: Callable[[Any], Any], *, schema: Columns | None = None, **resources: Any
@@ -1158,6 +1183,8 @@ class Dataset:
             checked_resources(resources)
         except BadOption as error:
             raise BadJob(str(error)) from None
+        if isinstance(step, RowFunction):
+            step = replace(step, may_spread=not has_chosen_tasks(child))
         node = _node(step, child, resources=resources, limits=limits)
         if schema is not None:
             node = _node(Tabulate(declared_schema(schema), is_strict=True), node)

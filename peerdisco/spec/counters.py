@@ -24,6 +24,8 @@ STEP = f"{INTERNAL}step "
 ROWS = "rows"
 BROADCAST, SHUFFLE, ONE_TASK = JOIN_METHODS = "broadcast", "shuffle", "one task"
 """The facts: an operator's output rows, and the tasks that have run a join in each way."""
+SPREAD = f"{INTERNAL}spread"
+"""Counts the tasks of a query that have spread their calls over other slots."""
 
 
 def step_counts(counters: Iterable[tuple[str, int]]) -> dict[str, int]:

@@ -83,6 +83,7 @@ class Feature(enum.Enum):
     RUN_MODULES = 7, "A run may execute a module, check its own restart, and keep file modes."
     SUMMARIES = 7, "A dataset's tasks can compute the means and quartiles of all columns."
     MORE_FORMATS = 7, "Datasets read Excel and Arrow files, and CSV with `null_values`."
+    REPARTITION = 7, "A dataset's rows can be dealt out to a given number of tasks."
 
     def __init__(self, since: int, _description: str) -> None:
         self.since = since

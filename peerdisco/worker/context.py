@@ -94,6 +94,8 @@ class TaskContext:
             calls={one.step: one for step in steps for one in step.calls},
             retries=functions.spec.options.retries if functions.spec else None,
             retry_on=functions.options.retry_on,
+            functions=functions,
+            stage_number=task.stage,
         )
 
     @property

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any
 
 import pyarrow as pa
 
+from peerdisco.dataset.execution import spreading
 from peerdisco.dataset.execution.direct_scans import DirectScan, open_direct_scan
 from peerdisco.dataset.execution.inference import (
     Bindings,
@@ -25,13 +26,16 @@ from peerdisco.dataset.execution.inference import (
     infer_table_types,
 )
 from peerdisco.dataset.execution.keys import count_keys
+from peerdisco.dataset.execution.remote_calls import Chain, Form
 from peerdisco.dataset.execution.row_counts import count_rows, counting_source_rows
 from peerdisco.dataset.execution.sampling import sample_source
 from peerdisco.dataset.execution.session import Session
 from peerdisco.dataset.execution.small_sides import contributed_tables, is_broadcast
 from peerdisco.dataset.execution.source_files import SourceFiles
 from peerdisco.dataset.execution.spool import Spools
+from peerdisco.dataset.execution.spreading import SpreadCalls, Surroundings
 from peerdisco.dataset.plan.binding import Binding, bind
+from peerdisco.dataset.plan.chains import count_chains, count_wanted_rows
 from peerdisco.dataset.plan.exchanges import Exchange, SmallSide
 from peerdisco.dataset.plan.nodes import walk
 from peerdisco.dataset.plan.programs import Operator
@@ -45,6 +49,7 @@ from peerdisco.dataset.plan.python_steps import (
     TabulateDocuments,
     Union,
     convert_valid_rows,
+    filter_tables,
 )
 from peerdisco.dataset.plan.sql_steps import SqlStep, Window, substitute_inputs
 from peerdisco.dataset.sql.engine import Query, Stream
@@ -67,6 +72,7 @@ from peerdisco.dataset.tables.traced_rows import (
 from peerdisco.errors import BadQuery
 from peerdisco.functions.bad_records import are_allowed, set_aside
 from peerdisco.worker.failed_record import VALUE_CHARACTERS_MAX, record_text
+from peerdisco.worker.inputs.position import Place
 from peerdisco.worker.inputs.reduce_input import ReduceInput
 
 if TYPE_CHECKING:
@@ -221,9 +227,7 @@ class Evaluation:
                     else self._run_sql(node)
                 )
             case RowFunction() if not node.gives_rows:
-                kept = self._calls(node).of_tables(
-                    self._read(child), self._converter(child), reject
-                )
+                kept = self._filter_tables(node)
                 return (
                     conformed(table, narrow_schema(table.schema, node.wanted)) for table in kept
                 )
@@ -262,12 +266,57 @@ class Evaluation:
 
     def _apply(self, node: Operator) -> Iterator[Any]:
         """Apply an operator's row function to the rows of its input."""
+        nodes = [node]
+        while self._may_spread(nodes[0].inputs[0]) and self._readers[nodes[0].inputs[0]] == 1:
+            nodes.insert(0, nodes[0].inputs[0])
+        (first,) = nodes[0].inputs
+        spread = self._spread_calls(nodes, Form.TRACED if self._is_traced(first) else Form.ROWS)
+        if spread is not None:
+            return spread.apply(self._rows(first))
         (child,) = node.inputs
         calls = self._calls(node)
         reject = partial(self._reject, node)
         if self._is_traced(child):
             return apply_to_traced(partial(calls.apply_each, reject=reject), self._rows(child))
         return calls.apply(self._rows(child), reject)
+
+    def _filter_tables(self, node: Operator) -> Iterator[pa.Table]:
+        (child,) = node.inputs
+        tables, rows_of = self._read(child), self._converter(child)
+        spread = self._spread_calls([node], Form.VERDICTS)
+        if spread is not None:
+            return filter_tables(tables, rows_of, spread.apply)
+        return self._calls(node).of_tables(tables, rows_of, partial(self._reject, node))
+
+    def _may_spread(self, node: Operator) -> bool:
+        step = node.step
+        is_plain = isinstance(step, RowFunction) and step.may_spread and not step.number
+        return is_plain and node in self._running and spreading.may_spread()
+
+    def _spread_calls(self, nodes: Sequence[Operator], form: Form) -> SpreadCalls | None:
+        """Return the calls of consecutive row functions, or None if they must stay in this task."""
+        last = nodes[-1]
+        wanted = count_wanted_rows(nodes, self._running, self._readers)
+        if not (wanted and self._may_spread(last)):
+            return None
+        task = Surroundings(
+            operators=tuple(node.number for node in nodes),
+            chains=count_chains(self._running, self._readers),
+            wanted=wanted,
+            place=self._find_place(last),
+            places=self._places,
+            feeds_calls=any(
+                isinstance(node.step, RowFunction) and last in node.inputs for node in self._running
+            ),
+            ending=self._ending,
+        )
+        steps = [node.step for node in nodes if isinstance(node.step, RowFunction)]
+        return SpreadCalls(Chain(steps, form), task, partial(self._reject, last))
+
+    def _find_place(self, node: Operator) -> Callable[[], Place]:
+        """Return a function that finds the file position of the last row that an operator read."""
+        follows_source = self._follows_source(node)
+        return lambda: self._places.place_at(self._row if follows_source else None)
 
     def _is_traced(self, node: Operator) -> bool:
         """Return True if `_rows` yields `TracedRow` objects, because the rows come from JSON."""
@@ -288,13 +337,11 @@ class Evaluation:
             return step
         from peerdisco.dataset.execution.calling import LimitedCalls  # Importing asyncio is slow.
 
-        follows_source = self._follows_source(node)
-        places = self._places
         return LimitedCalls(
             step,
             wanted=self._limit_after(node),
-            place=lambda: places.place_at(self._row if follows_source else None),
-            pin=places.pin,
+            place=self._find_place(node),
+            pin=self._places.pin,
             ending=self._ending,
         )
 

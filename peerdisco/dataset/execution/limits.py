@@ -15,6 +15,7 @@ from peerdisco.client.errors import BadJob
 from peerdisco.client.resolve import Peer, connect
 from peerdisco.dataset.plan.nodes import Node, rewrite_plan
 from peerdisco.dataset.plan.python_steps import Limit, Read, RowFunction, Tabulate, Union
+from peerdisco.dataset.plan.repartitioning import Repartition
 from peerdisco.dataset.plan.reshaping import Drop, Rename
 from peerdisco.dataset.plan.sql_steps import Project, Sort
 from peerdisco.spec.call_limits import CallLimits
@@ -75,5 +76,7 @@ def _estimate_rows(node: Node, cluster: Cluster) -> float:
             parts = list(map(rows, node.inputs))
             return sum(parts) if all(parts) else 0
         case RowFunction(method="map") | Tabulate() | Project() | Rename() | Drop() | Sort():
+            return rows(node.inputs[0])
+        case Repartition():
             return rows(node.inputs[0])
     return 0

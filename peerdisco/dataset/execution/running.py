@@ -254,7 +254,7 @@ class Run:
             spec = {
                 "inputs": tuple(_stage_inputs(stage, inputs)),
                 "decisions": tuple(description.decisions(stage)),
-                "tasks_min": self._tasks_min(stage),
+                "tasks_min": max(self._tasks_min(stage), stage.tasks_asked_for),
                 "beside": tuple(sorted(stage.beside)),
                 "divides": _may_divide(stage),
                 "subject": _subject(plan, target) if is_first else "",

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from typing import Any
 
+import numpy as np
 import pyarrow as pa
 
 from peerdisco.dataflow.columns.columns import uncopied
@@ -23,6 +24,7 @@ from peerdisco.dataset.execution.small_sides import (
 )
 from peerdisco.dataset.plan.exchanges import Exchange, LargeSide, Ranges, SmallSide
 from peerdisco.dataset.plan.programs import Program
+from peerdisco.dataset.plan.repartitioning import RoundRobin
 from peerdisco.dataset.tables.schemas import conformed, visible_schema
 from peerdisco.functions.task import Task
 
@@ -77,6 +79,8 @@ class Sender:
         if isinstance(step, Ranges) and is_partitioned:
             find = partial(ranges.compute_boundaries, step, self._interface.partitions)
             pieces = ranges.split_into_ranges(tables, self._session.get_or_compute(step.name, find))
+        elif isinstance(step, RoundRobin) and is_partitioned:
+            pieces = _deal_out(tables, step.tasks)
         else:
             label = self._label(step, is_partitioned)
             pieces = ((label, table) for table in tables)
@@ -118,6 +122,18 @@ class Sender:
         for folder, note, part in self._layout.parts(table):
             self._interface.enter(folder, note)
             yield part
+
+
+def _deal_out(tables: Tables, count: int) -> Iterator[tuple[int, pa.Table]]:
+    """Assign rows to `count` partitions in turn, so that neighbouring slow rows are separated."""
+    assert Task.unasked is not None
+    turn = Task.unasked.taskid  # Otherwise the first partition would get a row from every task.
+    for table in tables:
+        if not len(table):
+            yield 0, table
+        for first in range(min(count, len(table))):
+            yield (turn + first) % count, table.take(np.arange(first, len(table), count))
+        turn += len(table)
 
 
 def as_result(table: pa.Table) -> pa.Table:

@@ -18,6 +18,7 @@ from peerdisco.dataset.plan.join_step import Join
 from peerdisco.dataset.plan.nodes import walk
 from peerdisco.dataset.plan.programs import Operator, hand_over_name
 from peerdisco.dataset.plan.python_steps import Read, Settle
+from peerdisco.dataset.plan.repartitioning import RoundRobin
 from peerdisco.dataset.plan.sql_steps import KEY, Project, describe_keys
 from peerdisco.dataset.plan.stages import PhysicalPlan, Stage
 from peerdisco.messages import Decision, PlanStep
@@ -128,6 +129,8 @@ class Description:
         stage = f"stage {self.names[step.arrival]}"
         if isinstance(step, Ranges):
             return f"shuffle by sampled ranges to {stage}"
+        if isinstance(step, RoundRobin):
+            return f"deal out to {stage}"
         if step.keys is None or not (step.keys or isinstance(step, JoinSide)):
             return f"go to {stage}" if step.keys is None else f"go to one task of {stage}"
         shuffle = f"shuffle by {describe_keys(step.keys)}" if step.keys else "send all"

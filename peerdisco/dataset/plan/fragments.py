@@ -19,6 +19,7 @@ from peerdisco.dataset.plan.nodes import Node, rewrite_plan, walk
 from peerdisco.dataset.plan.order import find_order_dependent_nodes
 from peerdisco.dataset.plan.partitions import Partition
 from peerdisco.dataset.plan.python_steps import Function
+from peerdisco.dataset.plan.repartitioning import Repartition, RoundRobin
 from peerdisco.dataset.plan.sql_steps import (
     EVERY,
     KEY,
@@ -96,6 +97,8 @@ class Fragments:
             keyed = self._cut(Node(step.key_step(), node.inputs, wanted=wanted))
             sort = replace(node, step=SortRange(step), inputs=(keyed,))
             return self._add(sort, [Ranges(self._next_name(), (KEY,))])
+        if isinstance(step, Repartition):
+            return self._add(node, [RoundRobin(self._next_name(), (), tasks=step.tasks)])
         in_place = self._mergeable_inputs(node)
         if isinstance(step, Join):
             return self._add(node, self.joins.exchanges(node, in_place, self._next_name()))

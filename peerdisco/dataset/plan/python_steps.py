@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from functools import partial
 from itertools import chain, groupby, islice, pairwise
 from operator import itemgetter
 from types import CoroutineType
@@ -133,9 +135,11 @@ class RowFunction(Function):
     """A `map`, `flat_map` or `filter` step that calls a Python function for each row.
 
     `number` identifies the function's call limits within the job, and is 0 if there are none.
+    `may_spread` allows slow calls to move to other slots; see `execution/spreading.py`.
     """
 
     number: int = 0
+    may_spread: bool = False
 
     def apply(self, rows: Iterable[Any], reject: Reject) -> Iterator[Any]:
         function = built(self.function)
@@ -155,25 +159,46 @@ class RowFunction(Function):
         self, tables: Iterable[Any], rows_of: Callable[[Any], Iterator[Any]], reject: Reject
     ) -> Iterator[pa.Table]:
         """Filter Arrow tables with the user's function, using a mask to preserve column types."""
-        function = built(self.function)
-        count = 1
+        return filter_tables(tables, rows_of, partial(self.judge, reject=reject))
 
-        def evaluate(rows: Iterator[Any]) -> Iterator[bool]:
-            # The built-in `map` would silently end if the function raised StopIteration.
-            for row in rows:
-                try:
-                    yield _to_bool(function(row))
-                except Exception as error:
-                    reject(error, row)
-                    yield False
+    def judge(self, rows: Iterable[Any], reject: Reject) -> Iterator[bool]:
+        """Yield for each row whether it passes the user's filter."""
+        return _judge_each(built(self.function), rows, reject)
 
-        for table in tables:
-            verdicts = evaluate(rows_of(table))
-            start = 0
-            while mask := list(islice(verdicts, count)):  # Start small, so `take` can stop early.
-                yield table.slice(start, len(mask)).filter(mask)
-                start += len(mask)
-                count = min(2 * count, BATCH_ROWS)
+
+def filter_tables(
+    tables: Iterable[Any],
+    rows_of: Callable[[Any], Iterator[Any]],
+    judge: Callable[[Iterable[Any]], Iterator[bool]],
+) -> Iterator[pa.Table]:
+    """Yield tables with the rows for which `judge` yields True. It may read ahead."""
+    pending: deque[pa.Table] = deque()
+
+    def read(table: pa.Table) -> Iterator[Any]:
+        pending.append(table)
+        return rows_of(table)
+
+    verdicts = judge(chain.from_iterable(map(read, filter(len, tables))))
+    count = 1  # Start small, so `take` can stop early.
+    for first in verdicts:
+        table = pending.popleft()
+        mask = [first, *islice(verdicts, min(count, len(table)) - 1)]
+        if len(mask) < len(table):
+            pending.appendleft(table[len(mask) :])
+        yield table[: len(mask)].filter(mask)
+        count = min(2 * count, BATCH_ROWS)
+
+
+def _judge_each(
+    function: Callable[[Any], Any], rows: Iterable[Any], reject: Reject
+) -> Iterator[bool]:
+    # The built-in `map` would silently end if the function raised StopIteration.
+    for row in rows:
+        try:
+            yield _to_bool(function(row))
+        except Exception as error:
+            reject(error, row)
+            yield False
 
 
 def _not_coroutine(value: Any) -> Any:

@@ -20,6 +20,7 @@ from peerdisco.dataset.plan.join_step import Join
 from peerdisco.dataset.plan.nodes import Node, find_consumers, walk
 from peerdisco.dataset.plan.programs import Program, Round, hand_over_name
 from peerdisco.dataset.plan.python_steps import Function, Limit, Read, Tabulate
+from peerdisco.dataset.plan.repartitioning import Repartition
 from peerdisco.dataset.plan.sql_steps import Project
 from peerdisco.dataset.plan.stages import PhysicalPlan, Stage
 from peerdisco.messages import StageInput
@@ -46,9 +47,14 @@ def find_combinable_inputs(plan: PhysicalPlan) -> list[str]:
 
 
 def may_multiply_rows(query: Node) -> bool:
-    """Return True if a query may produce far more rows than it reads, as a cross join does."""
+    """Return True if a query may produce far more rows than it reads, as a cross join does.
+
+    Such a query needs its parallelism, and so does one that asks for it with `repartition`.
+    """
     estimates = Estimates()
     for node in walk(query):
+        if isinstance(node.step, Repartition):
+            return True
         if isinstance(node.step, Join) and estimates.of(node).rows > JOINED_ROWS_MAX:
             return True
     return any(map(_unnests, walk(query)))
@@ -110,7 +116,7 @@ def allow_hand_overs(plan: PhysicalPlan) -> None:
 def _is_plain_sql(stage: Stage) -> bool:
     nodes = (*stage.program.inputs.values(), *stage.program.operators)
     return not any(
-        isinstance(node.step, Read | Function | Tabulate) or _unnests(node) for node in nodes
+        isinstance(node.step, Read | Function | Tabulate | Repartition) or _unnests(node) for node in nodes
     )
 
 

@@ -45,6 +45,7 @@ from peerdisco.dataset.plan.fragments import Fragment, Fragments
 from peerdisco.dataset.plan.nodes import Node, walk
 from peerdisco.dataset.plan.programs import Operator, Program
 from peerdisco.dataset.plan.python_steps import Read, Settle, Union
+from peerdisco.dataset.plan.repartitioning import Repartition
 from peerdisco.dataset.plan.scan_fusion import allows_pushdown
 from peerdisco.dataset.plan.sql_steps import Step
 from peerdisco.messages import StageInput
@@ -68,6 +69,12 @@ class Stage:
     inputs: list[StageInput] = field(default_factory=list)
     beside: set[int] = field(default_factory=set)
     program: Program = field(init=False)
+
+    @property
+    def tasks_asked_for(self) -> int:
+        """The number of tasks that a `repartition` in this stage asks for, or 0."""
+        steps = (node.step for node in self.nodes)
+        return max((step.tasks for step in steps if isinstance(step, Repartition)), default=0)
 
     def take(self, fragment: Fragment) -> bool:
         """Apply a plan fragment's shuffle and resource requirements to this stage.

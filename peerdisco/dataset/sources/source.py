@@ -61,6 +61,7 @@ class Source:
         with_documents: For a data frame with dictionaries, a function that rebuilds the source with
             the named columns as JSON. The names are lowercase.
         sample_rows: For JSON without a schema, a function that returns the first few rows.
+        has_chosen_tasks: Whether the user has limited the number of tasks that process the rows.
     """
 
     name: str
@@ -87,6 +88,7 @@ class Source:
     with_strings: Callable[[Sequence[str]], Source] | None = None
     with_documents: Callable[[Collection[str]], Source] | None = None
     sample_rows: Callable[[], Sequence[Any]] | None = None
+    has_chosen_tasks: bool = False
 
     def reader_for(self, wanted: RequiredColumns) -> Callable[..., Any] | None:
         if not self.selects or self.reader is None:

@@ -42,6 +42,7 @@ CPU_SHARE_MAX = 0.1
 
 A task on a machine that is merely busy still receives more than this.
 """
+REPARTITION = "call `repartition(n)` before the slow step"
 
 
 class Finding(NamedTuple):
@@ -69,7 +70,9 @@ def diagnose(statistics: JobStatistics, name_of: Callable[[str], str] = str) -> 
         if heavy_key is not None:
             findings.append(heavy_key)
         else:
-            findings += filter(None, (stage.check_few_tasks(), stage.check_slow_node(name_of)))
+            slow_node = stage.check_slow_node(name_of)
+            idle_slots = stage.check_few_tasks() or (None if slow_node else stage.check_long_task())
+            findings += filter(None, (idle_slots, slow_node))
     costs = {
         cause: sum(finding.lost_s for finding in findings if finding.cause is cause)
         for cause in Cause
@@ -96,7 +99,9 @@ def describe_longest_wait(statistics: JobStatistics) -> str:
 
 def _list_stages(statistics: JobStatistics) -> list[_StageAnalysis]:
     numbers = dict.fromkeys(span.stage for span in statistics.spans)
-    return [_StageAnalysis(statistics, number) for number in numbers]
+    # A task whose calls are spread looks long and idle, while another job does its work.
+    judged = (number for number in numbers if not statistics.stages[number].is_spread)
+    return [_StageAnalysis(statistics, number) for number in judged]
 
 
 def _check_environment(statistics: JobStatistics, took_s: float) -> Finding:
@@ -203,6 +208,8 @@ class _StageAnalysis:
         advice = "split its input into more files or chunks"
         if self._statistics.has_items:
             advice = "split the work into more items"
+        elif stage.is_of_query:
+            advice = REPARTITION
         elif self._number:
             advice = "give it more `partitions`"
         text = (
@@ -210,6 +217,24 @@ class _StageAnalysis:
             f"run at once, and took {duration(self._wall_s)}: {advice}."
         )
         return Finding(Cause.FEW_TASKS, lost_s, text)
+
+    def check_long_task(self) -> Finding | None:
+        """Report a bottleneck if one task of a query ran long after all others, by idle slots."""
+        stage = self._stage
+        if not (stage.is_of_query and stage.room > 1 and self._good_spans):
+            return None
+        last = max(self._good_spans, key=self._get_end)
+        others = [span for span in self._spans if span.task != last.task]
+        if not others or last.attempts > 1 or stage.name == COMMIT:
+            return None
+        alone_s = self._get_end(last) - max(last.since, *map(self._get_end, others))
+        alone_s = min(alone_s, self._work_s(last))
+        text = (
+            f"Task {last.task} of stage {stage.name} ran alone for {duration(max(0.0, alone_s))} "
+            f"where {stage.room:,} could run at once: unless one row or group is slow, "
+            f"{REPARTITION}."
+        )
+        return Finding(Cause.FEW_TASKS, max(0.0, alone_s) * (1 - 1 / stage.room), text)
 
     def check_heavy_key(self) -> Finding | None:
         """Report a bottleneck if one frequent key made its task much slower than all the others."""

@@ -144,6 +144,8 @@ class StageStatistics(Message, frozen=True, array_like=True):
         heavy_key: The most frequent key in the stage's input.
         heavy_records: The estimated number of records with that key.
         heavy_share: The estimated fraction of records with that key.
+        is_of_query: Whether the job is a dataset's query.
+        is_spread: Whether a task has spread the calls of its functions over other slots.
     """
 
     name: str
@@ -161,6 +163,8 @@ class StageStatistics(Message, frozen=True, array_like=True):
     heavy_key: str = ""
     heavy_records: int = 0
     heavy_share: float = 0.0
+    is_of_query: bool = False
+    is_spread: bool = False
 
 
 class Span(Message, frozen=True, array_like=True, gc=False):

@@ -17,7 +17,7 @@ from peerdisco.node.coordination.scheduling.eligibility import ALL_ELIGIBLE, Nod
 from peerdisco.node.coordination.state.messages import Heartbeat, JobStatus, LiveAttempt
 from peerdisco.node.coordination.state.state import JobState
 from peerdisco.node.coordination.state.tasks import Attempt
-from peerdisco.spec.counters import summed, visible
+from peerdisco.spec.counters import SPREAD, summed, visible
 from peerdisco.spec.resources import tasks_at_once
 
 
@@ -117,10 +117,19 @@ class LiveProgress:
             tasks = sum(tasks_at_once(need, capacities[node]) for node in nodes)
             return min(tasks, state.placed_spec.options.max_cores or tasks)
 
-        stages = enumerate(statistics.stages)
+        running = self._iterate_running(state)
+        spread = {attempt.stage for attempt, live in running if SPREAD in dict(live.counters)}
+        spread.update(n for n, stage in enumerate(state.stages) if SPREAD in stage.counter_names)
+        is_query = state.spec is not None and bool(state.spec.stages[0].plan)
+        stages = (
+            replace(
+                stage, room=compute_room(number), is_of_query=is_query, is_spread=number in spread
+            )
+            for number, stage in enumerate(statistics.stages)
+        )
         return replace(
             statistics,
-            stages=tuple(replace(stage, room=compute_room(number)) for number, stage in stages),
+            stages=tuple(stages),
             spans=tuple(map(add_timing, statistics.spans)),
             held_s=self._compute_lost_s(statistics.at),
         )

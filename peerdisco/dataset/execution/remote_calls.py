@@ -1,0 +1,184 @@
+"""The calls of row functions that one task makes for another. `spreading.py` explains when.
+
+A process of the call job loads the query's own functions, and runs the code that the asking task
+would run. It reports everything that a row has caused, so that the asking task can replay it.
+"""
+
+from __future__ import annotations
+
+import enum
+import pickle
+import time
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from functools import partial
+from typing import Any, NamedTuple, NoReturn
+
+from peerdisco.dataset.execution.remote_errors import PackedError, pack_error
+from peerdisco.dataset.plan.python_steps import Reject, RowFunction
+from peerdisco.dataset.tables.traced_rows import apply_to_traced
+from peerdisco.jobpack import Payload
+from peerdisco.program import enums
+from peerdisco.spec.running_task import RUNNING
+from peerdisco.worker.failure import is_fault_of_record
+from peerdisco.worker.loading import WorkerOptions
+from peerdisco.worker.program.definitions import Definitions
+
+OUTCOME_BYTES_MAX = 256 << 20
+"""The limit for the results of one row. A `flat_map` that yields more must stream them."""
+
+
+class Form(enum.Enum):
+    """What a chain of functions receives and yields."""
+
+    ROWS = "rows"
+    TRACED = "rows with their original JSON"
+    VERDICTS = "one boolean for each row, from a single filter"
+
+
+@dataclass(frozen=True)
+class Chain:
+    """Consecutive row functions. They move together, so any object can pass between them."""
+
+    steps: Sequence[RowFunction]
+    form: Form
+
+    def apply(self, rows: Iterable[Any], reject: Reject) -> Iterator[Any]:
+        """Build any `per_process` functions now, and call the functions as the result is read."""
+        for step in self.steps:
+            if self.form is Form.TRACED:
+                rows = apply_to_traced(partial(step.apply_each, reject=reject), rows)
+            else:
+                rows = (step.judge if self.form is Form.VERDICTS else step.apply)(rows, reject)
+        return iter(rows)
+
+
+class Order(NamedTuple):
+    """What a call job does with each row.
+
+    Attributes:
+        operators: The numbers of the chain's operators in the query's `stage`.
+        skips: Whether the query has `max_bad_records`.
+    """
+
+    stage: str
+    operators: tuple[int, ...]
+    form: Form
+    skips: bool
+
+
+class Rejection(NamedTuple):
+    """An error of a function, with the pickled row that it has received."""
+
+    error: list[PackedError]
+    row: bytes
+    is_bad_record: bool
+
+
+class Outcome(NamedTuple):
+    """Everything that one row has caused. `events` has rejections and pickled results, in order."""
+
+    events: list[bytes | Rejection]
+    counts: dict[str, int]
+    seconds: float
+    size: int
+
+
+class NotMovable(BaseException):
+    """The row must be processed by its own task. No function's `except Exception` catches this."""
+
+
+class _Failed(BaseException):
+    """Ends the work on a row after an error that will fail the query's task."""
+
+
+@dataclass(frozen=True)
+class Setup:
+    """The state of a process of a call job."""
+
+    order: Order
+    chain: Chain
+    retry_on: tuple[type[Exception], ...]
+    loaded: object = None
+    """Everything in the query's pack, since nothing else may refer to a subclass."""
+
+
+class _Watcher:
+    """Tells the functions whether bad records are skipped, in place of the asking task."""
+
+    unread = 0
+
+    def __init__(self, skips: bool) -> None:
+        self.skips = skips
+
+    def set_aside(self, *_: object, **__: object) -> NoReturn:
+        raise NotMovable
+
+    def follow(self, *_: object) -> None:
+        pass
+
+
+def load_functions(payload: Payload, order: Order) -> None:
+    """Load the functions from the query's pack, as they were before any call."""
+    assert RUNNING.facts is not None
+    own = RUNNING.facts.functions
+    if isinstance(own.loader, Definitions):
+        own.loader.add_packages(payload.packages)
+    loaded = own.loader.load(payload.functions, payload.modules)
+    options = WorkerOptions.from_mapping(loaded)
+    process: Any = options.stage(order.stage).process
+    steps = {node.number: node.step for node in process.program.operators}
+    chain = Chain([steps[number] for number in order.operators], order.form)
+    own.kept[Setup] = Setup(order, chain, options.retry_on, loaded)
+
+
+def call_functions(row: bytes) -> Outcome | None:
+    """Process a pickled row with the functions that `load_functions` has loaded."""
+    assert RUNNING.facts is not None
+    return process_row(RUNNING.facts.functions.kept[Setup], row)
+
+
+def process_row(setup: Setup, row: bytes) -> Outcome | None:
+    """Process a pickled row. Returns None if only the row's own task can do that."""
+    outer = RUNNING.facts
+    assert outer is not None
+    watcher = _Watcher(setup.order.skips)
+    facts = replace(outer, counts={}, asked={}, side_results={}, watcher=watcher)
+    try:
+        with RUNNING.step(facts):
+            outcome = _record(setup, pickle.loads(row))  # noqa: S301 - from the query's task
+    except NotMovable:
+        return None
+    finally:
+        RUNNING.enter(outer)
+    # A function that asks about its task, or calls `put`, means the task of the query.
+    return None if facts.asked else outcome._replace(counts=facts.counts)
+
+
+def _record(setup: Setup, row: Any) -> Outcome:
+    events: list[bytes | Rejection] = []
+
+    def reject(error: Exception, record: Any) -> None:
+        is_bad_record = setup.order.skips and is_fault_of_record(error, setup.retry_on)
+        events.append(Rejection(pack_error(error), _dumps(record), is_bad_record))
+        if not is_bad_record:
+            raise _Failed
+
+    results = setup.chain.apply([row], reject)
+    began = time.monotonic()
+    size = 0
+    with suppress(_Failed):
+        for result in results:
+            events.append(data := _dumps(result))
+            size += len(data)
+            if size > OUTCOME_BYTES_MAX:
+                raise NotMovable
+    return Outcome(events, {}, time.monotonic() - began, size)
+
+
+def _dumps(value: object) -> bytes:
+    try:
+        return enums.dumps(value)
+    except Exception:
+        raise NotMovable from None

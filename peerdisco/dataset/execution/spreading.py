@@ -1,0 +1,359 @@
+"""Spreads the calls of slow row functions over the cluster's slots, from within one task.
+
+The task still reads all its rows, and passes all results on in their order. Only the calls move, to
+a call job (`call_jobs.py`). Other steps, part files and cache keys therefore never notice it.
+
+    quick --a window of rows was slow--> trial --the functions are slow, and--> spread
+      ^                                    |     there are slots and rows         |
+      +------------- otherwise ------------+--------------------------------------+
+                                             the rows became quick, or slots were added
+
+While *quick*, the task only watches the clock. A *trial* times the functions apart from the other
+steps, and after any setup in their first call. The calls of both phases are ordinary calls.
+"""
+
+from __future__ import annotations
+
+import math
+import os
+import pickle
+from collections import deque
+from collections.abc import Callable, Iterable, Iterator
+from concurrent.futures import BrokenExecutor, Future
+from contextlib import ExitStack, suppress
+from dataclasses import dataclass
+from itertools import chain, islice
+from time import monotonic
+from typing import TYPE_CHECKING, Any
+
+from peerdisco.dataset.execution.remote_calls import Chain, Form, Order, Outcome, Rejection
+from peerdisco.dataset.execution.remote_errors import unpack_error
+from peerdisco.dataset.plan.python_steps import Reject
+from peerdisco.functions.bad_records import are_allowed
+from peerdisco.functions.counters import increment_counter
+from peerdisco.program import enums
+from peerdisco.spec.counters import SPREAD
+from peerdisco.spec.resources import resources_of
+from peerdisco.spec.running_task import RUNNING, TaskFacts
+from peerdisco.worker.failure import blame_record, last_line
+from peerdisco.worker.inputs.position import Place
+from peerdisco.worker.inputs.reduce_input import ReduceInput
+from peerdisco.worker.program.definitions import Definitions
+
+if TYPE_CHECKING:
+    from peerdisco.dataset.execution.call_jobs import CallJob
+
+WINDOW_S = 0.1
+"""The time over which rows are measured."""
+PAUSE_S_MAX = 15.0
+"""After each trial that has led to nothing, the next window is twice as long, up to this."""
+ROW_S_MIN = 0.001
+BYTES_PER_S = 20e6
+"""A row is slow if its calls take this long, plus the time to move it and its results."""
+START_S = 0.5
+"""What a call job costs, besides the functions' own setup. Twice as much work must remain."""
+AHEAD_S = 10.0
+AHEAD_ROWS_MAX = 10_000
+AHEAD_BYTES_MAX = 64 << 20
+"""The work for each slot that is read ahead, so that one long call stops no other; its limits."""
+MEASURED_RESULTS_MAX = 16
+"""A trial pickles this many results of each row, and assumes that the others are as large."""
+RECENT_ROWS = 1000
+"""The pace of spread calls follows about this many rows."""
+RECOUNT_S = 5.0
+"""How often a task whose calls are spread asks whether it may use more slots."""
+ASKED_BY_OTHER_STEPS = ("input_name", "file_name", "side_results")
+"""The attributes of `Task` that readers and type inference use. The cache does not track them."""
+NOT_MOVABLE = "a function uses `Task`, or its results are too large or cannot be pickled"
+
+_END = object()
+
+
+def may_spread() -> bool:
+    """Return True if the running task is in a cluster, and a call job could do its work."""
+    assert RUNNING.facts is not None
+    functions = RUNNING.facts.functions
+    # Only the worker process of a node has this loader.
+    if not isinstance(functions.loader, Definitions) or functions.options.profile:
+        return False
+    # A task cannot lend these to a nested job.
+    need = resources_of(functions.spec, RUNNING.facts.stage_number)
+    return not (need.gpus or need.memory_bytes)
+
+
+def count_slots(facts: TaskFacts, chains: int) -> int:
+    from peerdisco.dataset.execution import call_jobs  # Few tasks need the client.
+
+    return call_jobs.count_slots(facts, chains)
+
+
+def open_call_job(facts: TaskFacts, order: Order, _chain: Chain, slots: int) -> CallJob:
+    from peerdisco.dataset.execution.call_jobs import CallJob
+
+    return CallJob(facts, order, slots)
+
+
+@dataclass
+class Pace:
+    """The time that the calls for some rows took, and the pickled size of rows and results."""
+
+    rows: float = 0
+    seconds: float = 0.0
+    size: float = 0
+
+    def add(self, seconds: float, size: float) -> None:
+        kept = 1 if self.rows < RECENT_ROWS else 1 / 2
+        self.rows = kept * self.rows + 1
+        self.seconds = kept * self.seconds + seconds
+        self.size = kept * self.size + size
+
+    @property
+    def is_slow(self) -> bool:
+        return bool(self.rows) and self.seconds >= self.rows * ROW_S_MIN + self.size / BYTES_PER_S
+
+    def count_rows(self, seconds: float) -> int:
+        """Return how many rows take that long, or as many as may be read ahead."""
+        by_time = seconds * self.rows / self.seconds if self.seconds else math.inf
+        by_size = AHEAD_BYTES_MAX * self.rows / max(1, self.size)
+        return math.ceil(min(by_time, by_size, AHEAD_ROWS_MAX))
+
+
+@dataclass(slots=True)
+class _Ahead:
+    """A row that was read ahead. It is kept as `data`, unless it cannot be pickled."""
+
+    place: Place
+    data: bytes
+    row: Any = None
+    future: Future[Outcome | None] | None = None
+
+
+@dataclass(frozen=True)
+class Surroundings:
+    """What the calls of a chain need to know of their task.
+
+    Attributes:
+        operators: The numbers of the chain's operators.
+        chains: At least the number of chains in the task.
+        wanted: The number of results that a following `limit` needs, or infinity.
+        place: Returns the file position of the most recently read row.
+        feeds_calls: Whether the next step asks for the file position of each result.
+        ending: An exit stack that is closed when the task ends.
+    """
+
+    operators: tuple[int, ...]
+    chains: int
+    wanted: float
+    place: Callable[[], Place]
+    places: ReduceInput
+    feeds_calls: bool
+    ending: ExitStack
+
+
+class SpreadCalls:
+    """Applies a chain of functions to the rows of one task, on other slots if that is faster."""
+
+    def __init__(self, functions: Chain, task: Surroundings, reject: Reject) -> None:
+        assert RUNNING.facts is not None
+        self._facts = RUNNING.facts
+        self._chain = functions
+        self._task = task
+        self._reject = reject
+        self._wanted = task.wanted
+        self._is_read = False
+        self._is_movable = True
+        self._window_s = WINDOW_S
+        self._first_window: tuple[int, float] | None = None
+        """The rows and the seconds of the first window, which includes the functions' setup."""
+        self._ahead: deque[_Ahead] = deque()
+        self._ahead_bytes = 0
+
+    def apply(self, rows: Iterable[Any]) -> Iterator[Any]:
+        results = chain.from_iterable(self._run_phases(iter(rows)))
+        return results if self._wanted == math.inf else map(self._count_result, results)
+
+    def _count_result(self, result: Any) -> Any:
+        self._wanted -= result if self._chain.form is Form.VERDICTS else 1
+        return result
+
+    def _run_phases(self, rows: Iterator[Any]) -> Iterator[Iterable[Any]]:
+        rows = chain(list(islice(rows, 1)), rows)  # A sort may take long for its first row.
+        while self._is_movable and not self._is_read:
+            yield self._chain.apply(self._read_while_quick(rows, monotonic()), self._reject)
+            if self._is_read:
+                return
+            pace = Pace()
+            yield self._run_trial(rows, pace)
+            self._window_s = min(2 * self._window_s, PAUSE_S_MAX)
+            if pace.is_slow and self._is_movable:
+                slots = count_slots(self._facts, self._task.chains)
+                yield self._spread(rows, pace, slots) if slots > 1 else ()
+        yield self._chain.apply(rows, self._reject)
+
+    def _read_while_quick(self, rows: Iterator[Any], began: float) -> Iterator[Any]:
+        due = began + self._window_s
+        counted = 0
+        for count, row in enumerate(rows, 1):
+            yield row
+            if monotonic() >= due:
+                now = monotonic()
+                self._first_window = self._first_window or (count, now - began)
+                if now - began >= (count - counted) * ROW_S_MIN:
+                    return
+                began, due, counted = now, now + self._window_s, count
+        self._is_read = True
+
+    def _run_trial(self, rows: Iterator[Any], pace: Pace) -> Iterator[Any]:
+        files = set(os.listdir())  # noqa: PTH208 - only names are compared
+        for name in ASKED_BY_OTHER_STEPS:
+            self._facts.asked.pop(name, None)
+        due = monotonic() + WINDOW_S
+        for row in rows:
+            size = _measure(row)
+            seconds = result_size = 0.0
+            results = self._chain.apply([row], self._reject)
+            count = 0
+            while True:
+                began = monotonic()
+                result = next(results, _END)
+                seconds += monotonic() - began
+                if result is _END:
+                    break
+                count += 1
+                result_size = _measure(result) if count <= MEASURED_RESULTS_MAX else result_size
+                size += result_size
+                yield result
+            pace.add(seconds, size)
+            if monotonic() >= due:
+                break
+        # Functions that ask about their task, or leave files for later steps, depend on the task.
+        if self._facts.asked or not files.issuperset(os.listdir()):  # noqa: PTH208
+            self._is_movable = False
+
+    def _spread(self, rows: Iterator[Any], pace: Pace, slots: int) -> Iterator[Any]:
+        first_rows, first_s = self._first_window or (0, 0.0)
+        setup_s = max(0.0, first_s - first_rows * pace.seconds / pace.rows)
+        enough = max(2, pace.count_rows(2 * (START_S + setup_s)))
+        self._read_ahead(rows, enough)
+        if len(self._ahead) >= enough or self._ahead_bytes >= AHEAD_BYTES_MAX:
+            order = Order(self._facts.stage, self._task.operators, self._chain.form, are_allowed())
+            job = open_call_job(self._facts, order, self._chain, slots)
+            self._task.ending.callback(job.kill)
+            self._facts.counts[SPREAD] = 1
+            yield from self._use_job(job, rows, pace, slots)
+            job.finish()
+        while self._ahead:
+            yield from self._take_next(pace)
+
+    def _use_job(self, job: CallJob, rows: Iterator[Any], pace: Pace, slots: int) -> Iterator[Any]:
+        """Keep a call job busy, until the rows end or it is no longer the best way."""
+        recount_at = monotonic() + RECOUNT_S
+        unsent = list(self._ahead)
+        while self._ahead and self._is_movable:
+            with suppress(BrokenExecutor):  # A row without a future is processed here.
+                for ahead in unsent:
+                    ahead.future = job.submit(ahead.data) if ahead.data else None
+            yield from self._take_next(pace)
+            if not pace.is_slow:
+                return
+            if monotonic() >= recount_at and not self._is_read:
+                recount_at = monotonic() + RECOUNT_S
+                if count_slots(self._facts, self._task.chains) >= 2 * slots:
+                    self._window_s = WINDOW_S
+                    return
+            unsent = self._read_ahead(rows, max(2 * slots, pace.count_rows(AHEAD_S * slots)))
+
+    def _read_ahead(self, rows: Iterator[Any], count: int) -> list[_Ahead]:
+        """Read until `count` rows are waiting, and return the new ones."""
+        new = []
+        while len(self._ahead) < min(count, self._wanted) and self._is_movable:
+            if self._is_read or self._ahead_bytes >= AHEAD_BYTES_MAX:
+                break
+            row = next(rows, _END)
+            if row is _END:
+                self._is_read = True
+                break
+            try:  # The previous step may change the object to produce its next row.
+                ahead = _Ahead(self._task.place(), enums.dumps(row))
+            except Exception:
+                ahead = _Ahead(self._task.place(), b"", row)
+                self._is_movable = False
+            self._ahead.append(ahead)
+            self._ahead_bytes += len(ahead.data)
+            new.append(ahead)
+        return new
+
+    def _take_next(self, pace: Pace) -> Iterator[Any]:
+        """Yield the results of the oldest row that was read ahead."""
+        ahead = self._ahead.popleft()
+        self._ahead_bytes -= len(ahead.data)
+        places = self._task.places
+        outer = places.source_files.pinned
+
+        def reject(error: Exception, record: Any) -> None:
+            pinned = places.source_files.pinned
+            places.pin(ahead.place)
+            self._reject(error, record)
+            places.pin(pinned)
+
+        results = self._receive(ahead, pace, reject)
+        if results is None:
+            row = _load(ahead.data) if ahead.data else ahead.row
+            results = self._chain.apply([row], reject)
+        places.pin(ahead.place if self._task.feeds_calls else outer)
+        yield from results
+        places.pin(outer)
+
+    def _receive(self, ahead: _Ahead, pace: Pace, reject: Reject) -> Iterator[Any] | None:
+        """Wait for a row's results. Returns None if this task has to make the calls itself."""
+        if ahead.future is None or ahead.future.cancelled():
+            return None
+        # If a process has crashed, or the job was killed, this task meets any lasting cause itself.
+        problem = ahead.future.exception()
+        if problem is None and (outcome := ahead.future.result()):
+            try:
+                events = [_unpack(event) for event in outcome.events]
+            except Exception as error:
+                problem = error
+            else:
+                pace.add(outcome.seconds, len(ahead.data) + outcome.size)
+                return _replay(outcome, events, reject)
+        if self._is_movable:
+            reason = NOT_MOVABLE if problem is None else last_line(problem)
+            self._facts.warn(f"a task stopped using other slots, and repeats some calls: {reason}")
+        self._is_movable = False
+        return None
+
+
+def _unpack(event: bytes | Rejection) -> tuple[Any, Any]:
+    """Return None and a result, or an error and the row that has caused it."""
+    if isinstance(event, bytes):
+        return None, _load(event)
+    error = unpack_error(event.error)
+    if are_allowed() and isinstance(error, Exception):
+        blame_record(error, event.is_bad_record)
+    return error, _load(event.row)
+
+
+def _replay(outcome: Outcome, events: list[tuple[Any, Any]], reject: Reject) -> Iterator[Any]:
+    for name, count in outcome.counts.items():
+        increment_counter(name, count)
+    for error, value in events:
+        if error is None:
+            yield value
+        else:
+            reject(error, value)
+
+
+def _load(data: bytes) -> Any:
+    return pickle.loads(data)  # noqa: S301 - of the user's own functions
+
+
+def _measure(value: object) -> float:
+    """Return the pickled size of a value, or infinity if it cannot leave its process."""
+    try:
+        data = enums.dumps(value)
+        _load(data)
+    except Exception:
+        return math.inf
+    return len(data)
