@@ -33,6 +33,8 @@ says how the peers are installed. The last line is one JSON object, with null fo
                                         the same in a good one: the larger of both ratios
     tiny       tiny_query_x_job         the README's query on three rows over a word count of one
                                         line, in wall time
+    slow       slow_rows_x_map          2,000 sleeps of 50 ms over one CSV file on eight slots, over
+                                        peerdisco.map of the same, in wall time
     words      words_x_job              a word count as a dataset, over a job with a combiner
     spill      spill_worker_mb          the largest worker of query 18 with memory="1G"
     csv        csv_x_duckdb             a filter and a group-by over 1 GB of orders, without
@@ -70,6 +72,7 @@ from datasets_parts.data import TIMED, generate
 from datasets_parts.events import WINDOWS, make_events
 from datasets_parts.orders import make_orders, make_three_orders
 from datasets_parts.queries import WORST_ORDER
+from datasets_parts.slow_rows import slow
 from datasets_parts.small_files import FEW_PARTS, MANY_PARTS, ROWS_PER_SMALL_PART, expected_totals
 from datasets_parts.statements import STATEMENTS
 from datasets_parts.suites import QUERY_COUNTS
@@ -89,6 +92,7 @@ KEYS += ("upsert_x_rewrite", "upsert_random_x_rewrite")
 KEYS += ("tpch_sql_equal", "tpcds_sql_equal", "tpcds_x_sail", "tpcds_worst_x_sail")
 KEYS += ("tpcds_compared", "tpch_growth", "cold_query_x_before")
 KEYS += ("small_files_x_few", "small_files_x_few_wall")
+KEYS += ("slow_rows_x_map",)
 RELEASE_BEFORE = "c203593d"
 Figures = dict[str, Any]
 
@@ -288,7 +292,7 @@ def _mean(runs: Runs, others: Sequence[str]) -> float | None:
 def main() -> None:
     """Measure and print the results."""
     every = [equal, tpch, unhinted, sql_equal, all22, tpcds, growth, worst, tiny, small, cold]
-    every += [words, spill, csv, jsonl, window, upsert]
+    every += [words, spill, csv, jsonl, window, upsert, slow]
     parts = {part.__name__: part for part in every}
     parser = comparison_parser(__doc__, parts, PEERS, WORK_S_MAX)
     parser.set_defaults(only=",".join(name for name in parts if name != "growth"))

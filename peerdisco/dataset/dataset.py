@@ -271,7 +271,11 @@ def read_sql(
 
 @with_short_traceback
 def from_items(
-    items: Iterable[Any], *, schema: Columns | None = None, tasks: int | None = None, peer: Peer = None
+    items: Iterable[Any],
+    *,
+    schema: Columns | None = None,
+    tasks: int | None = None,
+    peer: Peer = None,
 ) -> Dataset:
     """Create a dataset from Python objects or an in-memory table.
 

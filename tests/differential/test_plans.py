@@ -18,8 +18,9 @@ import pyarrow as pa  # noqa: E402 - after the skips
 from peerdisco import read  # noqa: E402
 from peerdisco.dataset.execution import planning  # noqa: E402
 from peerdisco.dataset.plan import join_order, joins, rules  # noqa: E402
-from tests.differential.chains import Chain  # noqa: E402
+from tests.differential.chains import RANK, Chain  # noqa: E402
 from tests.differential.shortcuts import eager_shortcuts  # noqa: E402
+from tests.differential.spreading import eager_spreading  # noqa: E402
 from tests.differential.test_datasets import act, reported  # noqa: E402
 
 seeds = st.integers(0, 1 << 32 if MINUTES else 3)
@@ -99,6 +100,29 @@ def test_a_chain_is_right_with_every_shortcut(database, tmp_path_factory, seed):
         act(chain, link, "collect", None, options)
         chain.program.append("with inputs that are too large for a single task")
         with patch.object(planning, "_fits_one_task", lambda *_: False):
+            act(chain, link, "collect", None, options)
+
+
+class CallingChain(Chain):
+    """A chain with many Python functions, some of them after `repartition`."""
+
+    def _moves(self):
+        return super()._moves() + [self.function] * 25 + [self.repartition] * 5
+
+    def repartition(self, link):
+        query = f"SELECT * REPLACE (0 AS {RANK}) FROM {link}"
+        return self.then(link, query, link.columns, "repartition", self.random.choice([1, 3, 70]))
+
+
+@differential(8, seed=st.integers(0, 1 << 32 if MINUTES else 7))
+def test_a_chain_is_right_wherever_its_functions_are_called(database, tmp_path_factory, seed):
+    options = {"runner": "inline"}
+    chain = CallingChain(seed, database, tmp_path_factory.mktemp("calls"), options)
+    with reported(chain, seed):
+        link = chain.grown(chain.source(), 4)
+        act(chain, link, "collect", None, options)
+        chain.program.append("with spread calls")
+        with eager_spreading(may_spread=lambda _: True):
             act(chain, link, "collect", None, options)
 
 

@@ -17,7 +17,6 @@ from typing import TYPE_CHECKING, Any
 
 import pyarrow as pa
 
-from peerdisco.dataset.execution import spreading
 from peerdisco.dataset.execution.direct_scans import DirectScan, open_direct_scan
 from peerdisco.dataset.execution.inference import (
     Bindings,
@@ -26,14 +25,12 @@ from peerdisco.dataset.execution.inference import (
     infer_table_types,
 )
 from peerdisco.dataset.execution.keys import count_keys
-from peerdisco.dataset.execution.remote_calls import Chain, Form
 from peerdisco.dataset.execution.row_counts import count_rows, counting_source_rows
 from peerdisco.dataset.execution.sampling import sample_source
 from peerdisco.dataset.execution.session import Session
 from peerdisco.dataset.execution.small_sides import contributed_tables, is_broadcast
 from peerdisco.dataset.execution.source_files import SourceFiles
 from peerdisco.dataset.execution.spool import Spools
-from peerdisco.dataset.execution.spreading import SpreadCalls, Surroundings
 from peerdisco.dataset.plan.binding import Binding, bind
 from peerdisco.dataset.plan.chains import count_chains, count_wanted_rows
 from peerdisco.dataset.plan.exchanges import Exchange, SmallSide
@@ -77,6 +74,7 @@ from peerdisco.worker.inputs.reduce_input import ReduceInput
 
 if TYPE_CHECKING:
     from peerdisco.dataset.execution.calling import LimitedCalls
+    from peerdisco.dataset.execution.spreading import SpreadCalls
 
 TRIAL_BYTES = 32 << 20
 KEPT_FRACTION_MAX = 0.5
@@ -267,10 +265,9 @@ class Evaluation:
     def _apply(self, node: Operator) -> Iterator[Any]:
         """Apply an operator's row function to the rows of its input."""
         nodes = [node]
-        while self._may_spread(nodes[0].inputs[0]) and self._readers[nodes[0].inputs[0]] == 1:
-            nodes.insert(0, nodes[0].inputs[0])
-        (first,) = nodes[0].inputs
-        spread = self._spread_calls(nodes, Form.TRACED if self._is_traced(first) else Form.ROWS)
+        while self._is_plain_function(first := nodes[0].inputs[0]) and self._readers[first] == 1:
+            nodes.insert(0, first)
+        spread = self._spread_calls(nodes)
         if spread is not None:
             return spread.apply(self._rows(first))
         (child,) = node.inputs
@@ -283,23 +280,30 @@ class Evaluation:
     def _filter_tables(self, node: Operator) -> Iterator[pa.Table]:
         (child,) = node.inputs
         tables, rows_of = self._read(child), self._converter(child)
-        spread = self._spread_calls([node], Form.VERDICTS)
+        spread = self._spread_calls([node], wants_verdicts=True)
         if spread is not None:
             return filter_tables(tables, rows_of, spread.apply)
         return self._calls(node).of_tables(tables, rows_of, partial(self._reject, node))
 
-    def _may_spread(self, node: Operator) -> bool:
+    def _is_plain_function(self, node: Operator) -> bool:
         step = node.step
-        is_plain = isinstance(step, RowFunction) and step.may_spread and not step.number
-        return is_plain and node in self._running and spreading.may_spread()
+        return isinstance(step, RowFunction) and not step.number and node in self._running
 
-    def _spread_calls(self, nodes: Sequence[Operator], form: Form) -> SpreadCalls | None:
+    def _spread_calls(
+        self, nodes: Sequence[Operator], *, wants_verdicts: bool = False
+    ) -> SpreadCalls | None:
         """Return the calls of consecutive row functions, or None if they must stay in this task."""
+        from peerdisco.dataset.execution import spreading  # Clients do not need these.
+        from peerdisco.dataset.execution.remote_calls import Chain, Form
+
         last = nodes[-1]
+        steps = [node.step for node in nodes if isinstance(node.step, RowFunction)]
         wanted = count_wanted_rows(nodes, self._running, self._readers)
-        if not (wanted and self._may_spread(last)):
+        if not (wanted and self._is_plain_function(last) and all(map(spreading.may_spread, steps))):
             return None
-        task = Surroundings(
+        form = Form.TRACED if self._is_traced(nodes[0].inputs[0]) else Form.ROWS
+        functions = Chain(steps, Form.VERDICTS if wants_verdicts else form)
+        task = spreading.Surroundings(
             operators=tuple(node.number for node in nodes),
             chains=count_chains(self._running, self._readers),
             wanted=wanted,
@@ -310,8 +314,7 @@ class Evaluation:
             ),
             ending=self._ending,
         )
-        steps = [node.step for node in nodes if isinstance(node.step, RowFunction)]
-        return SpreadCalls(Chain(steps, form), task, partial(self._reject, last))
+        return spreading.SpreadCalls(functions, task, partial(self._reject, last))
 
     def _find_place(self, node: Operator) -> Callable[[], Place]:
         """Return a function that finds the file position of the last row that an operator read."""
@@ -336,13 +339,17 @@ class Evaluation:
         if not step.number:
             return step
         from peerdisco.dataset.execution.calling import LimitedCalls  # Importing asyncio is slow.
+        from peerdisco.dataset.execution.spread_callee import allow_spreading
 
+        chains = count_chains(self._running, self._readers)
+        wrap = partial(allow_spreading, step, node.number, chains, self._ending)
         return LimitedCalls(
             step,
             wanted=self._limit_after(node),
             place=self._find_place(node),
             pin=self._places.pin,
             ending=self._ending,
+            wrap=wrap,
         )
 
     def _limit_after(self, node: Operator) -> int:

@@ -35,6 +35,7 @@ class Form(enum.Enum):
     ROWS = "rows"
     TRACED = "rows with their original JSON"
     VERDICTS = "one boolean for each row, from a single filter"
+    CALLS = "the argument and the value of each call, of a single function with call limits"
 
 
 @dataclass(frozen=True)
@@ -46,6 +47,10 @@ class Chain:
 
     def apply(self, rows: Iterable[Any], reject: Reject) -> Iterator[Any]:
         """Build any `per_process` functions now, and call the functions as the result is read."""
+        if self.form is Form.CALLS:
+            from peerdisco.dataset.execution.calling import call_each  # Importing asyncio is slow.
+
+            return call_each(self.steps[0], rows, reject)
         for step in self.steps:
             if self.form is Form.TRACED:
                 rows = apply_to_traced(partial(step.apply_each, reject=reject), rows)
@@ -69,11 +74,14 @@ class Order(NamedTuple):
 
 
 class Rejection(NamedTuple):
-    """An error of a function, with the pickled row that it has received."""
+    """An error of a function, with the pickled row that it has received.
+
+    `is_bad_record` is None unless the order skips bad records.
+    """
 
     error: list[PackedError]
     row: bytes
-    is_bad_record: bool
+    is_bad_record: bool | None
 
 
 class Outcome(NamedTuple):
@@ -82,6 +90,7 @@ class Outcome(NamedTuple):
     events: list[bytes | Rejection]
     counts: dict[str, int]
     seconds: float
+    cpu_s: float
     size: int
 
 
@@ -126,11 +135,15 @@ def load_functions(payload: Payload, order: Order) -> None:
     if isinstance(own.loader, Definitions):
         own.loader.add_packages(payload.packages)
     loaded = own.loader.load(payload.functions, payload.modules)
-    options = WorkerOptions.from_mapping(loaded)
+    own.kept[Setup] = replace(set_up(WorkerOptions.from_mapping(loaded), order), loaded=loaded)
+
+
+def set_up(options: WorkerOptions, order: Order) -> Setup:
+    """Find the functions that an order names, among those of the query."""
     process: Any = options.stage(order.stage).process
     steps = {node.number: node.step for node in process.program.operators}
     chain = Chain([steps[number] for number in order.operators], order.form)
-    own.kept[Setup] = Setup(order, chain, options.retry_on, loaded)
+    return Setup(order, chain, options.retry_on)
 
 
 def call_functions(row: bytes) -> Outcome | None:
@@ -160,13 +173,13 @@ def _record(setup: Setup, row: Any) -> Outcome:
     events: list[bytes | Rejection] = []
 
     def reject(error: Exception, record: Any) -> None:
-        is_bad_record = setup.order.skips and is_fault_of_record(error, setup.retry_on)
+        is_bad_record = is_fault_of_record(error, setup.retry_on) if setup.order.skips else None
         events.append(Rejection(pack_error(error), _dumps(record), is_bad_record))
         if not is_bad_record:
             raise _Failed
 
     results = setup.chain.apply([row], reject)
-    began = time.monotonic()
+    began, began_cpu = time.monotonic(), time.process_time()
     size = 0
     with suppress(_Failed):
         for result in results:
@@ -174,7 +187,7 @@ def _record(setup: Setup, row: Any) -> Outcome:
             size += len(data)
             if size > OUTCOME_BYTES_MAX:
                 raise NotMovable
-    return Outcome(events, {}, time.monotonic() - began, size)
+    return Outcome(events, {}, time.monotonic() - began, time.process_time() - began_cpu, size)
 
 
 def _dumps(value: object) -> bytes:

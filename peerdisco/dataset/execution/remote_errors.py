@@ -39,7 +39,7 @@ def pack_error(error: BaseException) -> list[PackedError]:
     current: BaseException | None = error
     while current is not None and len(packed) < CAUSES_MAX:
         frames = [
-            (frame.f_code.co_filename, frame.f_code.co_name, line)
+            (frame.f_code.co_filename, frame.f_code.co_qualname, line)
             for frame, line in traceback.walk_tb(current.__traceback__)
         ]
         packed.append(PackedError(_pickle_content(current), frames, current.__cause__ is not None))
@@ -74,7 +74,8 @@ def _build_traceback(frames: list[tuple[str, str, int]]) -> TracebackType | None
     trace = None
     for file, function, line in reversed(frames):
         # Only running code creates a frame.
-        code = compile("frame()", file, "eval").replace(co_name=function)
+        code = compile("frame()", file, "eval")
+        code = code.replace(co_name=function.rpartition(".")[2], co_qualname=function)
         frame = eval(code, {"frame": sys._getframe})  # noqa: S307, SLF001 - the text is above
         trace = TracebackType(trace, frame, -1, line)
     return trace

@@ -15,7 +15,6 @@ steps, and after any setup in their first call. The calls of both phases are ord
 from __future__ import annotations
 
 import math
-import os
 import pickle
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
@@ -23,19 +22,20 @@ from concurrent.futures import BrokenExecutor, Future
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass
 from itertools import chain, islice
+from pathlib import Path
 from time import monotonic
 from typing import TYPE_CHECKING, Any
 
 from peerdisco.dataset.execution.remote_calls import Chain, Form, Order, Outcome, Rejection
 from peerdisco.dataset.execution.remote_errors import unpack_error
-from peerdisco.dataset.plan.python_steps import Reject
+from peerdisco.dataset.plan.python_steps import Reject, RowFunction
 from peerdisco.functions.bad_records import are_allowed
 from peerdisco.functions.counters import increment_counter
 from peerdisco.program import enums
 from peerdisco.spec.counters import SPREAD
 from peerdisco.spec.resources import resources_of
 from peerdisco.spec.running_task import RUNNING, TaskFacts
-from peerdisco.worker.failure import blame_record, last_line
+from peerdisco.worker.failure import blame_record
 from peerdisco.worker.inputs.position import Place
 from peerdisco.worker.inputs.reduce_input import ReduceInput
 from peerdisco.worker.program.definitions import Definitions
@@ -62,14 +62,17 @@ RECENT_ROWS = 1000
 """The pace of spread calls follows about this many rows."""
 RECOUNT_S = 5.0
 """How often a task whose calls are spread asks whether it may use more slots."""
-ASKED_BY_OTHER_STEPS = ("input_name", "file_name", "side_results")
-"""The attributes of `Task` that readers and type inference use. The cache does not track them."""
 NOT_MOVABLE = "a function uses `Task`, or its results are too large or cannot be pickled"
 
 _END = object()
 
 
-def may_spread() -> bool:
+def may_spread(step: RowFunction) -> bool:
+    """Return True if the user allows a function's calls to move, and the task could move them."""
+    return step.may_spread and can_start_call_jobs()
+
+
+def can_start_call_jobs() -> bool:
     """Return True if the running task is in a cluster, and a call job could do its work."""
     assert RUNNING.facts is not None
     functions = RUNNING.facts.functions
@@ -82,15 +85,34 @@ def may_spread() -> bool:
 
 
 def count_slots(facts: TaskFacts, chains: int) -> int:
+    """Return how many calls the running task may make at once."""
     from peerdisco.dataset.execution import call_jobs  # Few tasks need the client.
 
     return call_jobs.count_slots(facts, chains)
 
 
-def open_call_job(facts: TaskFacts, order: Order, _chain: Chain, slots: int) -> CallJob:
-    from peerdisco.dataset.execution.call_jobs import CallJob
+def open_call_job(facts: TaskFacts, order: Order, slots: int, ending: ExitStack) -> CallJob:
+    """Return a call job that ends with the running task at the latest."""
+    from peerdisco.dataset.execution import call_jobs
 
-    return CallJob(facts, order, slots)
+    job = call_jobs.CallJob(facts, order, slots)
+    ending.callback(job.kill)
+    facts.counts[SPREAD] = 1
+    return job
+
+
+class TaskTies:
+    """Detects functions that ask about their task, or leave files for later steps in its folder."""
+
+    def __init__(self, facts: TaskFacts) -> None:
+        self._facts = facts
+        self._files = set(Path().iterdir())
+        facts.asked.pop("side_results", None)  # Type inference has asked for them.
+
+    def exist(self) -> bool:
+        """Return True if a function has done either of these since this object was created."""
+        is_asked = bool(self._facts.asked.keys() - {"input_name"})  # Readers ask at any time.
+        return is_asked or not self._files.issuperset(Path().iterdir())
 
 
 @dataclass
@@ -204,12 +226,10 @@ class SpreadCalls:
         self._is_read = True
 
     def _run_trial(self, rows: Iterator[Any], pace: Pace) -> Iterator[Any]:
-        files = set(os.listdir())  # noqa: PTH208 - only names are compared
-        for name in ASKED_BY_OTHER_STEPS:
-            self._facts.asked.pop(name, None)
+        ties = TaskTies(self._facts)
         due = monotonic() + WINDOW_S
         for row in rows:
-            size = _measure(row)
+            size = measure(row)
             seconds = result_size = 0.0
             results = self._chain.apply([row], self._reject)
             count = 0
@@ -220,15 +240,13 @@ class SpreadCalls:
                 if result is _END:
                     break
                 count += 1
-                result_size = _measure(result) if count <= MEASURED_RESULTS_MAX else result_size
+                result_size = measure(result) if count <= MEASURED_RESULTS_MAX else result_size
                 size += result_size
                 yield result
             pace.add(seconds, size)
             if monotonic() >= due:
                 break
-        # Functions that ask about their task, or leave files for later steps, depend on the task.
-        if self._facts.asked or not files.issuperset(os.listdir()):  # noqa: PTH208
-            self._is_movable = False
+        self._is_movable = not ties.exist()
 
     def _spread(self, rows: Iterator[Any], pace: Pace, slots: int) -> Iterator[Any]:
         first_rows, first_s = self._first_window or (0, 0.0)
@@ -237,9 +255,7 @@ class SpreadCalls:
         self._read_ahead(rows, enough)
         if len(self._ahead) >= enough or self._ahead_bytes >= AHEAD_BYTES_MAX:
             order = Order(self._facts.stage, self._task.operators, self._chain.form, are_allowed())
-            job = open_call_job(self._facts, order, self._chain, slots)
-            self._task.ending.callback(job.kill)
-            self._facts.counts[SPREAD] = 1
+            job = open_call_job(self._facts, order, slots, self._task.ending)
             yield from self._use_job(job, rows, pace, slots)
             job.finish()
         while self._ahead:
@@ -308,21 +324,31 @@ class SpreadCalls:
         """Wait for a row's results. Returns None if this task has to make the calls itself."""
         if ahead.future is None or ahead.future.cancelled():
             return None
-        # If a process has crashed, or the job was killed, this task meets any lasting cause itself.
-        problem = ahead.future.exception()
-        if problem is None and (outcome := ahead.future.result()):
-            try:
-                events = [_unpack(event) for event in outcome.events]
-            except Exception as error:
-                problem = error
-            else:
-                pace.add(outcome.seconds, len(ahead.data) + outcome.size)
-                return _replay(outcome, events, reject)
-        if self._is_movable:
-            reason = NOT_MOVABLE if problem is None else last_line(problem)
-            self._facts.warn(f"a task stopped using other slots, and repeats some calls: {reason}")
-        self._is_movable = False
-        return None
+        events = receive_events(ahead.future, self._facts)
+        outcome = None if events is None else ahead.future.result()
+        if events is None or outcome is None:
+            self._is_movable = False
+            return None
+        pace.add(outcome.seconds, len(ahead.data) + outcome.size)
+        return _replay(outcome, events, reject)
+
+
+def receive_events(
+    future: Future[Outcome | None], facts: TaskFacts
+) -> list[tuple[Any, Any]] | None:
+    """Wait for what a row has caused, or warn and return None if its task must process it.
+
+    If a process has crashed, or the call job was killed, the task meets any lasting cause itself.
+    """
+    try:
+        outcome = future.result()
+        if outcome is not None:
+            return [_unpack(event) for event in outcome.events]
+        reason = NOT_MOVABLE
+    except Exception as error:
+        reason = type(error).__name__
+    facts.warn(f"a task has stopped using other slots, and may repeat some calls: {reason}")
+    return None
 
 
 def _unpack(event: bytes | Rejection) -> tuple[Any, Any]:
@@ -330,7 +356,7 @@ def _unpack(event: bytes | Rejection) -> tuple[Any, Any]:
     if isinstance(event, bytes):
         return None, _load(event)
     error = unpack_error(event.error)
-    if are_allowed() and isinstance(error, Exception):
+    if event.is_bad_record is not None and isinstance(error, Exception):
         blame_record(error, event.is_bad_record)
     return error, _load(event.row)
 
@@ -349,7 +375,7 @@ def _load(data: bytes) -> Any:
     return pickle.loads(data)  # noqa: S301 - of the user's own functions
 
 
-def _measure(value: object) -> float:
+def measure(value: object) -> float:
     """Return the pickled size of a value, or infinity if it cannot leave its process."""
     try:
         data = enums.dumps(value)

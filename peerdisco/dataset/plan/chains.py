@@ -14,11 +14,13 @@ from peerdisco.dataset.plan.python_steps import Limit, RowFunction, Tabulate
 
 
 def count_chains(running: Collection[Operator], readers: Mapping[Operator, int]) -> int:
-    """Return an upper bound for the number of chains in a task."""
-    functions = {
-        node for node in running if isinstance(node.step, RowFunction) and not node.step.number
-    }
-    followers = (node for node in functions if node.gives_rows and node.inputs[0] in functions)
+    """Return an upper bound for the number of chains in a task.
+
+    A function with call limits is a chain of its own.
+    """
+    functions = {node: node.step for node in running if isinstance(node.step, RowFunction)}
+    plain = {node for node, step in functions.items() if not step.number}
+    followers = (node for node in plain if node.gives_rows and node.inputs[0] in plain)
     return len(functions) - sum(readers[node.inputs[0]] == 1 for node in followers)
 
 

@@ -116,7 +116,8 @@ def allow_hand_overs(plan: PhysicalPlan) -> None:
 def _is_plain_sql(stage: Stage) -> bool:
     nodes = (*stage.program.inputs.values(), *stage.program.operators)
     return not any(
-        isinstance(node.step, Read | Function | Tabulate | Repartition) or _unnests(node) for node in nodes
+        isinstance(node.step, Read | Function | Tabulate | Repartition) or _unnests(node)
+        for node in nodes
     )
 
 

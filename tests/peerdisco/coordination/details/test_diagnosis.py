@@ -5,7 +5,7 @@ import random
 import pytest
 from msgspec.structs import replace
 
-from peerdisco.messages import Capacity, Finished, Output, RunOptions
+from peerdisco.messages import Capacity, Finished, Output, PlanStep, RunOptions
 from peerdisco.node.coordination.details.diagnosis import describe_longest_wait, diagnose
 from peerdisco.node.coordination.details.progress import LiveProgress
 from peerdisco.node.coordination.scheduling.eligibility import ALL_ELIGIBLE
@@ -13,9 +13,10 @@ from peerdisco.node.coordination.state.log_events import AttemptEnded, NodeCheck
 from peerdisco.node.coordination.state.messages import Heartbeat, LiveAttempt
 from peerdisco.node.coordination.state.snapshots import decode_state, encode_snapshot
 from peerdisco.node.coordination.state.view import job_status
+from peerdisco.spec.counters import SPREAD
 from peerdisco.spec.library_notes import PREPARING
 from peerdisco.spec.timing import MICROSECONDS, Timing
-from tests.peerdisco.coordination.details.test_details import Job
+from tests.peerdisco.coordination.details.test_details import STAGES, Job
 
 pytestmark = pytest.mark.quick
 
@@ -25,8 +26,8 @@ NODES = ("n0", "n1", "n2")
 class Run(Job):
     """A job on three nodes with two slots each."""
 
-    def __init__(self, tasks=24):
-        super().__init__(tasks)
+    def __init__(self, tasks=24, stages=STAGES):
+        super().__init__(tasks, stages)
         self.now = 0.0
         self.progress = LiveProgress(lambda: dict.fromkeys(NODES, Capacity(2)))
         self.beat()
@@ -79,6 +80,21 @@ async def test_too_few_tasks():
     assert "split its input" in await Run(2).stage(each(30)).sentence()
     assert not await Run(1).stage(each(2)).sentence()
     assert not await Run(3).stage(lambda task, _: 0.5 if task else 45).sentence()
+
+
+async def test_a_long_task_of_a_query_is_pointed_out_unless_its_calls_were_spread():
+    query = (replace(STAGES[0], plan=(PlanStep("read", (), (0,), "map"),)), *STAGES[1:])
+
+    def one_long(task, _node):
+        return 45 if task == 2 else 1
+
+    said = await Run(1, query).stage(each(30)).sentence()
+    assert "only 1 task where 6 could run at once, and took 30 s: call `repartition(n)`" in said
+    said = await Run(6, query).stage(one_long).sentence()
+    assert "Task 2 of stage map ran alone for 44 s where 6 could run at once" in said
+    assert not await Run(6, query).stage(each(30)).sentence()
+    assert not await Run(6).stage(one_long).sentence()
+    assert not await Run(1, query).stage(each(30), counters=((SPREAD, 1),)).sentence()
 
 
 @pytest.mark.parametrize("slow", [2, 3])

@@ -1,0 +1,187 @@
+"""Nothing that a query returns or reports depends on where its row functions are called."""
+
+import threading
+import traceback
+from contextlib import nullcontext
+from pathlib import Path
+
+import pytest
+
+pytest.importorskip("duckdb")
+
+from peerdisco import BadQuery, from_items, increment_counter, read
+from peerdisco.dataset.execution import spreading
+from peerdisco.functions import Task
+from tests.differential.spreading import eager_spreading
+
+INLINE = {"runner": "inline"}
+ROWS = 60
+CALLS = []
+
+
+@pytest.fixture
+def numbers(tmp_path):
+    CALLS.clear()
+    path = tmp_path / "numbers.csv"
+    path.write_text("n\n" + "".join(f"{n}\n" for n in range(ROWS)))
+    return read(path)
+
+
+def checked(row):
+    CALLS.append(row["n"])
+    increment_counter("calls")
+    if row["n"] % 20 == 13:
+        raise ValueError(f"unlucky {row['n']}")
+    return row
+
+
+def twice(row):
+    yield row
+    checked(row)
+    row["n"] += 0.5  # The same object is yielded again.
+    yield row
+
+
+def sizes(batch):
+    return {"size": [len(batch)], "first": [batch["n"][0].as_py()]}
+
+
+def observe(dataset):
+    CALLS.clear()
+    rows = dataset.collect(max_bad_records=100, show=False, **INLINE)
+    job = rows.jobs[0]
+    return list(rows), rows.schema, job.counters(), list(job.bad_records()), sorted(CALLS)
+
+
+QUERIES = {
+    "map": lambda rows: rows.map(checked),
+    "flat_map": lambda rows: rows.flat_map(twice),
+    "filter": lambda rows: rows.filter(lambda row: checked(row)["n"] % 3),
+    "a lock between functions": lambda rows: rows.map(
+        lambda row: (threading.Lock(), checked(row))
+    ).map(lambda pair: pair[1]),
+    "limits after": lambda rows: rows.map(dict).map(checked, concurrency=1),
+    "batches after": lambda rows: rows.map(checked, schema={"n": int}).map_batches(sizes, rows=7),
+    "sorted": lambda rows: rows.sort("n desc").map(checked),
+    "limit": lambda rows: rows.map(checked).limit(25),
+    "limit of a filter": lambda rows: rows.filter(lambda row: checked(row)["n"] % 2).limit(9),
+}
+
+
+@pytest.mark.parametrize("name", QUERIES)
+def test_rows_types_counters_bad_records_and_calls_stay_the_same(numbers, name):
+    if name == "limits after":  # A sampled type would put a stage between the functions.
+        numbers = read(numbers._node.source.name, schema={"n": int})
+    query = QUERIES[name](numbers)
+    expected = observe(query)
+    with eager_spreading(AHEAD_ROWS_MAX=9) as sent:
+        assert observe(query) == expected
+    assert sent
+
+
+def test_json_that_a_function_passes_on_stays_as_it_was(tmp_path):
+    path = tmp_path / "documents.jsonl"
+    path.write_text("".join(f'{{"n": {n}, "d": {{"x": 1.10}}}}\n' for n in range(9)))
+    query = read(path, schema={"n": int, "d": "json"}).map(dict, schema={"n": int, "d": "json"})
+    expected = query.select(text="d::varchar").take(9, **INLINE)
+    with eager_spreading() as sent:
+        assert list(query.select(text="d::varchar").collect(**INLINE)) == expected
+    assert sent
+
+
+def test_an_error_keeps_its_class_cause_frames_and_place(numbers):
+    def fail(row):
+        try:
+            return checked(row)
+        except ValueError as error:
+            raise FileNotFoundError(2, "gone", "x.jpg") from error
+
+    texts = []
+    for way in (nullcontext([None]), eager_spreading(AHEAD_ROWS_MAX=5)):
+        with way as sent, pytest.raises(FileNotFoundError) as raised:
+            numbers.map(fail).collect(**INLINE)
+        error = raised.value
+        last = traceback.extract_tb(error.__traceback__)[-1]
+        texts.append((str(error), repr(error.__cause__), last.name, last.line, error.__notes__[0]))
+        assert sent
+        assert "line 15 of" in error.__notes__[-1]
+    assert texts[0] == texts[1]
+
+
+def test_an_outage_behind_an_error_is_no_bad_record(numbers):
+    def fail(row):
+        if row["n"] == 30:
+            raise RuntimeError("wrapped") from ConnectionError()
+
+    with eager_spreading(), pytest.raises(RuntimeError, match="wrapped"):
+        numbers.map(fail).collect(max_bad_records=5, **INLINE)
+
+
+STAYING = {
+    "tasks=": lambda _: from_items(range(ROWS), tasks=2).map(str),
+    "repartition": lambda rows: rows.repartition(1).select("n").map(dict),
+    "Task": lambda rows: rows.map(lambda _: Task.taskid),
+    "files": lambda rows: rows.map(lambda row: Path(str(row["n"])).write_text("x")),
+    "a limit after flat_map": lambda rows: rows.flat_map(lambda row: [row, row]).limit(40),
+}
+
+
+@pytest.mark.parametrize("name", STAYING)
+def test_some_calls_stay_in_their_task(numbers, name):
+    with eager_spreading() as sent:
+        assert len(STAYING[name](numbers).collect(**INLINE)) >= 40
+    assert not sent
+
+
+def test_a_late_question_about_the_task_is_answered_by_the_task(numbers):
+    query = numbers.map(lambda row: len(Task.side_results) if row["n"] == 30 else -1)
+    with eager_spreading() as sent, pytest.warns(match="stopped using other slots"):
+        assert list(query.collect(**INLINE)) == [-1] * 30 + [0] + [-1] * 29
+    assert sent
+
+
+@pytest.mark.parametrize(
+    ("seconds", "first_sent"),
+    [
+        (lambda _: 1e-5, None),
+        (lambda n: 30 if n == 0 else 1e-5, None),  # It loads a model.
+        (lambda n: 30 if n == 0 else 0.2, None),  # Loading it again would take longer.
+        (lambda _: 0.002, None),  # Too little work remains.
+        (lambda _: 0.2, 2),
+        (lambda n: 0.2 if n >= 20 else 1e-5, 22),
+    ],
+)
+def test_only_calls_that_are_slow_and_many_are_spread(numbers, seconds, first_sent):
+    now = [0.0]
+    names = ("WINDOW_S", "ROW_S_MIN", "START_S")
+    usual = {name: getattr(spreading, name) for name in names}
+
+    def work(row):
+        now[0] += seconds(row["n"])
+        return row["n"]
+
+    with eager_spreading(**usual, monotonic=lambda: now[0]) as sent:
+        assert list(numbers.map(work).collect(**INLINE)) == list(range(ROWS))
+    assert (spreading._load(sent[0])["n"] if sent else None) == first_sent
+
+
+@pytest.mark.parametrize("tasks", [1, 7, 100])
+def test_repartition_deals_out_the_rows_evenly(numbers, tasks):
+    query = numbers.repartition(tasks).map_batches(sizes, schema={"size": int, "first": int})
+    found = [row["size"] for row in query.collect(**INLINE)]
+    assert (len(found), sum(found)) == (min(tasks, ROWS), ROWS)
+    assert max(found) - min(found) <= 1
+
+
+def test_repartition_survives_the_shortcuts_and_an_empty_input(numbers, tmp_path):
+    numbers.repartition(3).write((tmp_path / "out").as_uri(), single_task=True, **INLINE)
+    assert len(list((tmp_path / "out").glob("part-*"))) == 3
+    assert numbers.filter("n < 0").repartition(3).collect(**INLINE).schema.names == ["n"]
+
+
+def test_repartition_refuses_what_would_mislead(numbers):
+    for tasks in (0, 10**6):
+        with pytest.raises(ValueError, match="tasks"):
+            numbers.repartition(tasks)
+    with pytest.raises(BadQuery, match="lost in the repartition"):
+        numbers.sort("n").repartition(2).limit(3)
