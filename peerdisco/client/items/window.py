@@ -25,7 +25,8 @@ CALL_MIN_S = 1e-7
 class Window:
     """Limits the calls in the cluster, separately for each function, as their durations differ."""
 
-    def __init__(self) -> None:
+    def __init__(self, ahead_s: float = AHEAD_S) -> None:
+        self._ahead_s = ahead_s
         self.workers = 1
         self._ahead: dict[Hashable, int] = {}
 
@@ -34,7 +35,7 @@ class Window:
         if len(self._ahead) > KINDS_MAX:
             self.reset()
         for kind, count in Counter(kinds).items():
-            enough = int(AHEAD_S * self.workers / max(work_s / len(kinds), CALL_MIN_S))
+            enough = int(self._ahead_s * self.workers / max(work_s / len(kinds), CALL_MIN_S))
             grown = self._ahead.get(kind, 0) + GROWTH * count
             self._ahead[kind] = min(grown, enough, AHEAD_CALLS_MAX)
 

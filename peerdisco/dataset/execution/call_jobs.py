@@ -18,6 +18,7 @@ from peerdisco.client.errors import PeerdiscoError
 from peerdisco.client.items.dispatcher import Dispatcher
 from peerdisco.client.items.item_job import ItemJob
 from peerdisco.client.items.snapshots import Snapshots
+from peerdisco.client.items.window import Window
 from peerdisco.client.resolve import connect
 from peerdisco.dataset.execution.remote_calls import Order, Outcome, call_functions, load_functions
 from peerdisco.messages import WIRE, Capacity, JobSpec, Resources
@@ -26,6 +27,11 @@ from peerdisco.spec.resources import memory_limit, resources_of, tasks_at_once
 from peerdisco.spec.running_task import TaskFacts
 
 SUFFIX = "-calls"
+SENT_S = 3.0
+"""The work for each slot that may be in the cluster. It still runs if the task is killed.
+
+With less, the batches are so short that their fixed costs show.
+"""
 
 
 def count_slots(facts: TaskFacts, chains: int) -> int:
@@ -74,7 +80,7 @@ class CallJob:
             ItemJob.for_calls, load_functions, arguments, prefix + SUFFIX, cluster, options
         )
         calls = new_job().calls
-        self._dispatcher = Dispatcher(
+        self._dispatcher = _Dispatcher(
             cluster, partial(new_job, calls), lambda: slots, max_workers=slots, has_initializer=True
         )
         self._snapshots = Snapshots(calls, self._dispatcher)
@@ -93,6 +99,12 @@ class CallJob:
     def kill(self) -> None:
         """Stop all calls that remain."""
         self._dispatcher.interrupt()
+
+
+class _Dispatcher(Dispatcher):
+    def renew(self) -> None:
+        super().renew()
+        self._window = Window(SENT_S)
 
 
 class _Inheriting(Cluster):
