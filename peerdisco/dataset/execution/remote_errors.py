@@ -60,7 +60,7 @@ def _pickle_content(error: BaseException) -> bytes:
 
 def unpack_error(packed: list[PackedError]) -> BaseException:
     """Return a copy of the exception that `pack_error` has converted."""
-    earlier = None
+    earlier: BaseException | None = None
     for content, frames, has_cause in reversed(packed):
         error = rebuilt(*pickle.loads(content))  # noqa: S301 - of the user's own functions
         # The exception's class may be frozen.

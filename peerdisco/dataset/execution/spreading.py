@@ -45,6 +45,8 @@ if TYPE_CHECKING:
 
 WINDOW_S = 0.1
 """The time over which rows are measured."""
+UNWATCHED_ROWS = 15
+"""While rows are quick, this many pass between two looks at the clock, which costs time too."""
 PAUSE_S_MAX = 15.0
 """After each trial that has led to nothing, the next window is twice as long, up to this."""
 ROW_S_MIN = 0.001
@@ -201,7 +203,8 @@ class SpreadCalls:
     def _run_phases(self, rows: Iterator[Any]) -> Iterator[Iterable[Any]]:
         rows = chain(list(islice(rows, 1)), rows)  # A sort may take long for its first row.
         while self._is_movable and not self._is_read:
-            yield self._chain.apply(self._read_while_quick(rows, monotonic()), self._reject)
+            quick = chain.from_iterable(self._read_while_quick(rows, monotonic()))
+            yield self._chain.apply(quick, self._reject)
             if self._is_read:
                 return
             pace = Pace()
@@ -212,17 +215,21 @@ class SpreadCalls:
                 yield self._spread(rows, pace, slots) if slots > 1 else ()
         yield self._chain.apply(rows, self._reject)
 
-    def _read_while_quick(self, rows: Iterator[Any], began: float) -> Iterator[Any]:
-        due = began + self._window_s
-        counted = 0
-        for count, row in enumerate(rows, 1):
-            yield row
-            if monotonic() >= due:
-                now = monotonic()
+    def _read_while_quick(self, rows: Iterator[Any], began: float) -> Iterator[Iterable[Any]]:
+        """Yield runs of rows, until the rows of a whole window have been slow."""
+        count = unwatched = 0
+        now = began
+        for row in rows:
+            yield (row,)
+            yield islice(rows, unwatched)
+            count += 1 + unwatched
+            before, now = now, monotonic()
+            unwatched = UNWATCHED_ROWS if now - before < ROW_S_MIN else 0
+            if now - began >= self._window_s:
                 self._first_window = self._first_window or (count, now - began)
-                if now - began >= (count - counted) * ROW_S_MIN:
+                if now - began >= count * ROW_S_MIN:
                     return
-                began, due, counted = now, now + self._window_s, count
+                began, count = now, 0
         self._is_read = True
 
     def _run_trial(self, rows: Iterator[Any], pace: Pace) -> Iterator[Any]:

@@ -148,7 +148,7 @@ def test_a_late_question_about_the_task_is_answered_by_the_task(numbers):
         (lambda n: 30 if n == 0 else 0.2, None),  # Loading it again would take longer.
         (lambda _: 0.002, None),  # Too little work remains.
         (lambda _: 0.2, 2),
-        (lambda n: 0.2 if n >= 20 else 1e-5, 22),
+        (lambda n: 0.2 if n >= 20 else 1e-5, 34),
     ],
 )
 def test_only_calls_that_are_slow_and_many_are_spread(numbers, seconds, first_sent):
