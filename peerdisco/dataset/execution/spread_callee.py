@@ -85,6 +85,7 @@ class SpreadCallee(Callee):
         self._is_movable = True
         self._job: CallJob | None = None
         self._sent: set[Future[Outcome | None]] = set()
+        self._is_serial = False
         self._slots = 1
         self._outcomes = 0
         self._begin_window()
@@ -125,7 +126,9 @@ class SpreadCallee(Callee):
         passed_s = monotonic() - self._began
         if passed_s < self._window_s:
             return
-        busy_s = process_time() - self._began_cpu if self._limits.concurrency else self._calls_s
+        # An async function that blocks makes one call at a time, whatever its `concurrency`.
+        self._is_serial = self._calls_s <= passed_s and not self._limits.rate
+        busy_s = self._calls_s if self._is_serial else process_time() - self._began_cpu
         pace = Pace(1, min(busy_s, passed_s) / self._calls)
         is_bottleneck = busy_s >= BUSY_FRACTION_MIN * passed_s
         needed_s = 2 * (spreading.START_S + max(0.0, self._setup_s - seconds))
@@ -195,7 +198,7 @@ class SpreadCallee(Callee):
             self._begin_window()
             return
         self._calls += 1
-        self._calls_s += outcome.cpu_s if self._limits.concurrency else outcome.seconds
+        self._calls_s += outcome.seconds if self._is_serial else outcome.cpu_s
         passed_s = monotonic() - self._began
         if passed_s >= JUDGED_S and self._calls >= 2 * self._slots:
             if self._calls_s < BUSY_FRACTION_MIN * passed_s:

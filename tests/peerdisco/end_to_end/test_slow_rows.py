@@ -43,6 +43,16 @@ def test_slow_calls_move_with_the_conditions_of_their_job(numbers, tmp_path, lim
     assert not [other for other in job.cluster.jobs().jobs if "-calls@" in other.name]
 
 
+def test_an_async_function_that_blocks_moves_too(numbers):
+    async def block(row):
+        time.sleep(0.06)  # noqa: ASYNC251 - that is the point
+        return {"n": row["n"], "process": os.getpid()}
+
+    rows = list(numbers.map(block).collect(max_cores=2))
+    assert [row["n"] for row in rows] == list(range(ROWS))
+    assert len({row["process"] for row in rows}) > 1
+
+
 def test_repartition_gives_that_many_tasks_however_few_the_bytes(numbers):
     rows = numbers.repartition(5).collect()
     assert sorted(row["n"] for row in rows) == list(range(ROWS))
