@@ -32,6 +32,7 @@ from peerdisco.dataset.execution.small_sides import contributed_tables, is_broad
 from peerdisco.dataset.execution.source_files import SourceFiles
 from peerdisco.dataset.execution.spool import Spools
 from peerdisco.dataset.plan.binding import Binding, bind
+from peerdisco.dataset.plan.chains import count_chains, count_wanted_rows
 from peerdisco.dataset.plan.exchanges import Exchange, SmallSide
 from peerdisco.dataset.plan.nodes import walk
 from peerdisco.dataset.plan.programs import Operator
@@ -45,6 +46,7 @@ from peerdisco.dataset.plan.python_steps import (
     TabulateDocuments,
     Union,
     convert_valid_rows,
+    filter_tables,
 )
 from peerdisco.dataset.plan.sql_steps import SqlStep, Window, substitute_inputs
 from peerdisco.dataset.sql.engine import Query, Stream
@@ -67,10 +69,12 @@ from peerdisco.dataset.tables.traced_rows import (
 from peerdisco.errors import BadQuery
 from peerdisco.functions.bad_records import are_allowed, set_aside
 from peerdisco.worker.failed_record import VALUE_CHARACTERS_MAX, record_text
+from peerdisco.worker.inputs.position import Place
 from peerdisco.worker.inputs.reduce_input import ReduceInput
 
 if TYPE_CHECKING:
     from peerdisco.dataset.execution.calling import LimitedCalls
+    from peerdisco.dataset.execution.spreading import SpreadCalls
 
 TRIAL_BYTES = 32 << 20
 KEPT_FRACTION_MAX = 0.5
@@ -221,9 +225,7 @@ class Evaluation:
                     else self._run_sql(node)
                 )
             case RowFunction() if not node.gives_rows:
-                kept = self._calls(node).of_tables(
-                    self._read(child), self._converter(child), reject
-                )
+                kept = self._filter_tables(node)
                 return (
                     conformed(table, narrow_schema(table.schema, node.wanted)) for table in kept
                 )
@@ -262,12 +264,62 @@ class Evaluation:
 
     def _apply(self, node: Operator) -> Iterator[Any]:
         """Apply an operator's row function to the rows of its input."""
+        nodes = [node]
+        while self._is_plain_function(first := nodes[0].inputs[0]) and self._readers[first] == 1:
+            nodes.insert(0, first)
+        spread = self._spread_calls(nodes)
+        if spread is not None:
+            return spread.apply(self._rows(first))
         (child,) = node.inputs
         calls = self._calls(node)
         reject = partial(self._reject, node)
         if self._is_traced(child):
             return apply_to_traced(partial(calls.apply_each, reject=reject), self._rows(child))
         return calls.apply(self._rows(child), reject)
+
+    def _filter_tables(self, node: Operator) -> Iterator[pa.Table]:
+        (child,) = node.inputs
+        tables, rows_of = self._read(child), self._converter(child)
+        spread = self._spread_calls([node], wants_verdicts=True)
+        if spread is not None:
+            return filter_tables(tables, rows_of, spread.apply)
+        return self._calls(node).of_tables(tables, rows_of, partial(self._reject, node))
+
+    def _is_plain_function(self, node: Operator) -> bool:
+        step = node.step
+        return isinstance(step, RowFunction) and not step.number and node in self._running
+
+    def _spread_calls(
+        self, nodes: Sequence[Operator], *, wants_verdicts: bool = False
+    ) -> SpreadCalls | None:
+        """Return the calls of consecutive row functions, or None if they must stay in this task."""
+        from peerdisco.dataset.execution import spreading  # Clients do not need these.
+        from peerdisco.dataset.execution.remote_calls import Chain, Form
+
+        last = nodes[-1]
+        steps = [node.step for node in nodes if isinstance(node.step, RowFunction)]
+        wanted = count_wanted_rows(nodes, self._running, self._readers)
+        if not (wanted and self._is_plain_function(last) and all(map(spreading.may_spread, steps))):
+            return None
+        form = Form.TRACED if self._is_traced(nodes[0].inputs[0]) else Form.ROWS
+        functions = Chain(steps, Form.VERDICTS if wants_verdicts else form)
+        task = spreading.Surroundings(
+            operators=tuple(node.number for node in nodes),
+            chains=count_chains(self._running, self._readers),
+            wanted=wanted,
+            place=self._find_place(last),
+            places=self._places,
+            feeds_calls=any(
+                isinstance(node.step, RowFunction) and last in node.inputs for node in self._running
+            ),
+            ending=self._ending,
+        )
+        return spreading.SpreadCalls(functions, task, partial(self._reject, last))
+
+    def _find_place(self, node: Operator) -> Callable[[], Place]:
+        """Return a function that finds the file position of the last row that an operator read."""
+        follows_source = self._follows_source(node)
+        return lambda: self._places.place_at(self._row if follows_source else None)
 
     def _is_traced(self, node: Operator) -> bool:
         """Return True if `_rows` yields `TracedRow` objects, because the rows come from JSON."""
@@ -287,15 +339,17 @@ class Evaluation:
         if not step.number:
             return step
         from peerdisco.dataset.execution.calling import LimitedCalls  # Importing asyncio is slow.
+        from peerdisco.dataset.execution.spread_callee import allow_spreading
 
-        follows_source = self._follows_source(node)
-        places = self._places
+        chains = count_chains(self._running, self._readers)
+        wrap = partial(allow_spreading, step, node.number, chains, self._ending)
         return LimitedCalls(
             step,
             wanted=self._limit_after(node),
-            place=lambda: places.place_at(self._row if follows_source else None),
-            pin=places.pin,
+            place=self._find_place(node),
+            pin=self._places.pin,
             ending=self._ending,
+            wrap=wrap,
         )
 
     def _limit_after(self, node: Operator) -> int:
