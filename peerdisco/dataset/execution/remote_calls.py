@@ -15,6 +15,7 @@ from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any, NamedTuple, NoReturn
 
+from peerdisco.dataset.execution.function_state import FunctionState
 from peerdisco.dataset.execution.remote_errors import PackedError, pack_error
 from peerdisco.dataset.plan.python_steps import Reject, RowFunction
 from peerdisco.dataset.tables.traced_rows import apply_to_traced
@@ -44,6 +45,9 @@ class Chain:
 
     steps: Sequence[RowFunction]
     form: Form
+
+    def record_state(self) -> FunctionState:
+        return FunctionState([step.function for step in self.steps])
 
     def apply(self, rows: Iterable[Any], reject: Reject) -> Iterator[Any]:
         """Build any `per_process` functions now, and call the functions as the result is read."""
@@ -109,6 +113,7 @@ class Setup:
     order: Order
     chain: Chain
     retry_on: tuple[type[Exception], ...]
+    state: FunctionState
     loaded: object = None
     """Everything in the query's pack, since nothing else may refer to a subclass."""
 
@@ -143,7 +148,7 @@ def set_up(options: WorkerOptions, order: Order) -> Setup:
     process: Any = options.stage(order.stage).process
     steps = {node.number: node.step for node in process.program.operators}
     chain = Chain([steps[number] for number in order.operators], order.form)
-    return Setup(order, chain, options.retry_on)
+    return Setup(order, chain, options.retry_on, chain.record_state())
 
 
 def call_functions(row: bytes) -> Outcome | None:
@@ -156,6 +161,8 @@ def process_row(setup: Setup, row: bytes) -> Outcome | None:
     """Process a pickled row. Returns None if only the row's own task can do that."""
     outer = RUNNING.facts
     assert outer is not None
+    if setup.state.has_changed():
+        return None
     watcher = _Watcher(setup.order.skips)
     facts = replace(outer, counts={}, asked={}, side_results={}, watcher=watcher)
     try:
@@ -166,7 +173,9 @@ def process_row(setup: Setup, row: bytes) -> Outcome | None:
     finally:
         RUNNING.enter(outer)
     # A function that asks about its task, or calls `put`, means the task of the query.
-    return None if facts.asked else outcome._replace(counts=facts.counts)
+    if facts.asked or setup.state.has_changed():
+        return None
+    return outcome._replace(counts=facts.counts)
 
 
 def _record(setup: Setup, row: Any) -> Outcome:

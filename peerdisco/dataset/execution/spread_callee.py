@@ -16,6 +16,7 @@ from time import monotonic, process_time
 from typing import TYPE_CHECKING, Any
 
 from peerdisco.dataset.execution import spreading
+from peerdisco.dataset.execution.function_state import FunctionState
 from peerdisco.dataset.execution.remote_calls import Form, Order, Outcome
 from peerdisco.dataset.execution.spreading import Pace, TaskTies, measure, receive_events
 from peerdisco.dataset.plan.python_steps import RowFunction
@@ -53,14 +54,21 @@ def allow_spreading(
     if is_serial or limits.concurrency == 1 or not spreading.may_spread(step):
         return plain
     # This stack is closed after the task has waited for its calls in flight.
-    return SpreadCallee(plain, limits, operator, chains, ending.enter_context(ExitStack()))
+    own_ending = ending.enter_context(ExitStack())
+    return SpreadCallee(plain, limits, operator, chains, own_ending, FunctionState([step.function]))
 
 
 class SpreadCallee(Callee):
     """Calls a function in this process, or in a call job once that promises to be faster."""
 
     def __init__(
-        self, plain: Callee, limits: CallLimits, operator: int, chains: int, ending: ExitStack
+        self,
+        plain: Callee,
+        limits: CallLimits,
+        operator: int,
+        chains: int,
+        ending: ExitStack,
+        state: FunctionState,
     ) -> None:
         super().__init__(
             plain.function,
@@ -75,6 +83,7 @@ class SpreadCallee(Callee):
         self._order = Order(self._facts.stage, (operator,), Form.CALLS, skips=False)
         self._chains = chains
         self._ending = ending
+        self._state = state
         self._turn: AbstractAsyncContextManager[Any] = (
             nullcontext() if limits.concurrency else asyncio.Lock()
         )
@@ -138,7 +147,7 @@ class SpreadCallee(Callee):
         hides_delay = (in_flight - 1) * pace.seconds >= DELAY_S
         if is_bottleneck and pace.is_slow and is_enough and hides_delay:
             pace.size = measure(self._argument(batch)) + measure(value)
-            self._is_movable = not self._ties.exist()
+            self._is_movable = not (self._ties.exist() or self._state.has_changed())
             self._window_s = min(2 * self._window_s, spreading.PAUSE_S_MAX)
             if pace.is_slow and self._is_movable:
                 await self._open_job(pace)

@@ -64,7 +64,10 @@ RECENT_ROWS = 1000
 """The pace of spread calls follows about this many rows."""
 RECOUNT_S = 5.0
 """How often a task whose calls are spread asks whether it may use more slots."""
-NOT_MOVABLE = "a function uses `Task`, or its results are too large or cannot be pickled"
+NOT_MOVABLE = (
+    "a function changes its variables or uses `Task`, or its results are too large or cannot be "
+    "pickled"
+)
 
 _END = object()
 
@@ -181,6 +184,7 @@ class SpreadCalls:
         assert RUNNING.facts is not None
         self._facts = RUNNING.facts
         self._chain = functions
+        self._state = functions.record_state()
         self._task = task
         self._reject = reject
         self._wanted = task.wanted
@@ -253,7 +257,7 @@ class SpreadCalls:
             pace.add(seconds, size)
             if monotonic() >= due:
                 break
-        self._is_movable = not ties.exist()
+        self._is_movable = not (ties.exist() or self._state.has_changed())
 
     def _spread(self, rows: Iterator[Any], pace: Pace, slots: int) -> Iterator[Any]:
         first_rows, first_s = self._first_window or (0, 0.0)
@@ -330,6 +334,10 @@ class SpreadCalls:
     def _receive(self, ahead: _Ahead, pace: Pace, reject: Reject) -> Iterator[Any] | None:
         """Wait for a row's results. Returns None if this task has to make the calls itself."""
         if ahead.future is None or ahead.future.cancelled():
+            return None
+        if self._state.has_changed():  # The other processes have used the earlier state.
+            ahead.future.cancel()
+            self._is_movable = False
             return None
         events = receive_events(ahead.future, self._facts)
         outcome = None if events is None else ahead.future.result()

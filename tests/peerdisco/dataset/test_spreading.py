@@ -1,8 +1,12 @@
 """Nothing that a query returns or reports depends on where its row functions are called."""
 
+import itertools
+import random
 import threading
 import traceback
+from collections import Counter, UserList
 from contextlib import nullcontext
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -16,7 +20,8 @@ from tests.differential.spreading import eager_spreading
 
 INLINE = {"runner": "inline"}
 ROWS = 60
-CALLS = []
+CALLS = UserList()
+"""As an object of a library, this list does not count as the state of a function."""
 
 
 @pytest.fixture
@@ -133,6 +138,80 @@ def test_some_calls_stay_in_their_task(numbers, name):
     assert not sent
 
 
+def with_a_set():
+    seen = set()
+    return lambda row: [row["n"] % 7 in seen, seen.add(row["n"] % 7)][0]
+
+
+def with_a_total():
+    total = 0
+
+    def add(row):
+        nonlocal total
+        total += row["n"]
+        return total
+
+    return add
+
+
+def with_a_first_row():
+    state = {"header": None}
+
+    def subtract_header(row):
+        state["header"] = state["header"] or row["n"] + 100
+        return row["n"] - state["header"]
+
+    return subtract_header
+
+
+def count_in(counts, row):
+    counts[row["n"] % 2] += 1
+    return counts[0]
+
+
+class Numbering:
+    def __init__(self):
+        self.last = 0
+
+    def __call__(self, row):
+        self.last += 1
+        return self.last
+
+
+STATEFUL = {
+    "a set": with_a_set,
+    "a closure variable": with_a_total,
+    "the first row": with_a_first_row,
+    "a partial": lambda: partial(count_in, Counter({0: 0, 1: 0})),
+    "an attribute": Numbering,
+    "a method": lambda: Numbering().__call__,
+    "an iterator": lambda: lambda _, numbers=itertools.count(): next(numbers),  # noqa: B008
+    "a generator": lambda: lambda _, generator=random.Random(1): generator.random(),  # noqa: B008
+}
+
+
+@pytest.mark.filterwarnings("ignore:.*(generator|itertools)")
+@pytest.mark.parametrize("name", STATEFUL)
+def test_a_function_with_state_stays_in_its_task(numbers, name):
+    expected = list(numbers.map(STATEFUL[name]()).collect(**INLINE))
+    with eager_spreading() as sent:
+        assert list(numbers.map(STATEFUL[name]()).collect(**INLINE)) == expected
+    assert not sent
+
+
+def test_a_function_that_loads_a_model_has_no_state(numbers):
+    models = {}
+
+    def predict(row):
+        if "model" not in models:
+            models["model"] = threading.Lock()
+        return row["n"]
+
+    with eager_spreading() as sent:
+        assert list(numbers.map(predict).collect(**INLINE)) == list(range(ROWS))
+    assert sent
+
+
 def test_a_late_question_about_the_task_is_answered_by_the_task(numbers):
     query = numbers.map(lambda row: len(Task.side_results) if row["n"] == 30 else -1)
     with eager_spreading() as sent, pytest.warns(match="stopped using other slots"):
@@ -152,7 +231,7 @@ def test_a_late_question_about_the_task_is_answered_by_the_task(numbers):
     ],
 )
 def test_only_calls_that_are_slow_and_many_are_spread(numbers, seconds, first_sent):
-    now = [0.0]
+    now = UserList([0.0])
     names = ("WINDOW_S", "ROW_S_MIN", "START_S")
     usual = {name: getattr(spreading, name) for name in names}
 

@@ -57,3 +57,18 @@ def test_repartition_gives_that_many_tasks_however_few_the_bytes(numbers):
     rows = numbers.repartition(5).collect()
     assert sorted(row["n"] for row in rows) == list(range(ROWS))
     assert [stage.done for stage in rows.jobs[0].status().stages] == [1, 5]
+
+
+def test_state_that_a_late_row_sets_reaches_all_following_rows(numbers):
+    section = "first"
+
+    def label(row):
+        nonlocal section
+        time.sleep(0.06)
+        if row["n"] == 30:
+            section = "second"
+        return {"section": section, "process": os.getpid()}
+
+    rows = list(numbers.map(label).collect(max_cores=2, show=False))
+    assert [row["section"] for row in rows] == ["first"] * 30 + ["second"] * 20
+    assert len({row["process"] for row in rows}) > 1
