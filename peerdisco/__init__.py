@@ -58,11 +58,11 @@ if TYPE_CHECKING:
     from peerdisco.client.runs.run import run_program as run_program
     from peerdisco.dataflow.columns.columns import Columns
     from peerdisco.dataflow.texts.csv_rows import csv_reader
+    from peerdisco.dataset.creating import from_items as from_items
+    from peerdisco.dataset.creating import read as read
+    from peerdisco.dataset.creating import read_sql as read_sql
     from peerdisco.dataset.databases.address import secret as secret
     from peerdisco.dataset.dataset import Dataset as Dataset
-    from peerdisco.dataset.dataset import from_items as from_items
-    from peerdisco.dataset.dataset import read as read
-    from peerdisco.dataset.dataset import read_sql as read_sql
     from peerdisco.dataset.query.api import query as query
     from peerdisco.dataset.sql.expressions import sql as sql
     from peerdisco.errors import BadQuery as BadQuery
@@ -127,7 +127,8 @@ _NOT_STARRED = [
 """Public too, but `import *` must not hide a builtin, or a name that programs have used."""
 
 _HOMES = {
-    **dict.fromkeys(("read", "read_sql", "from_items", "Dataset"), "peerdisco.dataset.dataset"),
+    **dict.fromkeys(("read", "read_sql", "from_items"), "peerdisco.dataset.creating"),
+    "Dataset": "peerdisco.dataset.dataset",
     **dict.fromkeys(("run_program", "Run"), "peerdisco.client.runs.run"),
     **dict.fromkeys(("run_time", "run_interval"), "peerdisco.client.runs.interval"),
     "once": "peerdisco.client.runs.once",

@@ -191,6 +191,7 @@ def python() -> Blocks:
 
 def datasets() -> Blocks:
     """The functions and methods of datasets."""
+    from peerdisco.dataset.actions import DatasetActions
     from peerdisco.dataset.dataset import Dataset, Groups
     from peerdisco.dataset.results import Rows
 
@@ -202,7 +203,8 @@ def datasets() -> Blocks:
         yield from _definition("##", name, getattr(peerdisco, name))
     for kind in (Dataset, Groups, Rows, peerdisco.BadQuery):
         yield from (f"## {kind.__name__}", _markdown(_doc(kind)))
-        for name, method in vars(kind).items():
+        inherited = vars(DatasetActions) if kind is Dataset else {}
+        for name, method in (*vars(kind).items(), *inherited.items()):
             if name[0] != "_" and callable(method):
                 yield from _definition("###", f"{kind.__name__}.{name}", method)
 

@@ -1,34 +1,29 @@
-"""The public dataset API: `read`, `read_sql`, `from_items`, `Dataset` and `Groups`.
+"""`Dataset` and `Groups`, with the methods that transform a dataset.
 
 Each transformation validates its arguments and adds steps to an immutable logical plan (see
-`plan/nodes.py`). Each action passes that plan to `execution/running.py`.
+`plan/nodes.py`). `creating.py` has the functions that create a dataset, and `actions.py` has most
+of the methods that run its query.
 """
 
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import replace
 from functools import cached_property, reduce
 from inspect import isasyncgenfunction
-from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal, NoReturn
-from weakref import WeakSet
 
 import pyarrow as pa
 
 from peerdisco.client.call_limits import limits_of
 from peerdisco.client.errors import BadJob
-from peerdisco.client.job import Job
 from peerdisco.client.jobs.first_rows import Preview
-from peerdisco.client.jobs.inputs import Input
-from peerdisco.client.resolve import LazyCluster, Peer
+from peerdisco.client.resolve import Peer
 from peerdisco.client.submitting.stages import accepts, checked_resources
-from peerdisco.client.tracebacks import with_short_traceback, with_short_tracebacks
-from peerdisco.client.warnings import warn
+from peerdisco.client.tracebacks import with_short_tracebacks
 from peerdisco.dataflow.columns import is_table
-from peerdisco.dataflow.columns.json_types import has_json
-from peerdisco.dataflow.remembered import remembered_rows, shown_rows
+from peerdisco.dataset.actions import DatasetActions
 from peerdisco.dataset.api_hints import (
     DATASET_HINTS,
     GROUPS_HINTS,
@@ -50,23 +45,22 @@ from peerdisco.dataset.arguments import (
     pair_keys,
     reverse_term,
 )
-from peerdisco.dataset.databases.address import Secret
-from peerdisco.dataset.databases.reading import database_source
-from peerdisco.dataset.databases.target import build_target
-from peerdisco.dataset.databases.writing import write_to_database
-from peerdisco.dataset.execution.head import compute_head
+from peerdisco.dataset.building import (
+    add_schema_step,
+    add_step,
+    check_depth,
+    check_unsorted,
+    has_known_schema,
+    warn_if_random_step_repeats,
+)
 from peerdisco.dataset.execution.running import Run, pin_listings
-from peerdisco.dataset.execution.streams import reuse_or_collect
-from peerdisco.dataset.plan.binding import build_node
-from peerdisco.dataset.plan.nodes import Node, is_from_csv, rewrite_plan, walk
-from peerdisco.dataset.plan.order import break_ties, check_sort_lasts, plan_limit
+from peerdisco.dataset.plan.nodes import Node, is_from_csv, walk
+from peerdisco.dataset.plan.order import break_ties, plan_limit
 from peerdisco.dataset.plan.python_steps import (
     BatchFunction,
     Draw,
     Function,
-    Limit,
     RowFunction,
-    Settle,
     Tabulate,
     Union,
 )
@@ -80,19 +74,14 @@ from peerdisco.dataset.plan.sql_steps import (
     Group,
     Project,
     Sort,
-    SqlStep,
     Step,
-    Window,
     precompute_random_terms,
 )
 from peerdisco.dataset.plan.windows import plan_filter, plan_projection
 from peerdisco.dataset.results import Rows
-from peerdisco.dataset.sources.declared import Columns, declared_schema, types_of
-from peerdisco.dataset.sources.filenames import with_filename
+from peerdisco.dataset.sources.declared import Columns, declared_schema
 from peerdisco.dataset.sources.items import items_source
 from peerdisco.dataset.sources.json_lines import is_json
-from peerdisco.dataset.sources.options import collect_options, with_read_hints
-from peerdisco.dataset.sources.reading import build_source, remembered_source
 from peerdisco.dataset.sources.source import Source
 from peerdisco.dataset.sql.engine import quoted
 from peerdisco.dataset.sql.expressions import (
@@ -106,216 +95,33 @@ from peerdisco.dataset.sql.expressions import (
 from peerdisco.dataset.summary import Cells, NumericCells, Summary, describe_cells, summarize_cells
 from peerdisco.dataset.tables.schemas import (
     HIDDEN,
-    UNKNOWN,
     lowercase_names,
     visible_names,
     visible_schema,
 )
 from peerdisco.dataset.writes.repeating import note_filters
-from peerdisco.dataset.writes.request import DEFAULT_MODE, build_request
-from peerdisco.dataset.writes.writing import write
 from peerdisco.errors import BadQuery
 from peerdisco.spec.asynchrony import defined
 from peerdisco.spec.call_options import CALL_OPTIONS
 from peerdisco.spec.job_options import BadOption
 from peerdisco.spec.option_checks import check_not_async
 
-if TYPE_CHECKING:
-    import pandas as pd
-    import polars as pl
-
 RESOURCES = ("cpus", "gpus", "memory", "labels")
 ITEM_TASKS = 8
-STEPS_MAX = 100
-"""The maximum number of chained steps. Each step deepens a task's SQL and call stack."""
 
 _IN_SQL = 'columns are named in SQL, as in select("a") or filter("a > 1")'
 
-_EXECUTED_NODES: WeakSet[Node] = WeakSet()
-"""The plan nodes that an action has run, used to warn when a random step runs again."""
 
-
-@with_short_traceback
-@with_read_hints
-def read(
-    source: Input | Iterable[Input],
-    format: Literal["text", "csv", "excel", "json", "jsonl", "parquet", "arrow", "files", "delta"]
-    | None = None,
-    *,
-    schema: Columns | None = None,
-    encoding: str | None = None,
-    header: Sequence[str] | bool | None = None,
-    delimiter: str | None = None,
-    skip: int | None = None,
-    quoting: bool | None = None,
-    thousands: str | None = None,
-    null_values: str | Sequence[str] | None = None,
-    sheet: str | int | None = None,
-    filename: bool | str = False,
-    version: int | None = None,
-    peer: Peer = None,
-) -> Dataset:
-    r"""Create a dataset from files.
-
-    This call reads only file headers and, for CSV and Excel, a sample from which the column types
-    are inferred. The rows are read when you call an action such as `collect` or `write`.
-
-    Args:
-        source: A path, glob pattern, folder, tag or URL, or a list of these. Any job input is
-            accepted, and so is a local folder of files in one format, or one Delta table.
-        format: The file format. By default, it is chosen from the file names. `text` produces one
-            row per line, in the column `value`. `files` produces one row per file, with the columns
-            `name` and `content`. `json` accepts JSON lines or one array of objects, and `jsonl`
-            always reads one row from each line. `arrow` includes Feather.
-        schema: Column types, such as `{"zip": str, "price": "decimal(9, 2)"}`. They override the
-            detected types of those columns. For JSON, only the listed columns are read. For CSV
-            and Excel, you can also give a date format such as `"%d/%m/%Y"`, or one of the
-            number formats `"1.234,5"` and `"1,234.5"`.
-        encoding: The text encoding. The default is UTF-8, unless a byte order mark indicates
-            another encoding.
-        header: The column names of a CSV file or a sheet that has no header. Pass False to name
-            them `column0`, `column1` and so on, or True to take the names from the first line
-            after any skipped lines.
-        delimiter: The CSV field separator. By default, it is detected.
-        skip: The number of lines above a CSV or Excel header. By default, it is detected.
-        quoting: Pass False to treat quotes in CSV as ordinary characters.
-        thousands: The thousands separator in CSV or Excel text: `","` for numbers like `1,234.5`,
-            or `"."` for numbers like `1.234,5`. By default, it is detected.
-        null_values: Strings that mean null in every CSV or Excel column, such as `["NA", "-"]`.
-        sheet: The name of an Excel sheet, or its position from 0. It is required if a workbook
-            has data in several sheets.
-        filename: Pass True to add the column `filename`, which contains the path, URL or stored
-            name of each row's file. Pass a string to give that column another name.
-        version: The version of a Delta table, or of a tag as listed by `peerdisco ddfs history`.
-        peer: The cluster to use. See `connect`.
-
-    Returns:
-        A lazy dataset with the rows of all the files.
-
-    Raises:
-        BadInput: If the source is invalid or cannot be read.
-        NotFound: If a tag does not exist.
-        BadQuery: If the files have incompatible types for a column.
-
-    Example:
-        >>> import peerdisco
-        >>> with open("sales.csv", "w") as file:
-        ...     print("shop,amount", "north,3", "south,5", sep="\n", file=file)
-        >>> peerdisco.read("sales.csv").take(2)
-        [{'shop': 'north', 'amount': 3}, {'shop': 'south', 'amount': 5}]
-    """
-    dialect = {"header": header, "delimiter": delimiter, "skip": skip, "quoting": quoting}
-    options = collect_options(**dialect, thousands=thousands, null_values=null_values, sheet=sheet)
-    resolved = None if format or version is not None else remembered_source(source, peer)
-    if resolved and filename:
-        raise BadQuery(f"{resolved.name} holds remembered results, not files: leave out filename=")
-
-    def resolve(columns: Columns | None) -> Source:
-        files = build_source(
-            LazyCluster(peer), source, format, columns, encoding, options, version, peer=peer
-        )
-        return with_filename(files, filename) if filename else files
-
-    def with_strings(names: Sequence[str]) -> Source:
-        return resolve({**dict.fromkeys(names, str), **types_of(schema or {})})
-
-    source = list(source) if isinstance(source, Iterator) else source
-    resolved = resolved or resolve(schema)
-    if resolved.is_from_csv:
-        resolved = replace(resolved, with_strings=with_strings)
-    return _dataset_from_source(resolved, peer, schema if resolved.schema is None else None)
-
-
-@with_short_traceback
-def read_sql(
-    query: str,
-    connection: str | Secret | Callable[[], Any],
-    *,
-    params: Sequence[Any] | Mapping[str, Any] | None = None,
-    schema: Columns | None = None,
-    **options: Any,
-) -> Dataset:
-    """Run a query in a database now, and return its rows as a dataset.
-
-    One task streams the rows into the cluster, where they stay until their job is purged. Every
-    action on the dataset therefore sees the same snapshot. Call `read_sql` again for newer rows.
-
-    Args:
-        query: One SELECT statement in the database's own dialect.
-        connection: A PostgreSQL URL without a password, a `secret` that holds a PostgreSQL URL, or
-            a function that returns a DB-API connection. Only the nodes connect to the database.
-        params: The values of the statement's placeholders. For PostgreSQL, pass a list for `%s` or
-            a dictionary for `%(name)s`.
-        schema: Types that override those of some columns, as in `read`.
-        options: Job options such as `name`, `peer`, `labels`, `packages`, `secrets`, `retries` and
-            `timeout`. There is no `cache` or `resume`.
-
-    Returns:
-        A dataset with the statement's rows, in the statement's order.
-
-    Raises:
-        BadInput: If the connection is invalid or contains a password.
-        BadQuery: If PostgreSQL refuses the login or the statement, or a value would change.
-
-    Example:
-        >>> import peerdisco, sqlite3
-        >>> def connect():
-        ...     return sqlite3.connect(":memory:")
-        >>> peerdisco.read_sql("select ? + 1 as n", connect, params=[2]).take(1)
-        [{'n': 3}]
-    """
-    source = database_source(query, connection, params, schema, options)
-    return _dataset_from_source(source, options.get("peer"))
-
-
-@with_short_traceback
-def from_items(
-    items: Iterable[Any],
-    *,
-    schema: Columns | None = None,
-    tasks: int | None = None,
-    peer: Peer = None,
-) -> Dataset:
-    """Create a dataset from Python objects or an in-memory table.
-
-    The data is sent with every job that uses the dataset, so prefer `read` for large inputs.
-
-    Args:
-        items: An iterable of rows, a dictionary of columns, a pandas or Polars frame, or any object
-            that exports an Arrow stream. If a row is a dictionary, its keys become columns. Any
-            other row goes into the column `value`.
-        schema: Column names and types. By default, they are inferred from the items, which is not
-            possible for an empty list.
-        tasks: The maximum number of tasks among which the items are divided. By default there are
-            up to eight, and a slow row function uses further slots.
-        peer: The cluster to use. See `connect`.
-
-    Returns:
-        A lazy dataset with one row per item.
-
-    Raises:
-        TypeError: If `items` is a string, a bytes object, a dictionary of single values, or a
-            Dask or Spark frame.
-
-    Example:
-        >>> import peerdisco
-        >>> peerdisco.from_items([{"shop": "north", "amount": 3}])
-        <Dataset: shop string, amount int64>
-    """
-    count = ITEM_TASKS if tasks is None else check_integer("tasks", tasks, 1)
-    source = replace(items_source(items, schema, count), has_chosen_tasks=tasks is not None)
-    return _dataset_from_source(source, peer, schema)
-
-
-def _dataset_from_source(source: Source, peer: Peer, schema: Columns | None = None) -> Dataset:
-    node = _node(source.read, source=source)
+def dataset_from_source(source: Source, peer: Peer, schema: Columns | None = None) -> Dataset:
+    """Return a dataset that reads a source, and converts its rows to `schema` if given."""
+    node = add_step(source.read, source=source)
     if schema is None:
         return Dataset(node, peer, source.schema)
-    return Dataset(_node(Tabulate(declared_schema(schema)), node), peer)
+    return Dataset(add_step(Tabulate(declared_schema(schema)), node), peer)
 
 
 @with_short_tracebacks
-class Dataset:
+class Dataset(DatasetActions):
     """A lazy, immutable table whose rows are computed on the cluster.
 
     Create a dataset with `read` or `from_items`. Transformations such as `filter` and `join` return
@@ -345,7 +151,7 @@ class Dataset:
         # produces the same rows as typed tables, for SQL and for results.
         self._node = node
         self._peer = peer
-        self._table = node if node.is_typed else _add_schema_step(node, schema)
+        self._table = node if node.is_typed else add_schema_step(node, schema)
 
     def filter(self, condition: str | Sql | Callable[[Any], object], **resources: Any) -> Dataset:
         """Keep the rows that satisfy a condition.
@@ -368,7 +174,7 @@ class Dataset:
             return self._add_function(RowFunction("filter", condition), self._node, None, resources)
         if resources:
             raise TypeError(f"only a function takes {min(resources)}=; values go into sql(...)")
-        return Dataset(plan_filter(_check_depth(self._table), condition), self._peer)
+        return Dataset(plan_filter(check_depth(self._table), condition), self._peer)
 
     def select(self, /, *names: Names, **columns: Result) -> Dataset:
         """Choose columns and compute new ones, dropping all other columns.
@@ -392,7 +198,7 @@ class Dataset:
             **constants_to_sql(columns),
         }
         return Dataset(
-            plan_projection(_check_depth(self._table), results, keeps_others=False), self._peer
+            plan_projection(check_depth(self._table), results, keeps_others=False), self._peer
         )
 
     def with_columns(self, /, **columns: Result) -> Dataset:
@@ -412,7 +218,7 @@ class Dataset:
         """
         check_column_names("with_columns", *columns)
         node = plan_projection(
-            _check_depth(self._table), constants_to_sql(columns), keeps_others=True
+            check_depth(self._table), constants_to_sql(columns), keeps_others=True
         )
         return Dataset(node, self._peer)
 
@@ -457,9 +263,9 @@ class Dataset:
             A dataset with the remaining columns.
         """
         step = Drop(check_column_names("drop", *names))
-        node = _node(step, self._table)
+        node = add_step(step, self._table)
         return Dataset(
-            replace(node, step=replace(step, is_checked=_has_known_schema(node))), self._peer
+            replace(node, step=replace(step, is_checked=has_known_schema(node))), self._peer
         )
 
     def unnest(self, name: str) -> Dataset:
@@ -499,7 +305,7 @@ class Dataset:
         """
         count = check_integer("count", count, 0)
         offset = check_integer("offset", offset, 0)
-        node = plan_limit(_check_depth(self._node), self._table, count, offset)
+        node = plan_limit(check_depth(self._node), self._table, count, offset)
         return Dataset(node, self._peer, self._table.schema)
 
     @with_argument_hints
@@ -714,7 +520,7 @@ class Dataset:
         if keep is not None and not keys:
             raise BadQuery("keep= chooses among the rows of one key: name the key's columns")
         if keys and keep is None:
-            _check_unsorted(self._node, "distinct", "pass the order as keep=")
+            check_unsorted(self._node, "distinct", "pass the order as keep=")
         order = [] if keep is None else order_terms(keep)
         if not keys:
             return self._then(Distinct(EVERY, order, is_final=True))
@@ -777,7 +583,7 @@ class Dataset:
             on = pair_keys(on, left_on, right_on)
         step = build_join(on, how, broadcast, suffix, where, asof)
         right = _as_dataset(other)
-        return Dataset(_node(step, self._table, right._table), self._peer or right._peer)
+        return Dataset(add_step(step, self._table, right._table), self._peer or right._peer)
 
     def union(self, *others: Dataset) -> Dataset:
         """Combine the rows of several datasets, keeping duplicates.
@@ -794,7 +600,7 @@ class Dataset:
         for table in (dataset._table for dataset in (self, *others)):
             branches += table.inputs if isinstance(table.step, Union) else [table]
         peer = next((dataset._peer for dataset in (self, *others) if dataset._peer), None)
-        return Dataset(_node(Union(), *branches), peer)
+        return Dataset(add_step(Union(), *branches), peer)
 
     @with_argument_hints
     def sort(self, *order: Names | Sql, descending: bool | Sequence[bool] = False) -> Dataset:
@@ -826,186 +632,6 @@ class Dataset:
             raise TypeError("sort needs an order, such as 'n desc'")
         return self._then(Sort(terms))
 
-    def write(
-        self,
-        target: str | Path,
-        format: Literal["parquet", "csv", "json", "jsonl", "text"] | None = None,
-        *,
-        partition_by: str | Sequence[str] | None = None,
-        mode: Literal["replace", "replace_partitions", "append", "upsert"] = DEFAULT_MODE,
-        key: str | Sequence[str] | None = None,
-        replace_where: str | Sql | None = None,
-        evolve_schema: bool = False,
-        **options: Any,
-    ) -> Job:
-        """Run the query and write its rows to a tag, a folder or a local file.
-
-        Args:
-            target: A `tag://` name or a folder URL, which receives several part files, or the path
-                of a single local file, whose folder is created if necessary.
-            format: The file format. By default, it is chosen from the target's extension. A target
-                without an extension is written as Parquet. `json` is one array, in a local file.
-            partition_by: Columns whose values become Hive-style folders of Parquet files, such as
-                `day=2026-01-01/`.
-            mode: What happens to existing rows. `replace` replaces all of them.
-                `replace_partitions` replaces only the partitions that receive new rows. `append`
-                keeps all of them. `upsert` replaces the rows that have the same key as a new row.
-            key: For an upsert, the columns that identify a row in the whole table.
-            replace_where: A SQL condition. The write replaces only the rows that match it, and all
-                new rows must match it. With no new rows, it deletes the matching rows.
-            evolve_schema: Whether the write may add columns and struct fields, and widen types.
-            options: The job options that all actions accept. See `Dataset`.
-
-        Returns:
-            The finished job.
-
-        Raises:
-            WriteConflict: If committing would discard a concurrent write. The target is left
-                unchanged.
-
-        Example:
-            >>> import peerdisco
-            >>> job = peerdisco.from_items([{"id": 1}, {"id": 2}]).write("ids.parquet")
-            >>> peerdisco.read("ids.parquet").count()
-            2
-        """
-        _warn_if_random_step_repeats(self._table)
-        request = build_request(
-            str(target), format, partition_by, mode, key, replace_where, evolve_schema
-        )
-        return write(self._table, self._peer, request, options)
-
-    def write_sql(
-        self,
-        table: str | tuple[str, ...],
-        connection: str | Secret,
-        *,
-        mode: Literal["append", "replace", "upsert"] = "append",
-        key: str | Sequence[str] | None = None,
-        **options: Any,
-    ) -> Job:
-        """Run the query and write its rows to a PostgreSQL table, in one transaction.
-
-        The write is applied exactly once, even if it is retried or resumed. For that purpose, it is
-        recorded in the table `peerdisco_writes` in the target's schema.
-
-        Args:
-            table: A case-sensitive name such as `"totals"` or `"reports.totals"`, or a tuple of the
-                schema and the name. A missing table is created.
-            connection: A PostgreSQL URL without a password, or a `secret` that holds a URL.
-            mode: `append` keeps the existing rows, and `replace` deletes them. `upsert` updates the
-                rows that have the same key as a new row, and inserts the other new rows.
-            key: For an upsert, the columns of the table's primary key or of a unique index.
-            options: The job options that all actions accept. See `Dataset`.
-
-        Returns:
-            The finished job.
-
-        Raises:
-            BadInput: If the connection is invalid or contains a password.
-            BadQuery: If PostgreSQL refuses the write, or a value does not fit its column. The
-                table is left unchanged.
-        """
-        _warn_if_random_step_repeats(self._table)
-        target = build_target(table, connection, mode, key)
-        return write_to_database(self._table, self._peer, target, options)
-
-    def collect(self, **options: Any) -> Rows:
-        """Run the query and return all its rows.
-
-        Args:
-            options: The job options that all actions accept. See `Dataset`.
-
-        Returns:
-            A `Rows` object, which you can iterate over or convert to pandas, Polars or Arrow. The
-            rows stay in the cluster until you read them.
-
-        Example:
-            >>> import peerdisco
-            >>> rows = peerdisco.from_items([{"id": 1}, {"id": 2}]).collect()
-            >>> rows.to_arrow().to_pydict()
-            {'id': [1, 2]}
-        """
-        _warn_if_random_step_repeats(self._table)
-        return Run(self._peer, options).result(self._table).rows()
-
-    def take(self, count: int, **options: Any) -> list[Any]:
-        """Return the first `count` rows as a list, reading as few files as possible.
-
-        After `sort`, this runs a top-k query instead of a full sort.
-
-        Args:
-            count: The maximum number of rows to return.
-            options: The job options that all actions accept. See `Dataset`.
-
-        Returns:
-            A list of dictionaries, or of plain values if the only column is `value`.
-        """
-        return list(self.head(count, **options)) if check_integer("count", count, 0) else []
-
-    def head(self, count: int = 5, **options: Any) -> Rows:
-        """Like `take`, but return the rows as `collect` does, which a notebook shows as a table.
-
-        This is an action. To continue a query with the first rows, use `limit`.
-
-        Args:
-            count: The maximum number of rows to return.
-            options: The job options that all actions accept. See `Dataset`.
-
-        Returns:
-            A `Rows` object with at most `count` rows.
-        """
-        count = check_integer("count", count, 0)
-        check_sort_lasts(self._node, "take", Window)
-        _warn_if_random_step_repeats(self._table)
-        root = _node(Limit(max(count, 1)), self._node)  # One row is needed to infer the columns.
-        if not root.is_typed:
-            root = _add_schema_step(root, self._table.schema)
-        return compute_head(Run(self._peer, options), root, count)
-
-    def show(self, count: int = 10, **options: Any) -> None:
-        """Print the first `count` rows as a table, reading as few files as possible.
-
-        Args:
-            count: The maximum number of rows to print.
-            options: The job options that all actions accept. See `Dataset`.
-
-        Example:
-            >>> import peerdisco
-            >>> peerdisco.from_items({"shop": ["north", "south"], "amount": [3, 5]}).show()
-            shop   amount
-            north  3
-            south  5
-            (2 rows)
-        """
-        count = check_integer("count", count, 0)
-        # Another row would tell whether there are more, but might cost a paid call.
-        is_free = not any(node.limits for node in walk(self._node))
-        rows = self.head(count + is_free, **options)
-        print(rows._preview(count, may_continue=not is_free))
-
-    def to_pandas(self, **options: Any) -> pd.DataFrame:
-        """Run the query and return a pandas DataFrame, like `collect(**options).to_pandas()`."""
-        return self.collect(**options).to_pandas()
-
-    def to_polars(self, **options: Any) -> pl.DataFrame:
-        """Run the query and return a Polars DataFrame, like `collect(**options).to_polars()`."""
-        return self.collect(**options).to_polars()
-
-    def to_arrow(self, **options: Any) -> pa.Table:
-        """Run the query and return an Arrow table, like `collect(**options).to_arrow()`."""
-        return self.collect(**options).to_arrow()
-
-    def __arrow_c_stream__(self, requested_schema: object = None) -> object:
-        return self._streamed_rows().__arrow_c_stream__(requested_schema)
-
-    def __arrow_c_schema__(self) -> object:
-        # DuckDB would otherwise trust `schema`, whose types a later row of a CSV file can widen.
-        return self._streamed_rows().schema.__arrow_c_schema__()
-
-    def _streamed_rows(self) -> Rows:
-        return reuse_or_collect(self._table, LazyCluster(self._peer), self.collect)
-
     def count(self, **options: Any) -> int:
         """Run the query and count its rows.
 
@@ -1027,7 +653,7 @@ class Dataset:
         Returns:
             A dataset that reads the stored rows. It remains valid until their job is purged.
         """
-        _warn_if_random_step_repeats(self._table)
+        warn_if_random_step_repeats(self._table)
         run = Run(self._peer, options)
         query, listings = pin_listings(self._table, run.cluster, None)
         source = replace(
@@ -1035,7 +661,7 @@ class Dataset:
             listings=[listing.tracking_own_writes() for listing in note_filters(query, listings)],
             is_from_csv=is_from_csv(query),
         )
-        return _dataset_from_source(source, options.get("peer") or self._peer)
+        return dataset_from_source(source, options.get("peer") or self._peer)
 
     def describe(self, **options: Any) -> Summary:
         """Count the values of every column and find their range. `summary` adds more statistics.
@@ -1094,18 +720,6 @@ class Dataset:
         """The column names. Like `schema`, this runs a job if the columns must be inferred."""
         return list(self.schema.names)
 
-    def explain(self, **options: Any) -> str:
-        """Describe the query plan without running the query.
-
-        Args:
-            options: The job options that you would pass to `collect`. Some change the plan.
-
-        Returns:
-            A string that lists the stages that `collect` would run, with their steps and the
-            columns that they read.
-        """
-        return _Text(Run(self._peer, options).explain(self._table))
-
     def __repr__(self) -> str:
         schema = self._table.schema
         if schema is None:
@@ -1150,13 +764,13 @@ class Dataset:
         source = self._node.source
         if source is not None and not source.is_files:  # The items may be arbitrary objects.
             return Dataset(add_sample_to_read(self._node, draw), self._peer, source.schema)
-        sample = Dataset(plan_sample(_check_depth(self._table), draw), self._peer)
+        sample = Dataset(plan_sample(check_depth(self._table), draw), self._peer)
         if is_json(source):  # Row functions must still receive the parsed lines unchanged.
             sample._node = add_sample_to_read(self._node, draw)
         return sample
 
     def _then(self, step: Step) -> Dataset:
-        return Dataset(_node(step, self._table), self._peer)
+        return Dataset(add_step(step, self._table), self._peer)
 
     def _add_function(
         self, step: Function, child: Node, schema: Columns | None, resources: Mapping[str, Any]
@@ -1188,9 +802,9 @@ class Dataset:
             raise BadJob(str(error)) from None
         if isinstance(step, RowFunction):
             step = replace(step, may_spread=not has_chosen_tasks(child))
-        node = _node(step, child, resources=resources, limits=limits)
+        node = add_step(step, child, resources=resources, limits=limits)
         if schema is not None:
-            node = _node(Tabulate(declared_schema(schema), is_strict=True), node)
+            node = add_step(Tabulate(declared_schema(schema), is_strict=True), node)
         is_filter = step.method == "filter"
         return Dataset(node, self._peer, self._table.schema if is_filter else None)
 
@@ -1230,13 +844,13 @@ class Groups:
         results = {name: expression(sql, aggregates=True) for name, sql in definitions}
         rows = self._rows._table
         if not self._named or (
-            _has_known_schema(rows) and rows.names.isdisjoint(lowercase_names(self._named))
+            has_known_schema(rows) and rows.names.isdisjoint(lowercase_names(self._named))
         ):
             aggregated = self._keyed._then(Aggregate(keys, results, None))
         else:
             aggregated = self._aggregate_by_hidden_keys(results)
         if split_aggregates(tuple(results.values())) is None:
-            _check_unsorted(self._rows._node, "agg", "give it its own, as in first(x order by t)")
+            check_unsorted(self._rows._node, "agg", "give it its own, as in first(x order by t)")
         return aggregated
 
     def count(self) -> Dataset:
@@ -1279,9 +893,9 @@ class Groups:
         Returns:
             A dataset with the rows of all returned batches.
         """
-        _check_unsorted(self._rows._node, "map_groups", "sort within the function")
+        check_unsorted(self._rows._node, "map_groups", "sort within the function")
         step = BatchFunction("map_groups", function, check_format(format))
-        grouped = _node(Group((*self._keys, *self._named)), self._keyed._table)
+        grouped = add_step(Group((*self._keys, *self._named)), self._keyed._table)
         return self._rows._add_function(step, grouped, schema, resources)
 
     def __repr__(self) -> str:
@@ -1297,85 +911,10 @@ class Groups:
             raise TypeError('groups take no []: name the column in SQL, as in agg(n="sum(x)")')
 
 
-class _Text(str):
-    """A string that a REPL or notebook displays without quotes or escaped newlines."""
-
-    __repr__ = str.__str__
-
-
 def _as_dataset(table: Any) -> Dataset:
     if isinstance(table, Dataset):
         return table
     if not is_table(table):
         raise TypeError(f"expected a dataset or a data frame; got a {type(table).__name__}")
-    return from_items(table.to_arrow() if isinstance(table, Rows) else table)
-
-
-def _node(step: Step, *inputs: Node, **fields: Any) -> Node:
-    is_internal = isinstance(step, Tabulate | Limit | Settle)
-    return build_node(step, *(inputs if is_internal else map(_check_depth, inputs)), **fields)
-
-
-def _check_depth(node: Node) -> Node:
-    """Return `node`, or raise BadQuery if the plan is too deep to take another step."""
-    if node.depth >= STEPS_MAX:
-        raise BadQuery(
-            f"a dataset can have {STEPS_MAX} steps after one another: make several columns in one "
-            "call, or persist() it on the way"
-        )
-    return node
-
-
-def _has_known_schema(node: Node) -> bool:
-    return node.schema is not None and UNKNOWN not in node.names
-
-
-def _add_schema_step(rows: Node, schema: pa.Schema | None) -> Node:
-    """Add the steps that convert rows to typed tables, inferring the schema if it is None."""
-    nodes = list(walk(rows))
-    has_function = any(isinstance(node.step, RowFunction) for node in nodes)
-    if schema is None and any(map(_reads_remembered, nodes)) and not has_function:
-        rows = rewrite_plan(rows, _with_shown_rows)  # Only functions get the original objects.
-    if schema is None and rows.gives_rows and any(map(_has_json, walk(rows))):
-        return _node(Settle(), _node(Tabulate(is_irregular=True), rows))
-    return _node(Tabulate(schema), rows)
-
-
-def _has_json(node: Node) -> bool:
-    if node.schema is not None:
-        return any(map(has_json, node.schema.types))
-    return is_json(node.source) or _reads_remembered(node)
-
-
-def _reads_remembered(node: Node) -> bool:
-    return node.source is not None and node.source.reader in (remembered_rows, shown_rows)
-
-
-def _with_shown_rows(node: Node, inputs: tuple[Node, ...]) -> Node:
-    if node.source is not None and node.source.reader is remembered_rows:
-        return replace(node, source=replace(node.source, reader=shown_rows))
-    return node.over(*inputs)
-
-
-def _warn_if_random_step_repeats(root: Node) -> None:
-    """Warn if the query has a random expression that an earlier action already evaluated."""
-    for node in walk(root):
-        for term in node.step.expressions if isinstance(node.step, SqlStep) else ():
-            if term.is_random and node in _EXECUTED_NODES:
-                warn(
-                    f"{term.shown} is random, and each action that computes it draws anew. To get "
-                    "the same rows again, call persist() after that step, and use its result"
-                )
-                break
-        _EXECUTED_NODES.add(node)
-
-
-def _check_unsorted(node: Node, method: str, remedy: str) -> None:
-    """Raise BadQuery if `method` follows a sort whose order it would ignore.
-
-    Such a query works in pandas, and could appear to work here on small inputs.
-    """
-    while len(node.inputs) == 1 and node.step.shuffle_keys(0) is None:
-        node = node.inputs[0]
-    if isinstance(node.step, Sort):
-        raise BadQuery(f"{method} would not see the order of a sort: leave that out, and {remedy}")
+    items = table.to_arrow() if isinstance(table, Rows) else table
+    return dataset_from_source(items_source(items, None, ITEM_TASKS), None)

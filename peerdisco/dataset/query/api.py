@@ -9,7 +9,9 @@ import pyarrow as pa
 
 from peerdisco.client.resolve import Peer
 from peerdisco.client.tracebacks import with_short_traceback
-from peerdisco.dataset.dataset import STEPS_MAX, Dataset, from_items
+from peerdisco.dataset.building import STEPS_MAX
+from peerdisco.dataset.creating import from_items
+from peerdisco.dataset.dataset import Dataset
 from peerdisco.dataset.plan.query_root import mark_query
 from peerdisco.dataset.query.catalog import Catalog, may_be_table
 from peerdisco.dataset.query.grammar import refuse

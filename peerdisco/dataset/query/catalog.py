@@ -17,7 +17,8 @@ from peerdisco.client.ddfs import DDFS
 from peerdisco.client.errors import NotFound
 from peerdisco.client.jobs.inputs import TablePattern
 from peerdisco.client.resolve import Peer
-from peerdisco.dataset.dataset import Dataset, from_items, read
+from peerdisco.dataset.creating import from_items, read
+from peerdisco.dataset.dataset import Dataset
 from peerdisco.dataset.plan.nodes import Node, walk
 from peerdisco.dataset.plan.python_steps import Function
 from peerdisco.dataset.query.file_functions import call_file_function

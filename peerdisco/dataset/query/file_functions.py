@@ -13,7 +13,8 @@ from typing import Any, NoReturn
 from peerdisco.client.errors import BadInput
 from peerdisco.client.jobs.inputs import TablePattern
 from peerdisco.client.resolve import LazyCluster, Peer
-from peerdisco.dataset.dataset import Dataset, read
+from peerdisco.dataset.creating import read
+from peerdisco.dataset.dataset import Dataset
 from peerdisco.dataset.query.advice import advise_for_sql
 from peerdisco.dataset.query.folder_columns import expand_home, list_folder_columns
 from peerdisco.dataset.query.grammar import file_format, refuse, table_path
