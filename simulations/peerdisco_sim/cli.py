@@ -16,7 +16,14 @@ from peerdisco_sim.campaign.campaign import (
     scenario_runs,
     swarm_runs,
 )
-from peerdisco_sim.campaign.commands import conclude, corpus, replay, shown, shrink, soak
+from peerdisco_sim.campaign.commands import (
+    conclude,
+    corpus,
+    make_result_printer,
+    replay,
+    shrink,
+    soak,
+)
 from peerdisco_sim.campaign.options import DURATION, KEEP
 from peerdisco_sim.campaign.swarm import DURATION_S
 from peerdisco_sim.measure.command import measure
@@ -76,7 +83,7 @@ def run(
     keep: Path | None,
     as_json: bool,
 ) -> None:
-    """Run a scenario, or drawn faults. The exit status is 1 if any seed failed."""
+    """Run a scenario, or random faults. The exit status is 1 if any seed fails."""
     without_effect = "scenario" if swarm else "duration"
     if context.get_parameter_source(without_effect) is ParameterSource.COMMANDLINE:
         raise click.UsageError(
@@ -89,7 +96,7 @@ def run(
         processes=jobs or processors(),
         repeat_share=repeat,
         until=time.monotonic() + 60 * minutes,
-        show=shown(only_failures=as_json),
+        show=make_result_printer(only_failures=as_json),
         keep=keep,
         is_drawn=swarm,
     )
@@ -97,13 +104,13 @@ def run(
     if len(results) < seeds:
         click.echo(f"{len(results)} of {seeds} seeds in {minutes:g} minutes")
     if swarm and len(results) < UNREACHED_SEEDS_MIN <= seeds:
-        click.echo("too few to judge whether they reach every rare branch")
+        click.echo("Too few seeds have run to check that every rare branch is reached.")
     conclude(
         campaign,
         as_json,
-        node_hours=round(sum(each.virtual_s * each.nodes for each in results) / 3600, 4),
-        digests=[each.digest for each in results],
-        failed_seeds=[each.seed for each in results if each.violations],
+        node_hours=round(sum(outcome.virtual_s * outcome.nodes for outcome in results) / 3600, 4),
+        digests=[outcome.digest for outcome in results],
+        failed_seeds=[outcome.seed for outcome in results if outcome.violations],
     )
 
 

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 
 class EscapedSimulation(RuntimeError):
-    """Code inside the world used something that the world does not simulate.
+    """Raised when simulated code uses something that is not simulated, such as a thread.
 
-    The attempt is also recorded as a failure of the world, since the code that made it may
-    swallow the exception. Nothing outside was touched.
+    The attempt is also recorded as a failure of the run, because the calling code may swallow the
+    exception. Nothing outside the simulation was touched.
     """
 
 

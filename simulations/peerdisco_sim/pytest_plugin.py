@@ -24,7 +24,8 @@ if TYPE_CHECKING:
     from peerdisco_sim.userjob.load import Source
     from peerdisco_sim.userjob.trial import Trial
 
-NODES, SEEDS = 5, 10
+NODES = 5
+SEEDS = 10
 FAULT_PHASE_S = 30.0
 
 SimulateJob = Callable[..., "Trial"]
@@ -72,7 +73,7 @@ def simulate_job(request: pytest.FixtureRequest) -> SimulateJob:
         trial = try_job(
             load_program(job, input, nodes=nodes),
             nodes=nodes,
-            seeds=_chosen(request.config, first_seed, seeds),
+            seeds=_choose_seeds(request.config, first_seed, seeds),
             replay=lambda seed: f"pytest '{request.node.nodeid}' --peerdisco-seed {seed}",
             duration_s=duration_s,
             processes=processes,
@@ -84,8 +85,8 @@ def simulate_job(request: pytest.FixtureRequest) -> SimulateJob:
     return simulate
 
 
-def _chosen(config: Any, first: int, number: int) -> Iterable[int]:
-    one = config.getoption("--peerdisco-seed")
-    if one is not None:
-        return [one]
+def _choose_seeds(config: Any, first: int, number: int) -> Iterable[int]:
+    seed = config.getoption("--peerdisco-seed")
+    if seed is not None:
+        return [seed]
     return range(first, first + (config.getoption("--peerdisco-seeds") or number))

@@ -1,4 +1,4 @@
-"""Named random streams: one per purpose, so that a new draw in one shifts no other.
+"""Named random streams, one per purpose, so that an extra draw in one stream affects no other.
 
 A stream is seeded by its name (`Random(str)` hashes it with SHA-512, whatever PYTHONHASHSEED
 is). The subclass lets `network/ambient.py` distinguish our generators from those of libraries.
@@ -14,5 +14,8 @@ class Stream(random.Random):
 
 
 def stream(*names: object) -> Stream:
-    """The stream called `a/b/c`; equal names give equal draws in every process."""
+    """Create the random stream named by `names`.
+
+    Equal names produce equal values in any process.
+    """
     return Stream("/".join(str(name) for name in names))

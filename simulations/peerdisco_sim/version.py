@@ -1,4 +1,4 @@
-"""The version of the code, which is reported with seeds: any change alters a seed's run."""
+"""Finds the code's version, which is reported with seeds because any change can alter a run."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ _COMMIT_DIGITS = 12
 
 
 def code_version() -> str:
-    """The commit when this is a checkout, else the installed version; and the Python minor."""
+    """Return the git commit or the installed version, followed by Python's minor version."""
     python = f"Python {sys.version_info.major}.{sys.version_info.minor}"
     commit = commit_of(Path(__file__).parents[2] / ".git")
     if commit:
@@ -22,7 +22,7 @@ def code_version() -> str:
 
 
 def commit_of(git: Path) -> str:
-    """The commit of HEAD, given a checkout's `.git`; empty if only git itself could find it."""
+    """Return the commit of HEAD from a checkout's `.git` path, or "" if it cannot be read."""
     try:
         if git.is_file():  # a worktree or a submodule: its directory is elsewhere
             git = git.parent / git.read_text().removeprefix("gitdir: ").strip()
@@ -40,6 +40,6 @@ def commit_of(git: Path) -> str:
 
 
 def _packed(git: Path, name: str) -> str:
-    """The commit of a reference in `packed-refs`, where `git gc` moves them."""
+    """Look up a reference's commit in `packed-refs`, where `git gc` moves references."""
     lines = (line.split() for line in (git / "packed-refs").read_text().splitlines())
     return next((words[0] for words in lines if words[1:] == [name]), "")

@@ -57,7 +57,7 @@ def test_a_result_that_has_waited_for_a_slow_response_goes_with_the_next_request
         assert [1] == later[:1]
 
 
-def test_a_buried_loop_runs_nothing_any_more():
+def test_stopped_call_loop_runs_no_more_callbacks():
     steps = []
 
     async def function():

@@ -69,7 +69,9 @@ def test_a_job_is_stopped_at_its_cap(made, has_lost, broken):
         (False, lambda _: None, True),
     ],
 )
-def test_only_a_lost_result_that_was_not_due_is_asked_again(has_lost, then, broken):
+def test_call_may_repeat_only_if_its_result_was_lost_before_it_had_to_be_stored(
+    has_lost, then, broken
+):
     history = History(remember="name", has_lost=has_lost)
     history.call(history.first, 0.0)
     then(history)
@@ -87,7 +89,7 @@ def test_a_failed_call_may_be_repeated():
 @pytest.mark.parametrize(
     ("at", "has_lost", "broken"), [(1.0, True, True), (5.0, True, False), (5.0, False, True)]
 )
-def test_only_calls_that_are_out_of_reach_exceed_the_concurrency(at, has_lost, broken):
+def test_only_calls_of_unreachable_tasks_may_exceed_the_concurrency(at, has_lost, broken):
     history = History(concurrency=1, has_lost=has_lost)
     history.rules.began(history.first, "a", 0.0)
     history.second.granted(at, at, is_last=False)

@@ -14,7 +14,7 @@ from peerdisco_sim import cli
 from peerdisco_sim.campaign import runner
 from peerdisco_sim.campaign.campaign import corpus_runs
 from peerdisco_sim.campaign.result import Result
-from peerdisco_sim.campaign.runner import Run, differing
+from peerdisco_sim.campaign.runner import Run, find_digest_mismatches
 from peerdisco_sim.run.schedule import Fault, Schedule, read_schedule
 
 pytestmark = pytest.mark.slow
@@ -26,7 +26,7 @@ def simulate(*arguments):
     return CliRunner().invoke(cli.simulate, arguments, catch_exceptions=False)
 
 
-def test_forked_plays_and_fresh_interpreters_give_the_same_digests():
+def test_forked_runs_and_fresh_interpreters_give_the_same_digests():
     """Under different hash seeds; what a fork inherits must not show."""
     options = "--swarm --seeds 1 --duration 4 --nodes 3 --repeat 1 --jobs 2 --json"
     done = subprocess.run(
@@ -52,7 +52,7 @@ def test_a_file_is_replayed_and_summed_up(tmp_path):
     assert mine.faults == read_schedule(file).faults
 
 
-def test_what_is_no_schedule_is_refused_in_words(tmp_path):
+def test_invalid_schedule_file_is_rejected_without_a_traceback(tmp_path):
     file = tmp_path / "odd.json"
     file.write_text('{"nodes": 0}')
     done = simulate("replay", str(file))
@@ -63,7 +63,7 @@ def test_what_is_no_schedule_is_refused_in_words(tmp_path):
 
 @pytest.mark.parametrize("command", [["replay"], ["shrink"], ["timeline", "-o", "x.html"]])
 def test_a_typo_in_a_schedule_is_named_in_one_line(command, tmp_path):
-    """Shrinking used to find that the run ends with an error, and to keep the typo."""
+    """Regression: shrinking treated the typo's error as the failure, and kept the typo."""
     file = tmp_path / "typo.json"
     file.write_bytes(Schedule(faults=(Fault(1.0, "kil", "n1"),)).encode())
     done = simulate(*command, str(file))
@@ -72,7 +72,7 @@ def test_a_typo_in_a_schedule_is_named_in_one_line(command, tmp_path):
     assert (1, "") == (done.exit_code, done.stdout)
 
 
-def test_what_does_not_fail_cannot_be_shrunk(tmp_path):
+def test_passing_schedule_cannot_be_shrunk(tmp_path):
     file = tmp_path / "fine.json"
     file.write_bytes(Schedule(nodes=1, duration_s=1.0, checkers=("hygiene",)).encode())
     done = simulate("shrink", str(file), "--jobs", "1")
@@ -80,7 +80,7 @@ def test_what_does_not_fail_cannot_be_shrunk(tmp_path):
     assert "no violation" in done.stderr
 
 
-def test_what_is_left_of_a_failing_schedule_is_written_down_and_summed_up(tmp_path):
+def test_shrunk_schedule_is_saved_and_summarized(tmp_path):
     gone = Fault(0.5, "kill", "n1", {"back_s": -1.0})
     faults = (Fault(0.2, "clock_jump", "n1"), gone)
     mine = Schedule(nodes=1, duration_s=1.0, heal=False, checkers=("hygiene",), faults=faults)
@@ -94,19 +94,19 @@ def test_what_is_left_of_a_failing_schedule_is_written_down_and_summed_up(tmp_pa
     assert [f"peerdisco simulate replay {small}"] == summary["failed"]
 
 
-def test_a_digest_that_differs_elsewhere_is_named_with_the_line_that_replays_it(
+def test_digest_mismatch_is_reported_with_a_replay_command(
     monkeypatch,
 ):
     monkeypatch.setattr(runner, "digest_elsewhere", lambda _: "b" * 64)
     same = Run(Schedule(), "seed 1", "peerdisco simulate run --swarm --seed 1")
     other = Run(Schedule(), "seed 2", "peerdisco simulate run --swarm --seed 2")
     results = [Result(label="", replay="", digest=letter * 64) for letter in "ba"]
-    (line,) = differing(zip((same, other), results, strict=True))
+    (line,) = find_digest_mismatches(zip((same, other), results, strict=True))
     assert line.startswith("seed 2: digest aaa")
     assert "replay: PYTHONHASHSEED=1729 peerdisco simulate run --swarm --seed 2  #" in line
 
 
-def test_an_installed_package_has_every_schedule_that_is_kept(tmp_path):
+def test_installed_package_contains_the_whole_corpus(tmp_path):
     build = [sys.executable, "-m", "hatchling", "build", "-t", "wheel", "-d", str(tmp_path)]
     subprocess.run(build, cwd=ROOT, check=True, capture_output=True)
     (wheel,) = tmp_path.glob("*.whl")

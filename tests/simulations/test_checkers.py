@@ -49,7 +49,7 @@ from peerdisco_sim.campaign.execute import execute
 from peerdisco_sim.checkers import CHECKERS, membership, progress
 from peerdisco_sim.checkers.blobs import BlobChecker
 from peerdisco_sim.checkers.crash_points import sweep
-from peerdisco_sim.checkers.raft import _state as state_of
+from peerdisco_sim.checkers.raft import _decode_snapshot as state_of
 from peerdisco_sim.run import daemon
 from peerdisco_sim.run.arena import Arena, Phase
 from peerdisco_sim.run.schedule import Fault, Place, Schedule, Value, WorkloadSpec
@@ -152,7 +152,7 @@ def test_a_node_that_overrates_its_machine_is_noticed(monkeypatch, blind, rule):
 
 
 def test_no_checker_complains_about_tags_that_become_long(monkeypatch):
-    """What changes them is answered without their entries."""
+    """The response to a change of a long tag omits the tag's entries."""
     monkeypatch.setattr("peerdisco_sim.workloads.tags.BIG_CHANCE", 1.0)
     assert violations("tags") == []
 
@@ -179,7 +179,7 @@ def test_a_logged_error_is_a_violation(monkeypatch):
         (20.0, "[Errno 5] Input/output error", ["N1 logged an error"]),
     ],
 )
-def test_a_bad_disk_excuses_only_what_is_said_of_it_at_the_time(at, detail, rules):
+def test_disk_fault_excuses_only_recent_disk_errors_in_the_log(at, detail, rules):
     class Speaker:
         def begin(self, arena):
             def speak(event):
@@ -327,7 +327,7 @@ def test_a_crash_that_is_not_noticed_in_time_is_a_violation(
     assert violations(faults=[lost], duration_s=30.0) == ["M2 crash unnoticed"]
 
 
-def test_a_machine_that_stays_down_and_seems_alive_in_the_calm_is_a_violation(
+def test_dead_machine_that_seems_alive_during_recovery_is_a_violation(
     monkeypatch,
 ):
     damage(monkeypatch, ClaimMerger, "suspect", lambda *_, **__: None)
@@ -369,7 +369,7 @@ def test_a_group_without_a_leader_is_a_violation(monkeypatch):
     assert "R10: layout is led by" in unrest(lost, monkeypatch)
 
 
-def test_a_node_that_counts_its_lives_by_the_calendar_is_a_violation(
+def test_generation_taken_from_the_wall_clock_is_a_violation(
     monkeypatch,
 ):
     """N4: clocks that are set back must not matter."""
@@ -408,7 +408,7 @@ def test_a_lost_record_is_a_violation(monkeypatch):
     assert "J1 wrong result" in violations("sort")
 
 
-def test_a_status_from_the_past_is_a_violation(monkeypatch):
+def test_stale_job_status_is_a_violation(monkeypatch):
     told: dict[str, list[JobStatus]] = {}
 
     async def wrong(original, self, name, **kwargs):
@@ -420,7 +420,7 @@ def test_a_status_from_the_past_is_a_violation(monkeypatch):
     assert "J4 time went back" in violations("wordcount", "small_jobs")
 
 
-def test_what_a_job_leaves_behind_is_a_violation(monkeypatch):
+def test_leftovers_of_a_finished_job_are_a_violation(monkeypatch):
     async def wrong(original, self, job, **_):
         del original, self, job
 
@@ -448,7 +448,7 @@ def test_a_task_that_may_take_more_memory_than_there_is_is_a_violation(
     assert "J7 too much memory" in violations("wordcount")
 
 
-def test_a_job_that_comes_back_to_life_for_an_onlooker_is_a_violation(
+def test_finished_job_that_another_client_sees_active_is_a_violation(
     monkeypatch,
 ):
     async def wrong(original, self, name, *args):
@@ -475,12 +475,12 @@ def test_all_checkers_take_part_unless_told_otherwise():
 @pytest.mark.parametrize(
     "schedule", list(sweep(5, first=43, last=82, every=39)), ids=lambda each: each.why
 )
-def test_a_crash_at_any_step_of_the_disk_leaves_what_boots_again(schedule):
+def test_node_restarts_after_a_crash_at_any_disk_step(schedule):
     assert [failure.line() for failure in execute(schedule).failures] == []
 
 
 def test_a_snapshot_by_an_older_version_has_the_same_state():
-    """It writes fewer fields of each task."""
+    """An older version writes fewer fields for each task."""
     newer = encode((make_input_task(0),))
     older = encode([task[:-1] for task in decode(newer, list[list[Any]])])
     assert newer != older

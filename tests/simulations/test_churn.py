@@ -58,7 +58,7 @@ class Absences:
         arena.world.after(0.1, lambda: self.begin(arena))
 
 
-def test_an_operator_sends_away_one_node_at_a_time_however_long_its_return_takes():
+def test_operator_drains_one_node_at_a_time_however_long_its_return_takes():
     work = WorkloadSpec("operator", {"pause_s": 0.5})
     cut = Fault(5.0, "degrade", params={"for_s": 25.0, "loss": 1.0})
     absences = Absences()
@@ -126,7 +126,7 @@ class Wires:
 
 
 def test_once_a_cluster_is_upgraded_new_jobs_have_the_newest_wire():
-    """Those that were accepted before end as they began, under any coordinator."""
+    """Jobs from before the upgrade keep their wire version, under any coordinator."""
     work = (WorkloadSpec("upgrade", {"pause_s": 0.5}), WorkloadSpec("small_jobs", {"users": 2}))
     knobs: dict[str, Value] = {"coordination.wire": 1}
     wires = Wires()

@@ -28,7 +28,7 @@ def crash(arena):
     raise ZeroDivisionError(f"{arena.world.seed} {arena.schedule.nodes}")
 
 
-def test_a_run_says_what_happened_in_one_line():
+def test_run_prints_a_one_line_summary():
     result = call("run", "--seed", "5", "--nodes", "3")
     assert 0 == result.exit_code, result.output
     assert result.output.startswith("mapreduce, seed 5: 3 nodes, ")
@@ -91,14 +91,14 @@ def test_a_campaign_that_runs_nothing_fails(tmp_path):
         ),
     ],
 )
-def test_what_cannot_be_or_would_do_nothing_is_refused_before_anything_runs(arguments, complaint):
+def test_invalid_or_ineffective_options_are_rejected_before_running(arguments, complaint):
     result = call(*arguments)
     assert 2 == result.exit_code
     assert complaint in result.output
 
 
 @pytest.mark.quick
-def test_the_line_that_replays_a_storm_names_all_digits_and_any_file(tmp_path):
+def test_replay_command_keeps_all_digits_and_quotes_file_names(tmp_path):
     job = swarm_run(5, duration_s=7.1234567, nodes=3)
     assert job.replay.endswith("--duration 7.1234567 --nodes 3")
     (tmp_path / "a b.json").write_bytes(job.schedule.encode())

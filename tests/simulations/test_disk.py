@@ -132,14 +132,14 @@ def test_a_failing_disk_leaves_the_old_content(disk, run, fault, number):
     assert b"old" == run(disk.read("a"))
 
 
-def test_reads_fail_when_told_to(disk, run):
+def test_read_fault_makes_reads_fail(disk, run):
     run(disk.write("a", b"old"))
     disk.faults.read_error = errno.EIO
     with pytest.raises(OSError, match="Input/output"):
         run(disk.read("a"))
 
 
-def test_a_broken_disk_deletes_nothing_and_a_full_one_does(disk, run):
+def test_removal_fails_on_a_broken_disk_but_works_on_a_full_disk(disk, run):
     run(disk.write("a", b"old"))
     disk.faults.write_error = errno.EIO
     with pytest.raises(OSError, match="Input/output"):

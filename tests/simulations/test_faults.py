@@ -49,7 +49,7 @@ def pauses_all(*faults, **options):
 
 
 @pytest.mark.parametrize("kind", [kind for kind in FAULTS if kind not in NEEDS_WORK + ELSEWHERE])
-def test_each_kind_happens_and_the_cluster_comes_to_rest(kind):
+def test_each_fault_kind_fires_and_the_cluster_recovers(kind):
     target = "n2" if FAULTS[kind].needs_target else ""
     outcome = run(Fault(1.0, kind, target, PARAMS.get(kind, {})))
     assert {kind: 1} == outcome.fired
@@ -129,7 +129,7 @@ def test_a_dead_node_is_not_killed_twice():
     assert {"kill": 1} == outcome.missed
 
 
-def test_what_does_not_happen_in_time_is_told():
+def test_faults_that_do_not_fire_in_time_are_counted_as_missed():
     faults = (Fault(1.0, "kill", "n77"), Fault(9.0, "kill", "n2"))
     outcome = execute(Schedule(nodes=3, duration_s=2.0, faults=faults))
     assert {"kill": 2} == outcome.missed
@@ -142,7 +142,7 @@ def test_one_machine_may_lose_its_disk_and_no_second():
     assert {"disk_loss": 1} == outcome.missed
 
 
-def test_what_happened_is_written_down_with_names():
+def test_fired_faults_are_recorded_with_node_names():
     outcome = run(Fault(1.0, "kill", "leader:layout"), Fault(2.0, "partition", "minority"))
     names = [fault.target for fault in outcome.fired_faults]
     assert all(name[:1] == "n" and name[1:].isdigit() for name in names), names

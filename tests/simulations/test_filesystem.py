@@ -175,7 +175,7 @@ def test_corruption_flips_one_bit_that_a_power_cut_does_not_heal():
 
 
 def test_corruption_spares_no_file_that_is_being_replaced():
-    """Who counted it as a good copy would be wrong a moment later (seed 40913)."""
+    """Regression: a file that was about to be replaced was counted as a good copy."""
     files = FileSystem(random.Random(1), 1 << 20)
     for name in ("a", "b"):
         inode = files.create(name)

@@ -37,7 +37,7 @@ def execute(faults):
     return injector.fired_faults, cuts
 
 
-def test_nodes_stand_and_offer_what_the_schedule_says():
+def test_nodes_have_the_zones_and_resources_of_the_schedule():
     places = (Place("a"), Place("b", capacity=4), Place(stores=False))
     with World(1) as world:
         arena = Arena(world, Schedule(nodes=3, places=places))
@@ -50,7 +50,7 @@ def test_nodes_stand_and_offer_what_the_schedule_says():
     assert [("a", 1), ("b", 4)] == sorted((each.zone, each.capacity) for each in layout.nodes)
 
 
-def test_a_fault_less_changes_the_victims_of_no_other():
+def test_removing_a_fault_does_not_change_other_victims():
     every, _ = execute(HALVES)
     assert len(HALVES) == len(every)
     for index in (0, 3):
@@ -58,13 +58,13 @@ def test_a_fault_less_changes_the_victims_of_no_other():
         assert every[:index] + every[index + 1 :] == fewer
 
 
-def test_two_faults_at_one_moment_choose_each_for_itself():
+def test_simultaneous_faults_choose_victims_independently():
     fired, _ = execute([fault for fault in HALVES for _ in range(2)])
     assert any(one != other for one, other in zip(fired[::2], fired[1::2], strict=True))
 
 
-def test_what_a_fault_does_later_is_not_changed_by_those_in_between():
-    """A swizzle draws whom to let back in when others have looked for their victims."""
+def test_later_steps_of_a_fault_are_independent_of_other_faults():
+    """A swizzle chooses which node to reconnect after other faults have chosen their victims."""
     swizzle = Fault(0.1, "swizzle", ",".join(NAMES), {"for_s": 3.0})
     _, alone = execute([swizzle])
     _, among_others = execute([swizzle, *(Fault(2.0 + f.at / 2, f.kind, f.target) for f in HALVES)])

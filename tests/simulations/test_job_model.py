@@ -29,7 +29,7 @@ def verdict(*operations):
     return decide([SUBMITTED, *operations], JobModel()).verdict
 
 
-def test_a_job_that_runs_ends_and_is_purged_is_seen_to_do_so():
+def test_normal_job_history_is_linearizable():
     whole = [
         look(0, 0.5, UNKNOWN),
         look(1, 2, ACTIVE),
@@ -43,7 +43,7 @@ def test_a_job_that_runs_ends_and_is_purged_is_seen_to_do_so():
     assert verdict(*whole) is Linearizability.LINEARIZABLE
 
 
-def test_a_kill_that_meets_the_end_changes_nothing():
+def test_kill_of_a_finished_job_changes_nothing():
     race = [Operation(2, 6, Kill()), Operation(0, 5, Finish(READY))]
     assert verdict(*race, look(5, 6, ACTIVE), look(7, 8, READY)) is Linearizability.LINEARIZABLE
     assert verdict(*race, look(7, 8, DEAD)) is Linearizability.VIOLATION

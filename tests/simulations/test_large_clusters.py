@@ -209,7 +209,7 @@ def test_a_job_of_five_voters_heals_among_four_nodes(world):
     large.finish_job()
 
 
-def test_one_command_turns_it_on_and_off_and_running_jobs_follow(world):
+def test_two_failure_tolerance_can_be_toggled_while_jobs_run(world):
     large = Large(world, 5)
     blobs = large.fill()
     large.waiting_job()

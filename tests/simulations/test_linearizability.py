@@ -73,7 +73,7 @@ def test_a_write_with_an_unknown_outcome_may_take_effect_late_or_never():
     assert decide(undone, Register()).verdict is Linearizability.VIOLATION
 
 
-def test_it_gives_up_when_its_budget_is_spent():
+def test_search_is_undecided_when_its_budget_is_spent():
     history = [write(0, 100, value) for value in range(12)] + [read(0, 100, 99)]
     decision = decide(history, Register(), states_max=500)
     assert decision.verdict is Linearizability.UNDECIDED
@@ -136,7 +136,7 @@ operations = st.builds(
 
 
 @given(st.lists(operations, max_size=5))
-def test_it_agrees_with_trying_all_orders(history):
+def test_search_agrees_with_brute_force(history):
     verdict = decide(history, Register()).verdict
     assert (verdict is Linearizability.LINEARIZABLE) == brute_force(history)
 
@@ -149,7 +149,7 @@ def tag(*operations):
     return decide(history, TagModel()).verdict
 
 
-def test_a_tag_is_what_was_done_to_it():
+def test_tag_model_accepts_correct_histories():
     good = tag(
         (0, 1, AddEntry("a"), Done()),
         (2, 3, AddEntry("b"), Done()),

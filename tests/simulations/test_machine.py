@@ -65,7 +65,7 @@ def test_a_peer_proves_its_id_with_the_clusters_secret_only():
     assert mine.server_context() is mine.client_context() is None
 
 
-def test_who_took_over_the_address_of_another_node_does_not_answer_for_it():
+def test_node_with_a_reused_address_rejects_calls_for_the_old_node():
     """As under TLS, where the certificate would be the wrong one."""
     secret = b"s" * 32
     mine, new = PlaintextSecurity(secret, b"k" * 32), PlaintextSecurity(secret, b"n" * 32)

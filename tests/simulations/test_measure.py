@@ -16,7 +16,7 @@ pytestmark = pytest.mark.slow
 SMALL = Plan(nodes=5, slots=2, tasks=40, task_s=0.2, killed=1, killed_at=0.5)
 
 
-def test_what_waits_for_a_busy_process_runs_later_and_in_order():
+def test_callbacks_of_a_busy_process_run_later_and_in_order():
     ran = []
     with World(1) as world:
         node = SimNode(world, "n1")

@@ -50,13 +50,13 @@ ASKED_FOR = (
 )
 
 
-def test_everything_that_must_be_found_is_planted():
+def test_all_required_bugs_are_planted():
     assert set(ASKED_FOR) <= set(BUGS)
     assert set(LIKELY_SEEDS) <= set(BUGS)
     assert SEEDS_MAX <= 300
 
 
-def test_every_bug_fits_the_product_as_it_is_and_plays_a_valid_schedule():
+def test_every_bug_can_be_planted_and_has_a_valid_schedule():
     program = "from peerdisco_sim.planted import *; [b.plant() for b in (*BUGS.values(), CANARY)]"
     environment = {**os.environ, "PYTHONPATH": os.pathsep.join(filter(None, sys.path))}
     answer = subprocess.run(
@@ -86,7 +86,7 @@ def test_a_downgrade_frees_no_kept_version_but_still_collects_garbage():
 
 
 @pytest.mark.quick
-def test_the_canary_dies(monkeypatch):
+def test_canary_bug_is_detected(monkeypatch):
     monkeypatch.setattr("peerdisco_sim.planted.command.CANARY_SEEDS", 1)
     result = CliRunner().invoke(canary, ["--json"])
     assert 0 == result.exit_code, result.output

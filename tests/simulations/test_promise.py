@@ -49,8 +49,8 @@ def test_while_registers_and_files_move_no_node_may_be_lost():
         assert [1] * 5 == [each.can_lose for each in verdicts(spread, *NAMES)]
 
 
-def test_a_job_that_only_one_node_knows_of_stands_still_in_the_eyes_of_all():
-    """Two of its three nodes were lost for good, and only the third said so."""
+def test_all_nodes_report_a_stuck_job_that_only_one_node_knows():
+    """Regression: when two of a job's three voters were lost, only the third reported that."""
     with World(42) as world:
         spread = Spread(world, NAMES)
         voters = tuple(spread.node(name).identity.node_id for name in ("n1", "n4", "n5"))

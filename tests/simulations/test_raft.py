@@ -25,7 +25,7 @@ def test_no_seed_breaks_a_rule(first, count):
         assert outcome.operations > 10
 
 
-def test_the_judge_finds_an_acknowledgement_before_the_disk(
+def test_checker_detects_an_acknowledgement_before_the_sync(
     monkeypatch,
 ):
     """A planted bug in the real driver does not get through."""

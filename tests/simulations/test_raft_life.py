@@ -41,7 +41,7 @@ class Life:
         return found[0]
 
 
-def test_the_layout_group_grows_and_replaces_its_dead():
+def test_layout_group_grows_and_replaces_dead_voters():
     """One, three, and three again without the leader that was killed."""
     with World(11) as world:
         life = Life(world)
@@ -69,7 +69,7 @@ def test_the_group_keeps_its_three_voters_while_one_of_them_is_away_for_long():
         life.until_voters({"n1", "n2", "n3"})
 
 
-def test_a_layout_group_that_was_recovered_by_force_takes_the_given_up_back():
+def test_force_recovered_layout_group_readmits_abandoned_nodes():
     """They return with copies from before the recovery, and join again as new members."""
     with World(12) as world:
         life = Life(world)

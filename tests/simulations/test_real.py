@@ -87,7 +87,7 @@ class Stage:
 
 
 @pytest.mark.parametrize("kind", ["partition", "one_way", "cut_link", "swizzle", "degrade"])
-def test_without_a_network_of_ones_own_every_cut_is_skipped_with_the_reason(tmp_path, kind):
+def test_network_faults_are_skipped_with_a_reason_without_namespaces(tmp_path, kind):
     stage = Stage(tmp_path, Abilities("--loopback", "--loopback"))
     with pytest.raises(Skipped, match="--loopback"):
         stage.injector.inflict(Fault(1.0, kind, "n1,n2"))
@@ -104,7 +104,7 @@ class Recording(Host):
         self.losses.append(probability)
 
 
-def test_of_a_bad_network_only_the_loss_counts_and_the_rest_is_named(tmp_path):
+def test_degraded_network_applies_only_loss_and_lists_ignored_parameters(tmp_path):
     stage = Stage(tmp_path, Abilities("", ""))
     hosts = [Recording(number) for number in (1, 2, 3)]
     for daemon, host in zip(stage.injector._cluster.daemons.values(), hosts, strict=True):
@@ -146,7 +146,7 @@ def test_one_copy_of_a_blob_is_corrupted_and_never_the_last_but_one(tmp_path):
         stage.injector.inflict(Fault(1.0, "bit_rot", "n3"))
 
 
-def test_what_has_two_copies_only_is_not_corrupted(tmp_path):
+def test_blob_with_only_two_copies_is_not_corrupted(tmp_path):
     stage = Stage(tmp_path, Abilities("--loopback", "--loopback"))
     put_copies(stage, 3, 2)
     with pytest.raises(NotNow):
@@ -210,7 +210,7 @@ def test_unhandled_exceptions_are_found_in_a_log_in_groups_too(tmp_path):
     assert found == ["OSError: alone", group, "ValueError: one", "KeyError: 'two'"]
 
 
-def test_what_only_simulated_clusters_can_play_is_named():
+def test_simulation_only_parts_of_a_schedule_are_listed_as_skipped():
     assert [] == left_out(Schedule())
     schedule = Schedule(
         knobs={"raft.election_timeout": 1.0},
@@ -228,7 +228,7 @@ def test_what_only_simulated_clusters_can_play_is_named():
     ] == [line.partition(":")[0] for line in left_out(schedule)]
 
 
-def test_a_failed_play_prints_the_line_that_replays_it(monkeypatch, tmp_path):
+def test_failed_real_run_prints_its_replay_command(monkeypatch, tmp_path):
     def fail(schedule, _, __, replay):
         return RealReport(schedule.seed, schedule.nodes, replay, violations=[("rule", "detail")])
 

@@ -20,7 +20,7 @@ from peerdisco_sim.real import workload
 from peerdisco_sim.real.abilities import Abilities
 from peerdisco_sim.real.cluster import RealCluster
 from peerdisco_sim.real.daemons import RUN_VARIABLE, Daemon
-from peerdisco_sim.real.descendants import Descendant, descendants, end_marked, marked, send
+from peerdisco_sim.real.descendants import Descendant, descendants, end_marked, find_marked, send
 from peerdisco_sim.real.draw import WORKER_WEIGHTS, draw_schedule
 from peerdisco_sim.real.inflict import RealInjector
 from peerdisco_sim.real.targets import NotNow, RealTargetResolver
@@ -62,7 +62,7 @@ def test_processes_are_found_at_their_depth(tree):
     assert descendants(found[1].pid) == []
 
 
-def test_a_number_that_belongs_to_another_process_by_now_is_left_alone(
+def test_reused_pid_is_not_signalled(
     tree,
 ):
     one = descendants(tree.pid)[1]
@@ -74,7 +74,7 @@ def test_a_number_that_belongs_to_another_process_by_now_is_left_alone(
 
 
 @pytest.mark.quick
-def test_what_a_daemon_started_is_known_when_its_parents_are_gone(tree, tmp_path):
+def test_orphaned_descendants_of_a_daemon_are_found(tree, tmp_path):
     cluster = RealCluster(tmp_path, None, Abilities("--loopback", "--loopback"))
     assert len(cluster.processes()) == 4
     assert cluster.processes("PDSIM_TASK=1") == {}
@@ -83,7 +83,7 @@ def test_what_a_daemon_started_is_known_when_its_parents_are_gone(tree, tmp_path
     tree.kill()
     tree.wait()
     eventually(lambda: sorted(cluster.processes().values()) == ["sleep 61", "sleep 62"])
-    assert marked(f"{RUN_VARIABLE}={tmp_path}/other") == {}
+    assert find_marked(f"{RUN_VARIABLE}={tmp_path}/other") == {}
     end_marked(f"{RUN_VARIABLE}={tmp_path}")
     eventually(lambda: not cluster.processes())
 
@@ -98,7 +98,7 @@ def injector_of(tree, root, may_end=True):
     return RealInjector(cluster, abilities, targets, lambda *_: None, draws, lambda: may_end)
 
 
-def test_every_depth_is_hit_and_never_the_daemon(tree, tmp_path, monkeypatch):
+def test_worker_faults_hit_every_depth_but_never_the_daemon(tree, tmp_path, monkeypatch):
     hit: list[tuple[int, signal.Signals]] = []
     monkeypatch.setattr(
         "peerdisco_sim.real.inflict.send", lambda one, number: hit.append((one.depth, number))
@@ -113,7 +113,7 @@ def test_every_depth_is_hit_and_never_the_daemon(tree, tmp_path, monkeypatch):
 
 
 @pytest.mark.quick
-def test_a_worker_that_hangs_goes_on_in_the_calm_at_the_latest(tree, tmp_path, monkeypatch):
+def test_hung_worker_is_resumed_by_the_recovery_phase(tree, tmp_path, monkeypatch):
     injector = injector_of(tree, tmp_path)
     monkeypatch.setattr(Daemon, "restart", lambda _: None)
 
@@ -157,7 +157,7 @@ def test_results_of_a_ready_job_may_be_out_of_reach_but_not_missing(error, rules
     assert rules == failed
 
 
-def test_workers_are_ended_all_the_time():
+def test_generated_schedules_kill_workers_frequently():
     for seed in range(1, 20):
         faults = draw_schedule(seed, 5, 60.0).faults
         assert list(faults) == sorted(faults, key=lambda fault: fault.at)

@@ -18,7 +18,7 @@ from peerdisco_sim.rules.jobs import (
     STORM_S,
     JobRules,
 )
-from peerdisco_sim.rules.lookups import Trail, hops_max, wrong_with
+from peerdisco_sim.rules.lookups import Trail, describe_lookup_error, hops_max
 from peerdisco_sim.rules.membership import Belief, MembershipRules, RetransmitRules
 from peerdisco_sim.rules.raft import TERMS_MAX, LogEntry, Members, RaftRules
 from peerdisco_sim.rules.registers import AcceptorRules
@@ -63,7 +63,7 @@ def elected(rules, term, node, *voters):
     rules.led("g", node, term, 9, lambda index: None)
 
 
-def test_raft_a_quiet_life_is_fine():
+def test_raft_healthy_history_passes():
     verdicts = Verdicts()
     rules = RaftRules(verdicts)
     rules.reconfigured("g", THREE)
@@ -207,7 +207,7 @@ def test_raft_elections_that_never_end_are_noticed():
 ALIVE, SUSPECT, DEAD, LEFT = Belief
 
 
-def test_membership_the_rules_speak_of_the_products_states():
+def test_membership_beliefs_match_the_member_states():
     assert {each.name: each.value for each in Belief} == {
         each.name: each.value for each in MemberState
     }
@@ -228,7 +228,7 @@ def test_membership_a_crash_and_a_return_are_fine():
     assert verdicts.taken() == []
 
 
-def test_membership_numbers_that_lie_are_noticed():
+def test_membership_wrong_incarnation_numbers_are_noticed():
     verdicts = Verdicts()
     rules = MembershipRules(verdicts)
     rules.born("b", 3)
@@ -310,13 +310,13 @@ def test_lookups_that_end_soon_at_the_nearest_are_fine_and_others_are_noticed():
     trail = Trail()
     trail.begun([far])
     trail.reported(far, [near])
-    assert wrong_with(key, [far, near], [near, far], trail, 9) == ""
-    assert "is nearest" in wrong_with(key, [far, near], [far], trail, 9)
-    assert "is nearest" in wrong_with(key, [far, near], [], trail, 9)
-    assert "datagrams" in wrong_with(key, [far, near], [near], trail, 99)
+    assert describe_lookup_error(key, [far, near], [near, far], trail, 9) == ""
+    assert "is nearest" in describe_lookup_error(key, [far, near], [far], trail, 9)
+    assert "is nearest" in describe_lookup_error(key, [far, near], [], trail, 9)
+    assert "datagrams" in describe_lookup_error(key, [far, near], [near], trail, 99)
 
 
-def test_lookups_that_go_round_are_noticed():
+def test_lookups_with_too_many_hops_are_noticed():
     chain = [bytes([255 - number]) for number in range(8)]
     trail = Trail()
     trail.begun(chain[:1])
@@ -324,8 +324,8 @@ def test_lookups_that_go_round_are_noticed():
         trail.reported(one, [following])
     trail.reported(b"stranger", [chain[-1]])
     assert hops_max(8) == 5
-    assert "8 hops among 9 nodes" in wrong_with(b"\x00", chain, chain[::-1], trail, 9)
-    assert wrong_with(chain[3], chain, chain[3:4], trail, 9) == ""
+    assert "8 hops among 9 nodes" in describe_lookup_error(b"\x00", chain, chain[::-1], trail, 9)
+    assert describe_lookup_error(chain[3], chain, chain[3:4], trail, 9) == ""
 
 
 # -- registers --------------------------------------------------------------------------------
@@ -362,7 +362,7 @@ def test_registers_broken_promises_are_noticed():
 # -- blobs ------------------------------------------------------------------------------------
 
 
-def test_what_the_archive_of_a_job_does_not_name_may_go():
+def test_blobs_missing_from_a_jobs_archive_may_be_deleted():
     verdicts = Verdicts()
     rules = BlobRules(verdicts)
     for blob in ("result", "abandoned record", "input"):
@@ -376,7 +376,7 @@ def test_what_the_archive_of_a_job_does_not_name_may_go():
         assert verdicts.taken() == ["B1 blob lost"]
 
 
-def test_what_a_job_stores_after_its_archive_may_go_unless_an_archive_names_it():
+def test_blobs_stored_after_archiving_may_be_deleted_unless_archived_later():
     verdicts = Verdicts()
     rules = BlobRules(verdicts)
     rules.acked("n1", "result", "job", ["n1", "n2"], enough=True)
@@ -478,7 +478,7 @@ def run(rules, attempt, node, *, now=1.0, task=0):
     rules.runs("j", attempt, (0, task), node, now, busy=1, slots=2)
 
 
-def test_jobs_a_life_with_a_backup_and_a_loss_is_fine():
+def test_jobs_history_with_a_backup_and_a_lost_attempt_passes():
     verdicts = Verdicts()
     rules = JobRules(verdicts)
     rules.submitted("j", exact=True)
@@ -530,7 +530,7 @@ def test_jobs_successes_on_two_releases_are_noticed_unless_the_job_restarted():
     assert verdicts.taken() == ["J2 releases mixed"]
 
 
-def test_jobs_excess_is_noticed():
+def test_jobs_exceeded_limits_are_noticed():
     verdicts = Verdicts()
     rules = JobRules(verdicts)
     for attempt in range(1, COPIES_MAX + 2):
@@ -620,7 +620,7 @@ def test_jobs_retries_without_pauses_are_noticed():
     assert verdicts.taken() == ["J7 retry storm"]
 
 
-def test_jobs_ends_that_are_none_are_noticed():
+def test_jobs_invalid_ends_are_noticed():
     verdicts = Verdicts()
     rules = JobRules(verdicts)
     rules.assigned("j", 1, (0, 0), "a", 1.0, backup=False)

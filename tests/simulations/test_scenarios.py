@@ -91,7 +91,7 @@ def test_a_wrong_view_of_the_members_is_noticed(monkeypatch):
     assert ["wrong view"] == [failure.name for failure in outcome.failures]
 
 
-def test_a_seed_is_the_same_run_again_and_another_seed_is_not():
+def test_digest_is_equal_for_equal_seeds_and_differs_for_others():
     first, again, other = (execute(schedule("raft", seed)).digest for seed in (3, 3, 4))
     assert first == again != other
 

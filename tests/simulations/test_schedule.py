@@ -14,7 +14,7 @@ def schedule(**changes):
     return msgspec.structs.replace(usual, **changes)
 
 
-def test_what_is_written_is_read():
+def test_schedule_survives_encoding_and_decoding():
     written = schedule(
         knobs={"raft.append_entries_max": 1},
         workloads=(WorkloadSpec("tags", {"clients": 2}),),
@@ -40,7 +40,7 @@ def test_what_is_written_is_read():
         (b'{"nodes": 1, "places": [{"stores": false}, {}]}', "no place"),
     ],
 )
-def test_what_is_no_schedule_is_refused(data, complaint):
+def test_invalid_schedule_json_is_rejected(data, complaint):
     with pytest.raises(BadSchedule, match=complaint):
         decode_schedule(data)
 
@@ -70,6 +70,6 @@ def test_what_is_no_schedule_is_refused(data, complaint):
         ({"faults": (Fault(1.0, "bit_rot", "n1", {"files": -1}),)}, "files of bit_rot"),
     ],
 )
-def test_what_does_not_exist_is_named(changes, complaint):
+def test_unknown_names_and_invalid_values_are_reported(changes, complaint):
     with pytest.raises(BadSchedule, match=complaint):
         check(schedule(**changes))

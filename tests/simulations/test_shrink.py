@@ -31,7 +31,7 @@ def build(faults):
     return msgspec.structs.replace(Schedule(), faults=tuple(faults))
 
 
-def test_what_it_takes_is_left():
+def test_minimize_keeps_only_the_needed_items():
     for needed in ([], [0], [39], [3, 31], [5, 6, 22], list(range(0, 40, 10))):
         judge = Judge(needed)
         left = minimize(FAULTS, build, judge)
@@ -39,7 +39,7 @@ def test_what_it_takes_is_left():
         assert judge.runs < 400
 
 
-def test_nothing_to_leave_out_stays():
+def test_minimize_keeps_everything_if_all_is_needed():
     assert [FAULTS[0]] == minimize(FAULTS[:1], build, Judge([0]))
     assert [] == minimize((), build, Judge([]))
 
@@ -60,7 +60,7 @@ class Overworked(Shrinker):
         ]
 
 
-def test_operations_become_fewer_though_the_schedule_names_no_number():
+def test_default_workload_parameters_are_shrunk_too():
     drawn = Schedule(workloads=(WorkloadSpec("small_jobs"),))
     (work,) = Overworked(processes=1).shrink(drawn).schedule.workloads
     assert {"users": 1, "jobs_max": 3} == work.params

@@ -20,7 +20,7 @@ from peerdisco.spec.disk_space import reserve_of
 from peerdisco.worker.service import Service
 from peerdisco_common.urls import blob_id, raw_url
 from peerdisco_sim.measure import big_job
-from peerdisco_sim.measure.big_job import JOB, Plan, follow, started
+from peerdisco_sim.measure.big_job import JOB, Plan, follow, start_cluster
 from peerdisco_sim.world.machine import disk_of
 from peerdisco_sim.world.processes import WorkerCosts
 
@@ -50,7 +50,7 @@ class Disks:
     def __init__(self, world, free_bytes, stages, last=strip):
         self.world = world
         costs = WorkerCosts(frame_s=0.5, byte_s=0.0)
-        self.cluster, self.ready = started(world, Plan(nodes=4, slots=1), Service, costs)
+        self.cluster, self.ready = start_cluster(world, Plan(nodes=4, slots=1), Service, costs)
         for name in self.cluster.names:
             files = disk_of(self.cluster.node(name)).files
             files.capacity_bytes += free_bytes - files.unused_bytes
@@ -124,7 +124,7 @@ def test_a_reader_gets_deleted_outputs_and_then_they_stay(world):
     assert disks.numbers() == NUMBERS
 
 
-def test_with_enough_room_nothing_is_deleted_or_said(world):
+def test_enough_disk_space_causes_no_deletion_or_warning(world):
     disks = Disks(world, 40 * MB, stages=3, last=scatter)
     assert disks.numbers() == NUMBERS
     assert not any(said(text)(disks.ask(follow)) for text in ("deleted", "WARNING"))

@@ -230,7 +230,7 @@ def test_a_put_through_a_node_whose_sync_fails_is_refused():
             assert not storages.storages[name]._blob_store.scan("", 10)
 
 
-def test_a_disk_that_fills_up_at_any_write_keeps_nothing_half():
+def test_disk_that_fills_up_at_any_write_keeps_no_partial_blob():
     """The disk of a home takes so many bytes more and no more."""
     told = Acknowledged()
     with World(5) as world:

@@ -127,7 +127,7 @@ def test_cancelling_the_caller_does_not_withdraw_the_batch(world):
 
 
 @pytest.mark.parametrize("power", [False, True])
-def test_a_crash_keeps_what_was_acknowledged_and_takes_the_group_in_flight_or_leaves_it(
+def test_crash_keeps_acknowledged_commits_and_is_atomic_for_the_rest(
     power,
 ):
     seen = set()

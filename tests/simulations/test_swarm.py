@@ -10,7 +10,7 @@ import pytest
 import peerdisco_sim.run.daemon as daemon_module
 from peerdisco_sim.campaign.campaign import UNREACHED_SEEDS_MIN, UNUSED_SEEDS_MIN, Campaign
 from peerdisco_sim.campaign.execute import check
-from peerdisco_sim.campaign.result import Result, unreached, untrusting, unused
+from peerdisco_sim.campaign.result import Result, check_machine_losses, list_unreached, list_unused
 from peerdisco_sim.campaign.swarm import generate
 from peerdisco_sim.checkers.marks import MARKS
 from peerdisco_sim.run.arena import Arena
@@ -35,7 +35,7 @@ def test_a_seed_gives_the_same_schedule_and_another_seed_another():
     assert generate(5, WORKLOADS) != generate(6, WORKLOADS)
 
 
-def test_every_schedule_can_be_played():
+def test_every_generated_schedule_is_valid():
     for seed in SEEDS:
         check(generate(seed, WORKLOADS))
 
@@ -63,20 +63,20 @@ def test_an_operator_always_has_data_to_move():
         assert ["operator"] != [spec.kind for spec in generate(seed, WORKLOADS).workloads], seed
 
 
-def test_seeds_differ_in_what_they_leave_out():
+def test_seeds_omit_different_faults_and_settings():
     mixes = [frozenset(fault.kind for fault in generate(s, WORKLOADS).faults) for s in SEEDS]
     assert len(frozenset(mixes)) > 0.9 * len(mixes)
 
 
 @pytest.mark.quick
-def test_what_was_never_used_or_reached_is_named():
+def test_unused_faults_and_unreached_branches_are_reported():
     faults, knobs, marks = dict.fromkeys(FAULTS, 1), tuple(RANGES), dict.fromkeys(MARKS, 1)
     marks[next(iter(MARKS))] = 0
     result = Result(label="", replay="", faults=faults, knobs=knobs[1:], marks=marks)
-    assert [f"the setting {knobs[0]} was never varied"] == unused([result])
-    assert [f"never reached: {next(iter(MARKS.values()))}"] == unreached([result])
-    assert len(FAULTS) + len(RANGES) == len(unused([]))
-    assert len(MARKS) == len(unreached([]))
+    assert [f"the setting {knobs[0]} was never varied"] == list_unused([result])
+    assert [f"never reached: {next(iter(MARKS.values()))}"] == list_unreached([result])
+    assert len(FAULTS) + len(RANGES) == len(list_unused([]))
+    assert len(MARKS) == len(list_unreached([]))
 
 
 @pytest.mark.quick
@@ -86,8 +86,11 @@ def test_a_campaign_that_uses_and_reaches_too_little_fails():
     enough = Campaign([nothing] * UNUSED_SEEDS_MIN)
     many = Campaign([nothing] * UNREACHED_SEEDS_MIN)
     assert [] == few.uncovered()
-    assert unused([]) + untrusting(enough.results) == enough.uncovered()
-    assert unused([]) + untrusting(many.results) + unreached([]) == many.uncovered()
+    assert list_unused([]) + check_machine_losses(enough.results) == enough.uncovered()
+    assert (
+        list_unused([]) + check_machine_losses(many.results) + list_unreached([])
+        == many.uncovered()
+    )
     assert Campaign(problems=enough.uncovered()).failed
 
 
@@ -102,8 +105,8 @@ def test_a_campaign_that_leaves_a_hundredth_of_its_histories_undecided_fails():
     assert [] == uncovered(20, 1), "too few to tell"
 
 
-def test_a_node_asks_for_every_knob(monkeypatch):
-    """A name in the table that no room asks for would turn nothing."""
+def test_nodes_look_up_every_varied_setting(monkeypatch):
+    """A setting that no component looks up would be varied without any effect."""
     asked: dict[str, object] = {}
 
     def noting(values):
@@ -129,7 +132,7 @@ def test_a_node_asks_for_every_knob(monkeypatch):
         assert type(asked[name]) is type(allowed.least) is type(allowed.most), name
 
 
-def test_a_knob_answers_in_the_type_of_the_default():
+def test_overridden_setting_has_the_type_of_its_default():
     knob = lookup_of({"raft.election_timeout": 1, "raft.append_entries_max": 7})
     assert 1.0 == knob("raft.election_timeout", 2.0)
     assert isinstance(knob("raft.election_timeout", 2.0), float)

@@ -82,7 +82,7 @@ async def only_read(reader, writer):
     return "end" if not await reader.read(100) else "data"
 
 
-def test_a_cut_stalls_and_healing_in_time_goes_on(world, pair):
+def test_connection_stalls_during_a_cut_and_resumes_after_it(world, pair):
     pair.connect(ask_for_ever)
     world.run_for(1)
     world.network.partition([pair.client], [pair.server])
@@ -151,7 +151,7 @@ def test_a_power_cut_is_silence_and_the_sender_times_out(world, pair):
     assert errno.ETIMEDOUT == pair.error
 
 
-def test_a_rebooted_machine_resets_connections_of_its_former_life(world, pair):
+def test_rebooted_machine_resets_its_old_connections(world, pair):
     pair.connect(ask_for_ever)
     world.run_for(1)
     pair.server.cut_power()
@@ -173,7 +173,7 @@ def test_a_reset_that_was_lost_comes_when_data_is_sent_again(world, pair):
     assert errno.ECONNRESET == pair.error
 
 
-def test_connecting_to_silence_gives_up_after_about_a_minute(world, pair):
+def test_connecting_to_an_unresponsive_host_times_out_after_a_minute(world, pair):
     outcome: list[Any] = []
 
     async def connect():

@@ -69,18 +69,18 @@ def test_rows_tell_who_was_up_who_led_and_who_was_down(run):
     assert ["kill", "pause", "power_cut"] == [bar.text.split()[0] for bar in faults.bars][:3]
 
 
-def test_messages_name_what_they_say(run):
+def test_messages_are_labelled_with_their_type(run):
     kinds = {link.text.split(" ")[0] for link in timeline_of(*run).links}
     assert {"Ping", "Ack"} <= kinds
     assert {"Append", "AppendResponse", "NodeHeartbeat", "NodeHeartbeatResponse"} & kinds
 
 
-def test_watching_does_not_change_what_happens(run):
+def test_sampling_does_not_change_the_run(run):
     assert execute(SCHEDULE).digest == run[0].digest
 
 
 @pytest.mark.quick
-def test_what_a_page_is_filled_with_cannot_break_out(page):
+def test_page_content_is_escaped(page):
     assert '<script>alert("x")' not in page
     assert page.count("</script>") == 2
     data = re.search(r'<script type="application/json">(.*?)</script>', page, re.DOTALL)
@@ -89,7 +89,7 @@ def test_what_a_page_is_filled_with_cannot_break_out(page):
     assert f"violation: a rule: {NASTY}" in [text for _, _, text, _ in marks]
 
 
-def test_the_page_allows_nothing_from_elsewhere(page):
+def test_page_forbids_external_resources(page):
     policy = re.search(r'http-equiv="Content-Security-Policy" content="([^"]*)"', page)
     assert policy is not None
     assert "default-src &#x27;none&#x27;" in policy[1]
@@ -106,7 +106,7 @@ def test_without_scripts_the_table_holds_every_event(page):
 
 
 def test_an_unhandled_exception_has_its_row_and_its_mark():
-    """Whoever records a violation, be it the engine itself."""
+    """The timeline also shows violations that the world itself has recorded."""
 
     class Saboteur(Sampler):
         def begin(self, arena):

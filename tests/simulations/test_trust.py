@@ -6,7 +6,7 @@ from msgspec.structs import replace
 from peerdisco.node.api.cluster import cluster
 from peerdisco_common.rest.messages import Lack
 from peerdisco_sim.campaign.execute import RunOutcome, execute
-from peerdisco_sim.campaign.result import result_of, untrusting
+from peerdisco_sim.campaign.result import check_machine_losses, result_of
 from peerdisco_sim.campaign.swarm import generate
 from peerdisco_sim.run.schedule import Fault, Schedule, WorkloadSpec
 from peerdisco_sim.workloads import WORKLOADS
@@ -32,7 +32,7 @@ def growing():
 
 
 @pytest.mark.slow
-def test_a_machine_is_lost_when_all_nodes_allow_it_and_nothing_goes_with_it():
+def test_machine_is_destroyed_without_data_loss_when_the_status_allows_it():
     for outcome in growing():
         assert lines(outcome) == []
         if outcome.marks.get("machine.lost"):
@@ -42,7 +42,7 @@ def test_a_machine_is_lost_when_all_nodes_allow_it_and_nothing_goes_with_it():
 
 @pytest.mark.slow
 def test_a_verdict_that_only_counts_nodes_is_found_out(monkeypatch):
-    """It allowed the loss of a second machine while registers moved, and tags went with it."""
+    """Regression: the status allowed a second loss while registers moved, and tags were lost."""
     monkeypatch.setattr(cluster, "list_weaknesses", lambda *_: ())
     assert any("some tags are unavailable" in line for one in growing() for line in lines(one))
 
@@ -59,13 +59,13 @@ def test_a_verdict_that_is_withheld_for_a_minute_is_a_violation(
     assert "nobody knows why" in line
 
 
-def test_a_campaign_needs_a_third_of_plays_that_lost_a_machine():
+def test_campaign_needs_a_third_of_its_runs_to_destroy_a_machine():
     lost = result_of(RunOutcome(Schedule(), marks={"machine.lost": 1}), "", "", 0.0)
     none = result_of(RunOutcome(Schedule()), "", "", 0.0)
-    assert untrusting([lost, none, none]) == []
-    assert "only 1 of 4 runs" in untrusting([lost, none, none, none])[0]
+    assert check_machine_losses([lost, none, none]) == []
+    assert "only 1 of 4 runs" in check_machine_losses([lost, none, none, none])[0]
 
 
-def test_enough_seeds_are_trusting():
+def test_enough_seeds_test_the_reported_fault_tolerance():
     trusting = [generate(seed, WORKLOADS).trusting for seed in range(300)]
     assert 0.5 < sum(trusting) / 300 < 0.8

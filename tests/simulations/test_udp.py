@@ -124,7 +124,7 @@ def test_a_paused_node_keeps_what_fits_into_its_socket_buffer(world, stage):
     assert 212_992 // 10_000 == len(stage.heard)
 
 
-def test_a_dead_node_hears_nothing_and_a_reborn_one_only_the_new(world, stage):
+def test_dead_node_receives_nothing_and_restarted_node_only_new_datagrams(world, stage):
     stage.listener.cut_power()
     stage.say(0, 10)
     world.run_for(1)

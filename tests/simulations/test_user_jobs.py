@@ -180,7 +180,7 @@ def test_a_job_of_a_reduce_alone_sees_all_of_its_input(program):
 
 
 @pytest.mark.quick
-def test_a_job_that_fails_alone_is_no_matter_of_disasters(program):
+def test_job_that_fails_in_the_reference_run_raises_its_error(program):
     def broken(line, params):
         raise ZeroDivisionError(line)
 
@@ -189,17 +189,17 @@ def test_a_job_that_fails_alone_is_no_matter_of_disasters(program):
 
 
 @pytest.mark.quick
-def test_what_cannot_be_run_is_said_in_words(tmp_path):
+def test_unusable_job_or_input_gets_a_clear_error(tmp_path):
     with pytest.raises(BadInput, match="no input"):
         load_program({"map": split})
-    with pytest.raises(BadInput, match="reads files of this machine"):
+    with pytest.raises(BadInput, match="read only local files"):
         load_program({"map": split, "input": ["tag://books"]})
     with pytest.raises(BadJob, match="map or a reduce"):
         load_program({"input": ["raw://a"]})
     big = tmp_path / "big"
     with big.open("wb") as file:
         file.truncate(INPUT_BYTES_MAX + 1)
-    with pytest.raises(BadInput, match="Name a sample"):
+    with pytest.raises(BadInput, match="Use a sample"):
         load_program({"map": split, "input": big})
 
 
@@ -251,7 +251,7 @@ def test_records_that_come_more_than_once_are_all_counted():
 
 
 @pytest.mark.quick
-def test_a_run_without_faults_counts_in_the_sum():
+def test_fault_free_run_is_included_in_the_summary():
     wrong = Result(label="no faults", replay="again", violations=(Violation(1.0, "wrong", ""),))
     found = json.loads(Trial(7, wrong, [Result(label="seed 1", replay="")]).json())
     assert not found["exact"]
@@ -264,7 +264,7 @@ def test_differences_are_shown_by_example():
     assert "1 should not be there, such as [('a', 1)]" in words
 
 
-def test_a_job_that_the_machines_end_is_submitted_again_and_is_not_wrong(program):
+def test_job_that_fails_because_of_faults_is_resubmitted(program):
     user = load_program(program)
     work = functools.partial(UserJob, user, run_alone(user))
     crashes = Fault(1.0, "worker_crash", "all", {"chance": 1.0, "for_s": 6.0})

@@ -61,7 +61,7 @@ def test_a_pipeline_alone_counts_every_word(text):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("temporary", [False, True])
-def test_a_pipeline_gives_the_same_under_disasters(simulate_job, text, temporary):
+def test_pipeline_gives_the_same_results_under_faults(simulate_job, text, temporary):
     program = {"pipeline": PIPELINE, "input": [text], "temporary": temporary}
     trial = simulate_job(program, nodes=4, seeds=2, duration_s=4.0)
     assert trial.facts()["jobs"] > 1

@@ -37,7 +37,7 @@ def test_time_jumps_to_the_next_event(world, run):
     assert time.perf_counter() - began < 60
 
 
-def test_a_process_that_is_asked_to_end_twice_still_ends_in_its_own_time(world):
+def test_second_stop_request_does_not_interrupt_a_shutdown(world):
     node, said = SimNode(world, "daemon"), []
 
     async def daemon():
@@ -55,7 +55,7 @@ def test_a_process_that_is_asked_to_end_twice_still_ends_in_its_own_time(world):
     assert not node.is_running
 
 
-def test_clocks_drift_and_are_skewed_each_for_itself(world):
+def test_each_clock_has_its_own_drift_and_skew(world):
     seen: dict[str, tuple[float, float]] = {}
 
     async def look(name):
@@ -105,7 +105,7 @@ def test_the_order_of_nodes_and_callbacks_is_first_in_first_out(world):
     assert ["a", "b", "a", "b"] == order
 
 
-def test_a_paused_node_does_nothing_and_then_everything_late(world, node):
+def test_paused_node_runs_its_callbacks_after_the_pause(world, node):
     ticks: list[float] = []
 
     async def tick():
@@ -121,7 +121,7 @@ def test_a_paused_node_does_nothing_and_then_everything_late(world, node):
 
 
 @pytest.mark.parametrize("step_s", [0.0, 0.01])
-def test_what_waited_comes_first_when_a_paused_node_goes_on_early(world, node, step_s):
+def test_waiting_callbacks_run_first_after_an_early_resume(world, node, step_s):
     loop = node.loop
     assert loop is not None
     ran: list[float] = []
@@ -139,7 +139,7 @@ def test_what_waited_comes_first_when_a_paused_node_goes_on_early(world, node, s
     assert [1, 2, 3, 4, 4.5, 5, 6, 7, 8, 9] == ran
 
 
-def test_a_timer_of_the_very_moment_when_a_pause_ends_overtakes_nothing(world, node):
+def test_timer_at_the_end_of_a_pause_runs_after_waiting_callbacks(world, node):
     loop = node.loop
     assert loop is not None
     ran: list[float] = []
@@ -150,7 +150,7 @@ def test_a_timer_of_the_very_moment_when_a_pause_ends_overtakes_nothing(world, n
     assert [1, 2, 3] == ran
 
 
-def test_nothing_overtakes_on_a_slow_node_where_a_handle_was_cancelled(world, node):
+def test_cancelled_handle_does_not_reorder_callbacks_on_a_slow_node(world, node):
     loop = node.loop
     assert loop is not None
     ran: list[float] = []
@@ -193,7 +193,7 @@ def test_a_dead_process_runs_no_finally_block_until_the_world_ends():
     assert ["finally"] == ended
 
 
-def test_what_a_dead_process_starts_never_runs_and_causes_no_warning(world, node):
+def test_task_of_a_dead_process_never_runs_and_causes_no_warning(world, node):
     loop = node.loop
     assert loop is not None
     node.kill()
@@ -240,7 +240,7 @@ def test_a_failing_main_is_a_failure_and_a_failing_client_is_not(world):
     assert ["main failed"] == [failure.name for failure in world.failures]
 
 
-def test_what_can_never_complete_is_a_deadlock_and_what_is_late_a_timeout(world):
+def test_stuck_future_raises_deadlock_and_late_future_raises_timeout(world):
     with pytest.raises(Deadlock):
         world.run_until_done(SimNode(world, "a").run(asyncio.Event().wait), 10)
     with pytest.raises(TimeoutError):
@@ -283,7 +283,7 @@ def test_many_cancelled_timers_do_not_stay_in_the_heap(world, run):
         lambda: asyncio.get_running_loop().stop(),
     ],
 )
-def test_what_is_not_simulated_is_refused_and_recorded(world, node, escape):
+def test_unsimulated_operations_are_refused_and_recorded(world, node, escape):
     async def swallow():
         with pytest.raises(EscapedSimulation):
             escape()
@@ -331,7 +331,7 @@ async def randomness():
     ]
 
 
-def test_library_randomness_follows_from_the_seed_and_is_given_back():
+def test_library_randomness_is_seeded_and_then_restored():
     def draw(seed):
         with World(seed) as world:
             return world.run_until_done(SimNode(world, "node").run(randomness), 1)
@@ -346,7 +346,7 @@ def test_library_randomness_follows_from_the_seed_and_is_given_back():
     assert len({os.urandom(8) for _ in range(3)}) == 3
 
 
-def test_each_boot_draws_anew(world, node):
+def test_each_boot_has_new_random_streams(world, node):
     before = world.run_until_done(node.spawn(randomness()), 1)
     node.kill()
     after = world.run_until_done(node.run(randomness), 1)
@@ -407,7 +407,7 @@ def test_a_signal_reaches_its_handler(world, node):
 
 
 @pytest.mark.parametrize("depth", [5, 60])
-def test_a_process_that_waits_for_ever_while_it_ends_is_ended_all_the_same(depth):
+def test_process_that_hangs_during_shutdown_is_still_ended(depth):
     ended: list[int] = []
 
     async def hold(depth):

@@ -1,1 +1,1 @@
-"""Running schedules, one or many, and reporting their results."""
+"""Runs one schedule or many, and reports the results."""

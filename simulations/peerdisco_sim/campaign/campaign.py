@@ -1,4 +1,4 @@
-"""A campaign: many seeds, or many saved schedules, judged as a whole.
+"""Runs a campaign: many seeds or saved schedules, which pass or fail as a whole.
 
 A campaign fails if any run fails, or if a second run of the same schedule, in another process and
 under another hash seed, has a different digest. A campaign that is large enough also fails if a
@@ -21,15 +21,21 @@ import msgspec
 
 from peerdisco.host.hardware.allowance import allowed_cores
 from peerdisco_sim.campaign.execute import check
-from peerdisco_sim.campaign.result import Result, undecided, unreached, untrusting, unused
-from peerdisco_sim.campaign.runner import Run, differing, run_all
+from peerdisco_sim.campaign.result import (
+    Result,
+    check_machine_losses,
+    check_undecided,
+    list_unreached,
+    list_unused,
+)
+from peerdisco_sim.campaign.runner import Run, find_digest_mismatches, run_all
 from peerdisco_sim.campaign.swarm import DURATION_S, generate
 from peerdisco_sim.run.schedule import BadSchedule, Schedule, read_schedule
 from peerdisco_sim.scenarios import SCENARIOS
 from peerdisco_sim.workloads import WORKLOADS
 
 UNUSED_SEEDS_MIN, UNREACHED_SEEDS_MIN = 60, 200
-"""From these numbers of seeds on, an unused fault or an unreached branch is not chance."""
+"""The minimum campaign sizes at which an unused fault or an unreached branch is a failure."""
 
 _PACKED = Path(__file__).parents[1] / "corpus"
 CORPUS = _PACKED if _PACKED.is_dir() else Path(__file__).parents[2] / "corpus"
@@ -58,19 +64,19 @@ class Campaign:
         return bool(self.problems) or any(result.violations for result in self.results)
 
     def uncovered(self) -> list[str]:
-        """The gaps in coverage that a campaign of this size should not have."""
+        """Describe each gap in coverage that a campaign of this size should not have."""
         if not self.results:
             return ["no run has finished"]
         lines = []
         if self.is_drawn and len(self.results) >= UNUSED_SEEDS_MIN:
-            lines += unused(self.results) + untrusting(self.results)
+            lines += list_unused(self.results) + check_machine_losses(self.results)
         if self.is_drawn and len(self.results) >= UNREACHED_SEEDS_MIN:
-            lines += unreached(self.results)
-        return lines + undecided(self.results)
+            lines += list_unreached(self.results)
+        return lines + check_undecided(self.results)
 
 
 def swarm_run(seed: int, *, duration_s: float = DURATION_S, nodes: int | None = None) -> Run:
-    """Draw a seed's schedule with the swarm, and return it as a `Run`."""
+    """Generate the random schedule for a seed, and return it as a `Run`."""
     schedule = generate(seed, WORKLOADS, duration_s=duration_s, nodes=nodes)
     replay = f"peerdisco simulate run --swarm --seed {seed}"
     if duration_s != DURATION_S:
@@ -81,7 +87,7 @@ def swarm_run(seed: int, *, duration_s: float = DURATION_S, nodes: int | None = 
 
 
 def scenario_runs(name: str, first: int, number: int, nodes: int | None = None) -> Iterator[Run]:
-    """The runs of a scenario under `number` consecutive seeds."""
+    """Yield the runs of a scenario for `number` consecutive seeds, starting at `first`."""
     scenario = SCENARIOS[name]
     size = nodes or scenario.nodes
     for seed in range(first, first + number):
@@ -97,11 +103,11 @@ def file_run(path: Path) -> Run:
         check(schedule)
     except BadSchedule as error:
         raise BadSchedule(f"{path}: {error}") from None
-    return Run(schedule, path.name, f"peerdisco simulate replay {shlex.quote(_shown(path))}")
+    return Run(schedule, path.name, f"peerdisco simulate replay {shlex.quote(_display_path(path))}")
 
 
 def corpus_runs(directory: Path = CORPUS) -> list[Run]:
-    """The runs of all saved schedules. Raises BadSchedule or OSError."""
+    """Return a `Run` for each schedule file in `directory`. Raises BadSchedule or OSError."""
     return [file_run(path) for path in sorted(directory.glob("*.json"))]
 
 
@@ -115,11 +121,12 @@ def run_campaign(
     keep: Path | None = None,
     is_drawn: bool = False,
 ) -> Campaign:
-    """Execute all runs and judge them.
+    """Execute all runs, each in its own process, and return the campaign's result.
 
-    No run starts after `until`, a value of `time.monotonic`; with it, `runs` may be endless. The
-    fraction `repeat_share` of them, and at least one unless it is 0, is repeated in another
-    interpreter. The schedules of failed runs are saved in the directory `keep`.
+    No run starts after `until`, a `time.monotonic` value. If `until` is set, `runs` may be endless.
+    To verify determinism, the fraction `repeat_share` of the runs is repeated in another
+    interpreter: at least one run, unless the fraction is 0. The schedules of failed runs are saved
+    in the directory `keep`.
 
     Raises OSError before the first run if that directory cannot be created.
     """
@@ -127,25 +134,27 @@ def run_campaign(
     if keep is not None:
         keep.mkdir(parents=True, exist_ok=True)
     campaign = Campaign(is_drawn=is_drawn)
-    begun: dict[str, Run] = {}
+    started_runs: dict[str, Run] = {}
 
-    def noted() -> Iterator[Run]:
+    def start_until_deadline() -> Iterator[Run]:
         for run in runs:
             if until is not None and time.monotonic() > until:
                 return
-            begun[run.label] = run
+            started_runs[run.label] = run
             yield run
 
-    for result in run_all(noted(), processes=processes):
+    for result in run_all(start_until_deadline(), processes=processes):
         campaign.results.append(result)
         show(result)
         if result.violations and keep is not None:
-            _keep(keep, begun[result.label].schedule, result)
+            _save_failed_schedule(keep, started_runs[result.label].schedule, result)
     if repeat_share:
         every = max(1, round(1 / repeat_share))
-        chosen = [(begun[each.label], each) for each in campaign.results[::every]]
+        chosen = [
+            (started_runs[finished.label], finished) for finished in campaign.results[::every]
+        ]
         campaign.repeated = len(chosen)
-        campaign.problems = differing(chosen)
+        campaign.problems = find_digest_mismatches(chosen)
     campaign.problems = [*campaign.problems, *campaign.uncovered()]
     campaign.wall_s = time.monotonic() - began
     return campaign
@@ -154,27 +163,27 @@ def run_campaign(
 def swarm_runs(
     first: int, number: int | None, *, duration_s: float = DURATION_S, nodes: int | None = None
 ) -> Iterator[Run]:
-    """The runs of `number` consecutive seeds; endless if `number` is None."""
+    """Generate runs for `number` consecutive seeds from `first`, or endlessly if it is None."""
     seeds = itertools.count(first) if number is None else range(first, first + number)
     return (swarm_run(seed, duration_s=duration_s, nodes=nodes) for seed in seeds)
 
 
 def any_seed() -> int:
-    """A random seed."""
+    """Return a random seed."""
     return secrets.randbelow(1 << 40)
 
 
 def processors() -> int:
-    """The number of runs that may execute concurrently on this machine."""
+    """Return the number of runs that may execute concurrently on this machine."""
     return allowed_cores()
 
 
-def _keep(directory: Path, schedule: Schedule, result: Result) -> None:
+def _save_failed_schedule(directory: Path, schedule: Schedule, result: Result) -> None:
     why = f"{result.violations[0].name}: {result.violations[0].line()}"[:200]
     name = result.label.replace(" ", "-").removesuffix(".json")
     named = msgspec.structs.replace(schedule, why=why)
     (directory / f"{name}.json").write_bytes(named.encode())
 
 
-def _shown(path: Path) -> str:
+def _display_path(path: Path) -> str:
     return os.path.relpath(path) if path.is_relative_to(Path.cwd()) else str(path)

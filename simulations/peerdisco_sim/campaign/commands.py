@@ -1,4 +1,4 @@
-"""The commands about schedules: replay, shrink, corpus, soak."""
+"""The `peerdisco simulate` subcommands `replay`, `shrink`, `corpus` and `soak`."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ from peerdisco_sim.world.recorder import TimedEvent
 @click.option("--json", "as_json", is_flag=True, help="End with one line of JSON.")
 def replay(file: Path, events: bool, log_level: str, digest: bool, as_json: bool) -> None:
     """Run the schedule in FILE again. `-` reads it from standard input."""
-    run = _run_of(file)
+    run = _load_run(file)
     began = time.monotonic()
     outcome = execute(run.schedule, log_level=logging.getLevelName(log_level))
     result = result_of(outcome, run.label, run.replay, time.monotonic() - began)
@@ -55,7 +55,7 @@ def replay(file: Path, events: bool, log_level: str, digest: bool, as_json: bool
         return
     if events:
         for event in outcome.events:
-            click.echo(_line(event))
+            click.echo(_format_event(event))
     click.echo(result.text())
     if as_json:
         click.echo(summary([result]))
@@ -87,7 +87,7 @@ def shrink(
     """Save the smallest schedule that fails like this one."""
     if (file is None) == (seed is None):
         raise click.UsageError("pass a FILE or --seed")
-    run = swarm_run(seed) if seed is not None else _run_of(file or Path())
+    run = swarm_run(seed) if seed is not None else _load_run(file or Path())
     shrinker = Shrinker(processes=jobs or processors(), runs_max=runs, say=_to_stderr)
     try:
         shrunk = shrinker.shrink(run.schedule)
@@ -111,12 +111,12 @@ def shrink(
 @click.option("--jobs", type=click.IntRange(min=1), default=None, help="Number of concurrent runs.")
 @click.option("--json", "as_json", is_flag=True, help="End with one line of JSON.")
 def corpus(directory: Path, jobs: int | None, as_json: bool) -> None:
-    """Run every schedule that is kept in DIRECTORY; none may fail."""
+    """Run all saved schedules in DIRECTORY. Exit with 1 if any fails."""
     try:
         runs = corpus_runs(directory)
     except BadSchedule as error:
         raise click.ClickException(str(error)) from None
-    campaign = run_campaign(runs, processes=jobs or processors(), show=shown(False))
+    campaign = run_campaign(runs, processes=jobs or processors(), show=make_result_printer(False))
     conclude(campaign, as_json)
 
 
@@ -130,7 +130,7 @@ def corpus(directory: Path, jobs: int | None, as_json: bool) -> None:
 )
 @click.option("--seed", type=int, default=None, help="The first seed [random].")
 @click.option("--jobs", type=click.IntRange(min=1), default=None, help="Number of concurrent runs.")
-@click.option("--keep", type=KEEP, help="Directory for what failed.")
+@click.option("--keep", type=KEEP, help="Directory in which to save the schedules that fail.")
 @click.option("--json", "as_json", is_flag=True, help="End with one line of JSON.")
 def soak(
     minutes: float, seed: int | None, jobs: int | None, keep: Path | None, as_json: bool
@@ -143,15 +143,15 @@ def soak(
         processes=jobs or processors(),
         until=time.monotonic() + 60 * minutes,
         repeat_share=0.0,
-        show=shown(True),
+        show=make_result_printer(True),
         keep=keep,
         is_drawn=True,
     )
     conclude(campaign, as_json)
 
 
-def shown(only_failures: bool) -> Callable[[Result], None]:
-    """A function that prints each result as it arrives."""
+def make_result_printer(only_failures: bool) -> Callable[[Result], None]:
+    """Return a callback that prints each result, or only the failed results, as they arrive."""
 
     def show(result: Result) -> None:
         if result.violations or not only_failures:
@@ -179,7 +179,7 @@ def conclude(campaign: Campaign, as_json: bool, **more: object) -> None:
         sys.exit(1)
 
 
-def _run_of(file: Path) -> Run:
+def _load_run(file: Path) -> Run:
     try:
         if str(file) == "-":
             schedule = decode_schedule(sys.stdin.buffer.read())
@@ -190,7 +190,7 @@ def _run_of(file: Path) -> Run:
         raise click.ClickException(str(error)) from None
 
 
-def _line(event: TimedEvent) -> str:
+def _format_event(event: TimedEvent) -> str:
     return f"{event.at:10.4f} {event.node:10} {event.kind:12} {event.detail}"
 
 

@@ -1,8 +1,9 @@
-"""Running a schedule: boot, fault phase, recovery phase, final checks.
+"""Runs a schedule in four phases: startup, faults, recovery and final checks.
 
-Safety: in the fault phase anything may fail, but no response may be wrong. Liveness: then most
-nodes (the core) are healed, all other damage is permanent, and within a time limit every workload
-must finish and the core must converge. The final checks are those of the checkers and workloads.
+The fault phase tests safety: anything may fail, but no response may be wrong. The recovery phase
+tests liveness: most nodes (the core) are repaired, and all other damage becomes permanent. Within a
+time limit, every workload must then finish and the core must converge. Last, the checkers and
+workloads run their final checks.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ from typing import Any, Protocol, runtime_checkable
 
 from peerdisco_gossip import MemberState
 from peerdisco_sim.checkers import CHECKERS
-from peerdisco_sim.checkers.marks import merged
+from peerdisco_sim.checkers.marks import merge_marks
 from peerdisco_sim.network.network import Conditions
 from peerdisco_sim.run.arena import Arena, Checker, Phase, Workload
 from peerdisco_sim.run.injector import Injector, check_fault
@@ -31,12 +32,12 @@ from peerdisco_sim.scenarios import SCRIPTS
 from peerdisco_sim.workloads import WORKLOADS
 from peerdisco_sim.world.failures import Failure
 from peerdisco_sim.world.machine import mover_faults_of
-from peerdisco_sim.world.recorder import TimedEvent, recorded
+from peerdisco_sim.world.recorder import TimedEvent, record_logs
 from peerdisco_sim.world.world import World
 
 BOOT_S_MAX = 90.0
 LIVENESS_S_MAX = 240.0
-"""The time that the core has, after the fault phase, to finish all work and converge."""
+"""The seconds that the repaired nodes have to finish all work and converge after the faults."""
 
 STEP_S = 0.25
 
@@ -47,18 +48,18 @@ NO_WORKLOADS: Mapping[str, Factory] = MappingProxyType({})
 
 
 class Watcher(Protocol):
-    """An observer of a run."""
+    """An object that observes a run without checking it, such as the timeline's sampler."""
 
     def begin(self, arena: Arena) -> None:
-        """Install hooks; nothing has been booted yet."""
+        """Install hooks in the arena. This is called before any node starts."""
 
 
 @runtime_checkable
 class Settling(Protocol):
-    """A checker that also waits for the core to settle."""
+    """A checker with a condition that must eventually hold during the recovery phase."""
 
     def waiting_for(self) -> str:
-        """Say what the checker still waits for; empty when the cluster has settled."""
+        """Describe the condition that does not hold yet, or return "" if the cluster is settled."""
 
 
 @dataclass(slots=True)
@@ -121,7 +122,7 @@ def execute(
         for watcher in watchers:
             watcher.begin(execution.arena)
         try:
-            with recorded(world, execution.arena.recorder, log_level):
+            with record_logs(world, execution.arena.recorder, log_level):
                 execution.run()
         except Exception:
             if not world.failures:
@@ -136,23 +137,25 @@ def execute(
 
 
 def check(schedule: Schedule, workloads: Mapping[str, Factory] = WORKLOADS) -> None:
-    """Raise BadSchedule for an unknown name or an invalid value."""
+    """Raise BadSchedule if the schedule contains an unknown name or an invalid value."""
     for fault in schedule.faults:
         check_fault(fault)
     for spec in schedule.workloads:
         if spec.kind not in workloads:
-            raise BadSchedule(f"unknown workload {spec.kind!r}: {', '.join(workloads)}")
+            raise BadSchedule(f"unknown workload {spec.kind!r}; choose from {', '.join(workloads)}")
         workloads[spec.kind](spec.params)
     for name in schedule.checkers:
         if name not in CHECKERS:
-            raise BadSchedule(f"unknown checker {name!r}: {', '.join(CHECKERS)}")
+            raise BadSchedule(f"unknown checker {name!r}; choose from {', '.join(CHECKERS)}")
     for name, value in schedule.knobs.items():
         if name not in {*RANGES, *GUARANTEES, *EXPLICIT_ONLY}:
             raise BadSchedule(f"unknown setting {name!r}; see peerdisco_sim/run/settings.py")
         if isinstance(value, str | bool):
             raise BadSchedule(f"the setting {name} must be a number, not {value!r}")
         if not 0 < value < math.inf:
-            raise BadSchedule(f"the setting {name} cannot be {value}")
+            raise BadSchedule(
+                f"the setting {name} cannot be {value}; it must be positive and finite"
+            )
     if schedule.script not in ("", *SCRIPTS):
         raise BadSchedule(f"unknown script {schedule.script!r}; known: {', '.join(SCRIPTS)}")
     if schedule.script and (schedule.faults or schedule.workloads):
@@ -177,7 +180,7 @@ class _Execution:
         self._recovery_s = 0.0
 
     def run(self) -> None:
-        """Go from boot to the final checks, or to the first violation."""
+        """Run all phases of the schedule, stopping at the first violation."""
         if self.schedule.script:
             self._operations = SCRIPTS[self.schedule.script](self.arena)
             self.injector.fired.update(self.arena.cluster.faults)
@@ -188,7 +191,7 @@ class _Execution:
                 return
 
     def close(self) -> None:
-        """Let workloads undo their changes to this process."""
+        """Let workloads undo the patches that they have applied to this Python process."""
         for workload in self.workloads:
             close = getattr(workload, "close", None)
             if close is not None:
@@ -202,7 +205,7 @@ class _Execution:
         for number in range(1, count + 1):
             self.arena.add_node(f"n{number}")
         self.arena.born = dict.fromkeys(self.arena.born, 0.0)
-        self._until(self._not_booted, BOOT_S_MAX)
+        self._wait_until_clear(self._describe_unbooted, BOOT_S_MAX)
         self.world.network.conditions = self.conditions
 
     def _inject_faults(self) -> None:
@@ -211,7 +214,7 @@ class _Execution:
         for number, workload in enumerate(self.workloads):
             task = arena.spawn(lambda w=workload: w.run(arena), f"client-{number}")  # type: ignore[misc]  # mypy does not infer defaults of lambdas
             self._running += 1
-            task.add_done_callback(self._one_ended)
+            task.add_done_callback(self._on_workload_ended)
         self.injector.begin(self.schedule.faults)
         if self.schedule.trusting:
             self.trust.begin()
@@ -229,7 +232,7 @@ class _Execution:
         arena.enter(Phase.RECOVERY)
         if self.schedule.heal:
             self.injector.recover(arena.core)
-        self._until(self._unfinished, LIVENESS_S_MAX)
+        self._wait_until_clear(self._describe_unfinished, LIVENESS_S_MAX)
         self._recovery_s = self.world.now - began
 
     def _final_checks(self) -> None:
@@ -238,14 +241,13 @@ class _Execution:
             workload.verify()
         for checker in self.checkers:
             # Final checks take time too, in which a delayed message may arrive.
-            self._until(self._unfinished, LIVENESS_S_MAX)
+            self._wait_until_clear(self._describe_unfinished, LIVENESS_S_MAX)
             checker.at_rest()
 
     # -- waiting -----------------------------------------------------------------------------
 
-    def _until(self, missing: object, seconds: float) -> None:
-        """Advance time until `missing` returns nothing; a timeout is a violation."""
-        assert callable(missing)
+    def _wait_until_clear(self, missing: Callable[[], str], seconds: float) -> None:
+        """Advance time until `missing()` returns "", or report a violation after `seconds`."""
         deadline = self.world.now + seconds
         while not self.world.failures and (what := missing()):
             if self.world.now >= deadline:
@@ -254,7 +256,7 @@ class _Execution:
                 return
             self.world.run_for(STEP_S)
 
-    def _not_booted(self) -> str:
+    def _describe_unbooted(self) -> str:
         nodes = {name: self.arena.node(name) for name in self.arena.cluster.names}
         down = [name for name, node in nodes.items() if node is None]
         if down:
@@ -264,22 +266,22 @@ class _Execution:
         short = [name for name, size in sizes.items() if size < storing]
         return f"no layout of all nodes on {', '.join(short)}" if short else ""
 
-    def _unfinished(self) -> str:
-        """Say what the healed nodes still have to do; empty when they have finished."""
+    def _describe_unfinished(self) -> str:
+        """Describe what the repaired nodes still have to do, or return "" if they have finished."""
         if self._running:
-            names = ", ".join(each.name for each in self.workloads if not _is_done(each))
+            names = ", ".join(part.name for part in self.workloads if not _is_done(part))
             return f"workloads still run: {names}"
         arena = self.arena
         down = [name for name in arena.core if arena.node(name) is None]
         if down:
             return f"not ready: {', '.join(down)}"
-        if self.schedule.heal and (unseen := self._not_seen_alive()):
+        if self.schedule.heal and (unseen := self._describe_unseen()):
             return unseen
-        waiting = (each.waiting_for() for each in self.checkers if isinstance(each, Settling))
+        waiting = (part.waiting_for() for part in self.checkers if isinstance(part, Settling))
         return next(itertools.chain(filter(None, waiting), [""]))
 
-    def _not_seen_alive(self) -> str:
-        """Name a healed node that does not see another one alive; empty if there is none."""
+    def _describe_unseen(self) -> str:
+        """Describe a repaired node that does not consider another one alive, or return ""."""
         nodes = {name: self.arena.node(name) for name in self.arena.core}
         ids = {n: node.identity.node_id for n, node in nodes.items() if node is not None}
         for name, node in nodes.items():
@@ -289,7 +291,7 @@ class _Execution:
                     return f"{name} does not see {other} alive"
         return ""
 
-    def _one_ended(self, _: object) -> None:
+    def _on_workload_ended(self, _: object) -> None:
         self._running -= 1
 
     def outcome(self) -> RunOutcome:
@@ -307,11 +309,11 @@ class _Execution:
             virtual_s=world.now,
             steps=world.steps,
             digest=world.digest,
-            operations=self._operations + sum(each.operations for each in self.workloads),
+            operations=self._operations + sum(workload.operations for workload in self.workloads),
             histories=sum(getattr(checker, "histories", 0) for checker in self.checkers),
             undecided=sum(getattr(checker, "undecided", 0) for checker in self.checkers),
             recovery_s=self._recovery_s,
-            marks=merged(
+            marks=merge_marks(
                 [
                     *self.checkers,
                     *self.workloads,

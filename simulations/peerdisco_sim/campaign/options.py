@@ -15,7 +15,7 @@ LEVELS = click.Choice(("DEBUG", "INFO", "WARNING", "ERROR"))
 
 
 class _Seconds(click.FloatRange):
-    """A range that also rejects `nan`, which click accepts."""
+    """A float range that also rejects `nan`, which `click.FloatRange` accepts."""
 
     def convert(
         self, value: Any, param: click.Parameter | None, ctx: click.Context | None
@@ -27,7 +27,7 @@ class _Seconds(click.FloatRange):
 
 
 class _NewFile(click.Path):
-    """An output file, checked now since hours of work may pass before it is written."""
+    """An output file option that is checked immediately, because it may be written hours later."""
 
     def convert(  # type: ignore[override]  # click cannot tell that `path_type` is Path
         self, value: str, param: click.Parameter | None, ctx: click.Context | None
@@ -39,7 +39,7 @@ class _NewFile(click.Path):
 
 
 class _Directory(click.Path):
-    """A directory, which is created immediately."""
+    """A directory option that creates the directory while the arguments are parsed."""
 
     def convert(  # type: ignore[override]  # click cannot tell that `path_type` is Path
         self, value: str, param: click.Parameter | None, ctx: click.Context | None

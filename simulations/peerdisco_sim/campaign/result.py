@@ -18,9 +18,9 @@ from peerdisco_sim.version import code_version
 
 DETAIL_CHARACTERS_MAX = 20_000
 LOST, LOST_SHARE = "machine.lost", 1 / 3
-"""The minimum share of runs that must lose a machine because the cluster reported it as safe."""
+"""The counter of destroyed machines, and the minimum fraction of runs that must reach it."""
 HISTORIES_MIN, UNDECIDED_SHARE = 200, 0.01
-"""From this number of histories on, this share of undecided ones cannot be due to chance."""
+"""A campaign with at least this many histories fails if this fraction of them is undecided."""
 
 
 class Violation(msgspec.Struct, frozen=True):
@@ -38,7 +38,7 @@ class Violation(msgspec.Struct, frozen=True):
 
 
 class Result(msgspec.Struct, frozen=True, kw_only=True):
-    """The fields of `execute.RunOutcome`, and the resources that the run used.
+    """A serializable summary of an `execute.RunOutcome`, with the time and memory that it took.
 
     Attributes:
         label: The display name: `seed 17` or the name of a file.
@@ -68,7 +68,7 @@ class Result(msgspec.Struct, frozen=True, kw_only=True):
     marks: dict[str, int] = {}
 
     def text(self) -> str:
-        """One line if the run passed; otherwise every violation, and the command to replay it."""
+        """Format the result as one line, plus any violations and the command to replay them."""
         missed = sum(self.missed.values())
         faults = f"{sum(self.faults.values())} faults" + (f" ({missed} missed)" if missed else "")
         head = (
@@ -78,7 +78,7 @@ class Result(msgspec.Struct, frozen=True, kw_only=True):
         )
         if not self.violations:
             return head
-        lines = [f"{each.line()}\n{each.detail}" for each in self.violations]
+        lines = [f"{violation.line()}\n{violation.detail}" for violation in self.violations]
         return "\n".join([f"{head}: FAILED", *lines, f"replay: {self.replay}  # {code_version()}"])
 
 
@@ -105,16 +105,20 @@ def result_of(outcome: RunOutcome, label: str, replay: str, wall_s: float) -> Re
         knobs=tuple(schedule.knobs),
         workloads=tuple(spec.kind for spec in schedule.workloads),
         violations=tuple(
-            Violation(each.at, each.name, each.detail[-DETAIL_CHARACTERS_MAX:], each.node)
-            for each in outcome.failures
+            Violation(
+                failure.at, failure.name, failure.detail[-DETAIL_CHARACTERS_MAX:], failure.node
+            )
+            for failure in outcome.failures
         ),
         facts=outcome.facts,
         marks=outcome.marks,
     )
 
 
-def broken(schedule: Schedule, label: str, replay: str, name: str, detail: str) -> Result:
-    """The result of a run that did not complete."""
+def make_aborted_result(
+    schedule: Schedule, label: str, replay: str, name: str, detail: str
+) -> Result:
+    """Build the result of a run that crashed or was killed, with a single violation."""
     return Result(
         label=label,
         replay=replay,
@@ -124,8 +128,8 @@ def broken(schedule: Schedule, label: str, replay: str, name: str, detail: str) 
     )
 
 
-def unused(results: Iterable[Result]) -> list[str]:
-    """A message for each kind of fault and each setting that no run used."""
+def list_unused(results: Iterable[Result]) -> list[str]:
+    """Return a message for each kind of fault and each setting that no run used."""
     kinds: dict[str, None] = {}
     knobs: dict[str, None] = {}
     for result in results:
@@ -137,24 +141,24 @@ def unused(results: Iterable[Result]) -> list[str]:
     ]
 
 
-def unreached(results: Iterable[Result]) -> list[str]:
-    """A message for each rare branch that no run reached."""
+def list_unreached(results: Iterable[Result]) -> list[str]:
+    """Return a message for each rare branch in `MARKS` that no run reached."""
     marks: dict[str, None] = {}
     for result in results:
         marks |= dict.fromkeys(name for name, count in result.marks.items() if count)
     return [f"never reached: {words}" for name, words in MARKS.items() if name not in marks]
 
 
-def untrusting(results: Sequence[Result]) -> list[str]:
-    """Return a message if too few runs destroyed a machine on the strength of the verdict."""
-    taken = sum(bool(result.marks.get(LOST)) for result in results)
-    if taken >= LOST_SHARE * len(results):
+def check_machine_losses(results: Sequence[Result]) -> list[str]:
+    """Return a message if too few runs destroyed a machine to test the fault tolerance."""
+    runs_with_loss = sum(bool(result.marks.get(LOST)) for result in results)
+    if runs_with_loss >= LOST_SHARE * len(results):
         return []
-    return [f"only {taken} of {len(results)} runs lost a machine because the verdict allowed it"]
+    return [f"only {runs_with_loss} of {len(results)} runs destroyed a machine to test the status"]
 
 
-def undecided(results: Sequence[Result]) -> list[str]:
-    """A message if too many histories were undecided, and therefore untested."""
+def check_undecided(results: Sequence[Result]) -> list[str]:
+    """Return a message if the checkers gave up on too many histories."""
     histories = sum(result.histories for result in results)
     count = sum(result.undecided for result in results)
     if histories < HISTORIES_MIN or count < UNDECIDED_SHARE * histories:
@@ -163,7 +167,7 @@ def undecided(results: Sequence[Result]) -> list[str]:
 
 
 def summary(results: Sequence[Result], **more: object) -> str:
-    """One JSON object about many runs."""
+    """Return a JSON object with the totals of all results, extended by the fields in `more`."""
     kinds: collections.Counter[str] = collections.Counter()
     knobs: collections.Counter[str] = collections.Counter()
     for result in results:

@@ -23,7 +23,7 @@ from dataclasses import dataclass, field
 import msgspec
 
 from peerdisco_sim.campaign.execute import Factory, Watcher, execute
-from peerdisco_sim.campaign.result import Result, broken, result_of
+from peerdisco_sim.campaign.result import Result, make_aborted_result, result_of
 from peerdisco_sim.run.schedule import Schedule
 from peerdisco_sim.version import code_version
 
@@ -76,7 +76,7 @@ def run_all(
     gc.collect()
     with selectors.DefaultSelector() as selector:
         try:
-            _fill(waiting, running, selector, processes, memory_bytes_max)
+            _start_children(waiting, running, selector, processes, memory_bytes_max)
             while running:
                 for key, _ in selector.select(timeout=1.0):
                     data = os.read(key.fd, READ_BYTES)
@@ -85,9 +85,9 @@ def run_all(
                         continue
                     selector.unregister(key.fd)
                     os.close(key.fd)
-                    yield _finish(running.pop(key.fd), wall_s_max)
-                _end_late(running.values(), wall_s_max)
-                _fill(waiting, running, selector, processes, memory_bytes_max)
+                    yield _collect_result(running.pop(key.fd), wall_s_max)
+                _kill_overdue(running.values(), wall_s_max)
+                _start_children(waiting, running, selector, processes, memory_bytes_max)
         finally:
             for fd, child in running.items():
                 os.kill(child.pid, signal.SIGKILL)
@@ -95,7 +95,7 @@ def run_all(
                 os.close(fd)
 
 
-def _fill(
+def _start_children(
     waiting: Iterator[Run],
     running: dict[int, _Child],
     selector: selectors.BaseSelector,
@@ -116,21 +116,23 @@ def _fill(
             pid = os.fork()
         if pid == 0:
             os.close(reader)
-            _be_child(run, writer, memory_bytes_max)
+            _run_in_child(run, writer, memory_bytes_max)
         os.close(writer)
         running[reader] = _Child(run, pid, time.monotonic())
         selector.register(reader, selectors.EVENT_READ)
 
 
-def _be_child(run: Run, writer: int, memory_bytes_max: int) -> None:
-    """Run and report the result; never returns."""
+def _run_in_child(run: Run, writer: int, memory_bytes_max: int) -> None:
+    """Execute the run in a forked child, write its result to the pipe `writer`, and exit."""
     try:
         resource.setrlimit(resource.RLIMIT_AS, (memory_bytes_max, memory_bytes_max))
         if run.prepare is not None:
             run.prepare()
         result = _run_here(run)
     except BaseException:
-        result = broken(run.schedule, run.label, run.replay, "harness", traceback.format_exc())
+        result = make_aborted_result(
+            run.schedule, run.label, run.replay, "harness", traceback.format_exc()
+        )
     try:
         data = msgspec.json.encode(result)
         while data:
@@ -140,7 +142,7 @@ def _be_child(run: Run, writer: int, memory_bytes_max: int) -> None:
 
 
 def _run_here(run: Run) -> Result:
-    """Run in this process, which must exit afterwards."""
+    """Execute the run in this process without cleaning up, so the process must exit afterwards."""
     began = time.monotonic()
     outcome = execute(
         run.schedule, more_workloads=run.more_workloads, watchers=run.watchers, is_last=True
@@ -148,13 +150,13 @@ def _run_here(run: Run) -> Result:
     return result_of(outcome, run.label, run.replay, time.monotonic() - began)
 
 
-def _end_late(children: Iterable[_Child], wall_s_max: float) -> None:
+def _kill_overdue(children: Iterable[_Child], wall_s_max: float) -> None:
     for child in children:
         if time.monotonic() - child.began > wall_s_max:
             os.kill(child.pid, signal.SIGKILL)
 
 
-def _finish(child: _Child, wall_s_max: float) -> Result:
+def _collect_result(child: _Child, wall_s_max: float) -> Result:
     _, status = os.waitpid(child.pid, 0)
     run = child.run
     try:
@@ -162,7 +164,9 @@ def _finish(child: _Child, wall_s_max: float) -> Result:
     except msgspec.MsgspecError:
         late = time.monotonic() - child.began > wall_s_max
         detail = f"over {wall_s_max:.0f} s" if late else f"wait status {status}"
-        return broken(run.schedule, run.label, run.replay, "the run was killed", detail)
+        return make_aborted_result(
+            run.schedule, run.label, run.replay, "the run was killed", detail
+        )
 
 
 def digest_elsewhere(schedule: Schedule) -> str:
@@ -173,14 +177,14 @@ def digest_elsewhere(schedule: Schedule) -> str:
         "PYTHONHASHSEED": OTHER_HASH_SEED,
         "PYTHONPATH": os.pathsep.join(filter(None, sys.path)),
     }
-    done = subprocess.run(  # noqa: S603 - our own interpreter and module
+    process = subprocess.run(  # noqa: S603 - our own interpreter and module
         command, input=schedule.encode(), env=environment, capture_output=True, check=False
     )
-    return done.stdout.decode().strip() or done.stderr.decode()[-2000:]
+    return process.stdout.decode().strip() or process.stderr.decode()[-2000:]
 
 
-def differing(pairs: Iterable[tuple[Run, Result]]) -> Sequence[str]:
-    """Repeat runs in another interpreter; a message for each whose digest differs."""
+def find_digest_mismatches(pairs: Iterable[tuple[Run, Result]]) -> Sequence[str]:
+    """Repeat each run in another interpreter, and return a message for each digest that differs."""
     lines = []
     for run, result in pairs:
         digest = digest_elsewhere(run.schedule)

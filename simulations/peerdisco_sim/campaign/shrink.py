@@ -23,10 +23,10 @@ from peerdisco_sim.workloads.work import Work
 T = TypeVar("T")
 RUNS_MAX = 300
 AFTER_S = 5.0
-"""The time that the shortened fault phase continues after its last fault."""
+"""The seconds for which a shortened fault phase continues after its last fault."""
 
 Judge = Callable[[Sequence[Schedule]], int | None]
-"""Runs candidate schedules, and returns the index of the first that fails alike, or None."""
+"""Runs schedules, and returns the index of the first to violate the same rule, or None."""
 
 
 @dataclass(slots=True)
@@ -60,39 +60,46 @@ class Shrinker:
         self._last: Result | None = None
 
     def shrink(self, schedule: Schedule) -> ShrinkResult:
-        """The smallest schedule found that breaks the same rule. Raises NotFailing."""
+        """Return the smallest schedule found that violates the same rule.
+
+        Raises NotFailing if the original schedule violates no rule.
+        """
         (result,) = self._run([schedule])
         if not result.violations:
             raise NotFailing(f"{schedule.nodes} nodes, {len(schedule.faults)} faults: no violation")
-        self._rule, self._last = result.violations[0].name, result
+        self._rule = result.violations[0].name
+        self._last = result
         self._say(f"rule: {self._rule}")
-        schedule = self._until(schedule, result.violations[0].at)
+        schedule = self._drop_later_faults(schedule, result.violations[0].at)
         before = None
         while schedule != before and self._runs < self._runs_max:
             before = schedule
             for step in (
-                _fewer_faults,
-                _less_work,
-                _shorter,
-                _fewer_nodes,
-                _fewer_settings,
-                _simpler,
+                _shrink_faults,
+                _shrink_workloads,
+                _shrink_duration,
+                _shrink_nodes,
+                _shrink_settings,
+                _restore_defaults,
             ):
                 schedule = step(schedule, self._first_failing)
-                self._say(_size(schedule, self._runs))
+                self._say(_describe_size(schedule, self._runs))
         return ShrinkResult(schedule, self._last, self._runs)
 
-    def _until(self, schedule: Schedule, at: float) -> Schedule:
-        """Drop the faults after the violation; the fault phase begins shortly after time 0."""
+    def _drop_later_faults(self, schedule: Schedule, at: float) -> Schedule:
+        """Drop the faults after time `at`, if the schedule still fails without them."""
         faults = tuple(fault for fault in schedule.faults if fault.at <= at)
         shorter = msgspec.structs.replace(schedule, faults=faults)
         if len(faults) == len(schedule.faults) or self._first_failing([shorter]) is None:
             return schedule
-        self._say(_size(shorter, self._runs))
+        self._say(_describe_size(shorter, self._runs))
         return shorter
 
     def _first_failing(self, candidates: Sequence[Schedule]) -> int | None:
-        """Return the index of the first candidate that breaks the same rule, budget permitting."""
+        """Return the index of the first candidate that violates the same rule.
+
+        Returns None if there is no such candidate, or if the budget of runs is used up.
+        """
         step = self._processes
         for start in range(0, len(candidates), step):
             if self._runs >= self._runs_max:
@@ -105,19 +112,19 @@ class Shrinker:
 
     def _run(self, schedules: Sequence[Schedule]) -> list[Result]:
         self._runs += len(schedules)
-        runs = [Run(each, str(index), "shrink") for index, each in enumerate(schedules)]
+        runs = [Run(schedule, str(index), "shrink") for index, schedule in enumerate(schedules)]
         results = run_all(runs, processes=self._processes)
         return sorted(results, key=lambda result: int(result.label))
 
 
-def _fewer_faults(schedule: Schedule, judge: Judge) -> Schedule:
+def _shrink_faults(schedule: Schedule, judge: Judge) -> Schedule:
     def with_faults(faults: Sequence[Fault]) -> Schedule:
         return msgspec.structs.replace(schedule, faults=tuple(faults))
 
     return with_faults(minimize(schedule.faults, with_faults, judge))
 
 
-def _less_work(schedule: Schedule, judge: Judge) -> Schedule:
+def _shrink_workloads(schedule: Schedule, judge: Judge) -> Schedule:
     def with_work(workloads: Sequence[WorkloadSpec]) -> Schedule:
         return msgspec.structs.replace(schedule, workloads=tuple(workloads))
 
@@ -127,44 +134,45 @@ def _less_work(schedule: Schedule, judge: Judge) -> Schedule:
             while type(value) is int and value > 1:
                 value //= 2
                 params = {**spec.params, name: value}
-                candidate = _replaced(schedule, index, WorkloadSpec(spec.kind, params))
+                candidate = _replace_workload(schedule, index, WorkloadSpec(spec.kind, params))
                 if judge([candidate]) is None:
                     break
-                schedule, spec = candidate, candidate.workloads[index]
+                schedule = candidate
+                spec = candidate.workloads[index]
     return schedule
 
 
 def _params(spec: WorkloadSpec) -> Mapping[str, Value]:
-    """All parameters of a workload: a schedule names only those that differ from the defaults."""
+    """Return all parameters of a workload, including the defaults that its schedule omits."""
     make = WORKLOADS.get(spec.kind)
     workload = make(spec.params) if make is not None else None
     return workload.params if isinstance(workload, Work) else spec.params
 
 
-def _replaced(schedule: Schedule, index: int, spec: WorkloadSpec) -> Schedule:
+def _replace_workload(schedule: Schedule, index: int, spec: WorkloadSpec) -> Schedule:
     workloads = list(schedule.workloads)
     workloads[index] = spec
     return msgspec.structs.replace(schedule, workloads=tuple(workloads))
 
 
-def _shorter(schedule: Schedule, judge: Judge) -> Schedule:
-    """End the fault phase soon after the last fault."""
+def _shrink_duration(schedule: Schedule, judge: Judge) -> Schedule:
+    """Try to end the fault phase shortly after the last fault."""
     last = max((fault.at for fault in schedule.faults), default=0.0)
     lengths = [length for length in (last + AFTER_S,) if length < schedule.duration_s]
     candidates = [msgspec.structs.replace(schedule, duration_s=length) for length in lengths]
-    found = judge(candidates)
-    return schedule if found is None else candidates[found]
+    failing = judge(candidates)
+    return schedule if failing is None else candidates[failing]
 
 
-def _fewer_nodes(schedule: Schedule, judge: Judge) -> Schedule:
+def _shrink_nodes(schedule: Schedule, judge: Judge) -> Schedule:
     candidates = [
         msgspec.structs.replace(schedule, nodes=nodes) for nodes in range(1, schedule.nodes)
     ]
-    found = judge(candidates)
-    return schedule if found is None else candidates[found]
+    failing = judge(candidates)
+    return schedule if failing is None else candidates[failing]
 
 
-def _fewer_settings(schedule: Schedule, judge: Judge) -> Schedule:
+def _shrink_settings(schedule: Schedule, judge: Judge) -> Schedule:
     def with_settings(names: Sequence[str]) -> Schedule:
         knobs = {name: schedule.knobs[name] for name in names}
         return msgspec.structs.replace(schedule, knobs=knobs)
@@ -172,7 +180,7 @@ def _fewer_settings(schedule: Schedule, judge: Judge) -> Schedule:
     return with_settings(minimize(tuple(schedule.knobs), with_settings, judge))
 
 
-def _simpler(schedule: Schedule, judge: Judge) -> Schedule:
+def _restore_defaults(schedule: Schedule, judge: Judge) -> Schedule:
     """Try the default network, uniform nodes, and the default parameters of each fault."""
     if schedule.network:
         plain = msgspec.structs.replace(schedule, network={})
@@ -193,16 +201,20 @@ def _simpler(schedule: Schedule, judge: Judge) -> Schedule:
 
 
 def minimize(items: Sequence[T], build: Callable[[Sequence[T]], Schedule], judge: Judge) -> list[T]:
-    """The smallest subset of the items that still fails, by delta debugging (Zeller's ddmin)."""
+    """Return a minimal subset of `items` that still fails, using delta debugging (Zeller's ddmin).
+
+    `build` turns a subset into a schedule, and `judge` runs the candidates.
+    """
     kept = list(items)
     if kept and judge([build([])]) is not None:
         return []
     pieces = 2
     while len(kept) >= 2:
         candidates = list(_without_a_piece(kept, pieces))
-        found = judge([build(candidate) for candidate in candidates])
-        if found is not None:
-            kept, pieces = candidates[found], max(pieces - 1, 2)
+        failing = judge([build(candidate) for candidate in candidates])
+        if failing is not None:
+            kept = candidates[failing]
+            pieces = max(pieces - 1, 2)
         elif pieces >= len(kept):
             break
         else:
@@ -216,7 +228,7 @@ def _without_a_piece(items: list[T], pieces: int) -> Iterator[list[T]]:
         yield items[:start] + items[end:]
 
 
-def _size(schedule: Schedule, runs: int) -> str:
+def _describe_size(schedule: Schedule, runs: int) -> str:
     return (
         f"{len(schedule.faults)} faults, {len(schedule.workloads)} workloads, "
         f"{schedule.nodes} nodes, {len(schedule.knobs)} settings after {runs} runs"

@@ -1,4 +1,4 @@
-"""Draws a schedule from a seed: cluster size, settings, workloads and faults.
+"""Generates a random schedule from a seed: cluster size, settings, workloads and faults.
 
 This is swarm testing: each seed omits most kinds of faults and most settings, because enabling
 everything always tests just one mix, and faults mask each other. Everything is drawn in advance;
@@ -29,74 +29,77 @@ QUIET_START_S = 1.0
 ACCEPTABLE_LOSS = 0.02
 UNIFORM_SHARE = 0.6
 TRUSTING_SHARE = 0.65
-"""The share of seeds that destroy machines when the verdict allows it; see `run/trust.py`."""
+"""The fraction of seeds that destroy as many machines as `status` says the cluster can lose."""
 FOREIGN_SHARE = 0.5
-"""The share of pipelines whose workers are in another language."""
+"""The fraction of pipeline workloads that use a worker written in another language."""
 SCATTER_SHARE = 0.4
-"""The share of seeds whose `PLAIN_JOBS` are replaced by nondeterministic jobs."""
+"""The fraction of seeds whose `PLAIN_JOBS` are replaced by nondeterministic jobs."""
 WRITTEN_SHARE = 0.3
-"""The share of seeds whose nondeterministic jobs write their output to a tag."""
+"""The fraction of seeds whose nondeterministic jobs write their output to a tag."""
 FILLED_EVERY_S = 15.0
-"""The mean interval of the extra `disk_full` faults in seeds whose jobs write a tag."""
+"""The mean seconds between the extra `disk_full` faults in seeds whose jobs write a tag."""
 PLAIN_JOBS = ("wordcount", "sort", "join")
 TOTAL_ORDER_SHARE = 0.4
-"""The share of seeds whose remaining `PLAIN_JOBS` are replaced by sorts with a total order."""
+"""The fraction of seeds whose remaining `PLAIN_JOBS` are replaced by total-order sorts."""
 RESOURCES_SHARE = 0.05
-"""The share of seeds whose work is replaced by jobs that ask for resources."""
+"""The fraction of seeds whose workloads are replaced by jobs that request resources."""
 ITEMS_SHARE = 0.12
-"""The share of seeds whose first workload is replaced by one of `ITEM_JOBS`."""
+"""The fraction of seeds whose first workload is replaced by one of `ITEM_JOBS`."""
 ITEM_JOBS = ("map", "executor")
 COLLECTED_SHARE = 0.3
-"""The share of substituted first workloads that run alone, with leases short enough to expire."""
+"""The probability that a substituted workload runs alone, with leases short enough to expire."""
 REUSE_SHARE = 0.12
-"""The share of seeds without item jobs whose first workload becomes `reuse`."""
+"""The fraction of seeds without item jobs whose first workload becomes `reuse`."""
 LIBRARIES_SHARE = 0.05
-"""The share of seeds without item or reuse jobs whose first workload becomes `libraries`."""
+"""The fraction of seeds without item or reuse jobs whose first workload becomes `libraries`."""
 DIRTY_SHARE = 0.16
-"""The share of the remaining seeds whose first workload becomes `dirty`."""
+"""The probability that `dirty` replaces the first workload, if no earlier substitute did."""
 SOURCE_LOST_EVERY_S = 6.0
-"""The mean interval of the extra faults that take the inputs of running reduces of `dirty`."""
+"""The mean seconds between extra faults that destroy the inputs of `dirty`'s running reduces."""
 SCANS_SHARE = 0.12
-"""The share of the seeds left after that whose first workload becomes `scans`."""
+"""The probability that `scans` replaces the first workload, if no earlier substitute did."""
 DECISION_HIT_EVERY_S = 5.0
-"""The mean interval of the extra faults that follow decisions of `scans`."""
+"""The mean seconds between extra faults that strike just after a `scans` job makes a decision."""
 APPENDS_SHARE = 0.08
-"""The share of the seeds left after that whose first workload becomes `appends`."""
+"""The probability that `appends` replaces the first workload, if no earlier substitute did."""
 COMMIT_HIT_EVERY_S = 4.0
-"""The mean interval of the extra faults that hit the commits of `appends`."""
+"""The mean seconds between extra faults that strike while an `appends` job commits its output."""
 LIMITED_SHARE = 0.12
-"""The share of the seeds left after that whose first workload becomes `limited`."""
+"""The probability that `limited` replaces the first workload, if no earlier substitute did."""
 TOMBSTONES_SHARE = 0.08
-"""The share of the seeds left after that whose work is replaced by `tombstones`."""
+"""The probability that `tombstones` replaces all workloads, if no earlier substitute was chosen."""
 ABSENT_SHARES = (0.45, 0.65)
-"""The bounds of the part of such a run for which one node is away."""
+"""The minimum and maximum fraction of a `tombstones` run for which one node is absent."""
 CALM_FAULTS_EVERY = 5
-"""Such a run keeps one in this many faults: forgetting needs all nodes."""
+"""A `tombstones` run keeps one in this many faults, because removing tombstones needs all nodes."""
 UPGRADED_SHARE = 0.1
-"""The share of the seeds left after that whose work is replaced by jobs amid a quick upgrade."""
+"""The probability of running jobs during a fast upgrade, if no earlier substitute was chosen."""
 SCHEDULES_SHARE = 0.12
-"""The share of the seeds left after that whose work is replaced by `schedules`."""
+"""The probability that `schedules` replaces all workloads, if no earlier substitute was chosen."""
 SCHEDULER_HIT_EVERY_S = 6.0
-"""The mean interval of their extra clock jumps, partitions and power cuts."""
+"""The mean seconds between the extra clock jumps, partitions and power cuts of `schedules` runs."""
 DOWNGRADED_SHARE = 0.5
-"""The share of the seeds with the workload `versions` in which a node returns to release 0.5.0."""
+"""The fraction of `versions` runs in which a node is downgraded to release 0.5.0."""
 SUBSTITUTES = (
     *("foreign", "libraries", "total_order", "written", "resources", "reuse", "dirty", "scans"),
     *("appends", "limited", "tombstones", "versions", "schedules"),
     *ITEM_JOBS,
     *("holds", "notifications"),
 )
-"""Workloads that are never drawn, and only replace others."""
+"""Workloads that the generator never picks directly, and only substitutes for other workloads."""
 EPHEMERAL_SHARE = 0.15
-"""The share of seeds whose clusters get ephemeral nodes in addition."""
+"""The fraction of seeds that add ephemeral nodes to the cluster."""
 RECLAIMED_EVERY_S = 12.0
 MOVER_FAULTS = ("mover_crash", "mover_hang")
 MOVER_FAULTS_SHARE = 0.3
-"""The share of seeds with `MOVER_FAULTS`, which take no node down and so come on top of others."""
+"""The fraction of seeds with `MOVER_FAULTS`.
+
+These stop no node, so they are added to the others.
+"""
 MOVER_FAULT_EVERY_S = 10.0
 DRAWN_FAULTS = tuple(kind for kind in FAULTS if kind not in ("reclaim", *MOVER_FAULTS))
 LARGE_SHARE = 0.4
-"""The share of the largest clusters that get nine nodes in zones instead."""
+"""The fraction of seven-node clusters that are replaced by nine nodes in zones."""
 LARGE_ZONES = ("aaabbbccc", "abcabcabc", "aaaabbbcc", "aaaaabbcc", "aaaabbbcd")
 NODES_TO_SPARE = 5
 """The minimum size of a cluster in which one node may store no data."""
@@ -113,7 +116,7 @@ TARGETS: Mapping[str, Sequence[str]] = {
     "clog": ("any", "half", "coordinator", "leader:layout", "writer"),
     "clock_jump": ("any", "all", "coordinator"),
 }
-"""The targets of each kind of fault, drawn uniformly; other kinds use `_DEFAULT_TARGETS`."""
+"""The possible targets of each kind of fault, chosen uniformly. Others use `_DEFAULT_TARGETS`."""
 
 _DEFAULT_TARGETS = (
     "any",
@@ -131,71 +134,74 @@ _WEIGHTS = {"join": 0.15, "disk_loss": 0.1, "clock_jump": 0.3, "disk_full": 0.5}
 """The relative frequency of a kind of fault; 1 if it is not listed."""
 
 _PARAMS: Mapping[str, Mapping[str, Draw]] = {
-    "kill": {"back_s": lambda d: _seconds(d, 0.2, 15.0)},
-    "power_cut": {"back_s": lambda d: _seconds(d, 0.5, 15.0)},
+    "kill": {"back_s": lambda d: _draw_seconds(d, 0.2, 15.0)},
+    "power_cut": {"back_s": lambda d: _draw_seconds(d, 0.5, 15.0)},
     "crash_at_step": {
         "steps": lambda d: d.choice((1, 2, 3, 5, 8, 13, 21, 34, 55)),
         "power": lambda d: d.random() < 0.7,
-        "back_s": lambda d: _seconds(d, 0.5, 10.0),
+        "back_s": lambda d: _draw_seconds(d, 0.5, 10.0),
     },
-    "stop": {"back_s": lambda d: _seconds(d, 0.2, 10.0)},
-    "pause": {"for_s": lambda d: _seconds(d, 0.2, 10.0)},
+    "stop": {"back_s": lambda d: _draw_seconds(d, 0.2, 10.0)},
+    "pause": {"for_s": lambda d: _draw_seconds(d, 0.2, 10.0)},
     "slow": {
-        "for_s": lambda d: _seconds(d, 1.0, 10.0),
-        "step_s": lambda d: _seconds(d, 0.0005, 0.01),
+        "for_s": lambda d: _draw_seconds(d, 1.0, 10.0),
+        "step_s": lambda d: _draw_seconds(d, 0.0005, 0.01),
     },
     "clock_jump": {"by_s": lambda d: d.choice((-3600.0, -5.0, -0.5, 0.5, 5.0, 3600.0, 1e6))},
-    "partition": {"for_s": lambda d: _seconds(d, 0.5, 15.0), "clients": lambda d: d.random() < 0.3},
-    "one_way": {"for_s": lambda d: _seconds(d, 0.5, 12.0), "mute": lambda d: d.random() < 0.5},
-    "cut_link": {"for_s": lambda d: _seconds(d, 0.5, 20.0)},
-    "clog": {"for_s": lambda d: _seconds(d, 0.2, 5.0)},
-    "swizzle": {"for_s": lambda d: _seconds(d, 3.0, 15.0)},
+    "partition": {
+        "for_s": lambda d: _draw_seconds(d, 0.5, 15.0),
+        "clients": lambda d: d.random() < 0.3,
+    },
+    "one_way": {"for_s": lambda d: _draw_seconds(d, 0.5, 12.0), "mute": lambda d: d.random() < 0.5},
+    "cut_link": {"for_s": lambda d: _draw_seconds(d, 0.5, 20.0)},
+    "clog": {"for_s": lambda d: _draw_seconds(d, 0.2, 5.0)},
+    "swizzle": {"for_s": lambda d: _draw_seconds(d, 3.0, 15.0)},
     "degrade": {
-        "for_s": lambda d: _seconds(d, 1.0, 15.0),
-        "latency_s_max": lambda d: _seconds(d, 0.002, 0.3),
+        "for_s": lambda d: _draw_seconds(d, 1.0, 15.0),
+        "latency_s_max": lambda d: _draw_seconds(d, 0.002, 0.3),
         "loss": lambda d: d.choice((0.0, 0.02, 0.1, 0.3)),
         "duplicate": lambda d: d.choice((0.0, 0.1, 0.5)),
         "reorder": lambda d: d.choice((0.0, 0.1, 0.5)),
         "bytes_per_s": lambda d: d.choice((0.0, 0.0, 1e6)),
     },
     "bad_link": {
-        "for_s": lambda d: _seconds(d, 1.0, 15.0),
-        "latency_s_max": lambda d: _seconds(d, 0.01, 0.5),
+        "for_s": lambda d: _draw_seconds(d, 1.0, 15.0),
+        "latency_s_max": lambda d: _draw_seconds(d, 0.01, 0.5),
         "loss": lambda d: d.choice((0.0, 0.1, 0.5)),
     },
     "disk_error": {
-        "for_s": lambda d: _seconds(d, 0.2, 6.0),
+        "for_s": lambda d: _draw_seconds(d, 0.2, 6.0),
         "what": lambda d: d.choice(("read", "write", "sync")),
     },
-    "disk_full": {"for_s": lambda d: _seconds(d, 0.5, 8.0)},
+    "disk_full": {"for_s": lambda d: _draw_seconds(d, 0.5, 8.0)},
     "disk_low": {
-        "for_s": lambda d: _seconds(d, 2.0, 20.0),
+        "for_s": lambda d: _draw_seconds(d, 2.0, 20.0),
         "free_share": lambda d: d.choice((0.05, 0.01)),
     },
     "disk_slow": {
-        "for_s": lambda d: _seconds(d, 1.0, 10.0),
+        "for_s": lambda d: _draw_seconds(d, 1.0, 10.0),
         "factor": lambda d: d.choice((3.0, 30.0, 200.0)),
     },
     "bit_rot": {"files": lambda d: d.randint(1, 3)},
-    "disk_loss": {"back_s": lambda d: _seconds(d, 1.0, 10.0)},
+    "disk_loss": {"back_s": lambda d: _draw_seconds(d, 1.0, 10.0)},
     "worker_crash": {
-        "for_s": lambda d: _seconds(d, 1.0, 8.0),
+        "for_s": lambda d: _draw_seconds(d, 1.0, 8.0),
         "chance": lambda d: d.choice((0.05, 0.3, 1.0)),
     },
     "worker_hang": {
-        "for_s": lambda d: _seconds(d, 1.0, 8.0),
+        "for_s": lambda d: _draw_seconds(d, 1.0, 8.0),
         "chance": lambda d: d.choice((0.05, 0.3)),
     },
     "worker_leak": {
-        "for_s": lambda d: _seconds(d, 1.0, 10.0),
+        "for_s": lambda d: _draw_seconds(d, 1.0, 10.0),
         "responses": lambda d: d.choice((3, 8, 20)),
     },
     "worker_lie": {
-        "for_s": lambda d: _seconds(d, 1.0, 10.0),
+        "for_s": lambda d: _draw_seconds(d, 1.0, 10.0),
         "chance": lambda d: d.choice((0.3, 1.0)),
     },
     "worker_slow": {
-        "for_s": lambda d: _seconds(d, 1.0, 10.0),
+        "for_s": lambda d: _draw_seconds(d, 1.0, 10.0),
         "factor": lambda d: d.choice((5.0, 20.0, 100.0)),
     },
 }
@@ -208,11 +214,12 @@ def generate(
     duration_s: float = DURATION_S,
     nodes: int | None = None,
 ) -> Schedule:
-    """The schedule of a seed, with a fault phase of `duration_s` and some of the `workloads`.
+    """Generate the random schedule for a seed.
 
-    The size of the cluster is drawn too, unless `nodes` is given.
+    The schedule runs some of `workloads`, and its fault phase lasts `duration_s`. The cluster size
+    is random too, unless `nodes` is given.
     """
-    schedule = _permanent(seed, workloads, duration_s, nodes)
+    schedule = _draw_base_schedule(seed, workloads, duration_s, nodes)
     if stream(seed, "swarm", "movers").random() < MOVER_FAULTS_SHARE:
         schedule = _with_mover_faults(schedule)
     if nodes is None and stream(seed, "swarm", "ephemeral").random() < EPHEMERAL_SHARE:
@@ -224,14 +231,17 @@ def generate(
 
 
 def with_zones(schedule: Schedule) -> Schedule:
-    """The schedule on nine nodes in zones: one zone is cut off, and the status is trusted."""
+    """Return the schedule for nine nodes in zones, with a partition that cuts off one zone.
+
+    The new schedule also destroys machines whenever `status` says that this is safe.
+    """
     draws = stream(schedule.seed, "swarm", "zones")
     zones = draws.choice(LARGE_ZONES)
     places = zip((*schedule.places, *[Place()] * len(zones)), zones, strict=False)
     cut = draws.choice(zones)
     victims = ",".join(f"n{number}" for number, zone in enumerate(zones, 1) if zone == cut)
     at = round(draws.uniform(QUIET_START_S, schedule.duration_s), 3)
-    outage = Fault(at, "partition", victims, {"for_s": _seconds(draws, 5.0, 20.0)})
+    outage = Fault(at, "partition", victims, {"for_s": _draw_seconds(draws, 5.0, 20.0)})
     return replace(
         schedule,
         nodes=len(zones),
@@ -242,30 +252,33 @@ def with_zones(schedule: Schedule) -> Schedule:
 
 
 def with_ephemeral(schedule: Schedule) -> Schedule:
-    """The schedule with further nodes that are ephemeral, and are all reclaimed now and then."""
+    """Return the schedule with extra ephemeral nodes, which are periodically reclaimed together."""
     draws = stream(schedule.seed, "swarm", "reclaims")
     permanent = (*schedule.places, *[Place()] * schedule.nodes)[: schedule.nodes]
     places = (*permanent, *[Place(stores=False, ephemeral=True)] * draws.randint(2, 4))
-    faults, at = list(schedule.faults), QUIET_START_S
+    faults = list(schedule.faults)
+    at = QUIET_START_S
     while (at := at + draws.uniform(0.0, 2 * RECLAIMED_EVERY_S)) < schedule.duration_s:
-        faults.append(Fault(round(at, 3), "reclaim", params={"back_s": _seconds(draws, 0.5, 10.0)}))
+        faults.append(
+            Fault(round(at, 3), "reclaim", params={"back_s": _draw_seconds(draws, 0.5, 10.0)})
+        )
     faults.sort(key=lambda fault: fault.at)
     return replace(schedule, nodes=len(places), places=places, faults=tuple(faults))
 
 
-def _permanent(
+def _draw_base_schedule(
     seed: int, workloads: Mapping[str, object], duration_s: float, nodes: int | None
 ) -> Schedule:
-    """The schedule of a seed without ephemeral nodes."""
+    """Generate a seed's schedule, without ephemeral nodes, large zones or mover faults."""
     draws = stream(seed, "swarm")
     count = nodes or draws.choice(SIZES)
     knobs = draw_settings(stream(seed, "swarm", "knobs"), draws.choice(SETTING_SHARES))
     names = [name for name in workloads if name not in SUBSTITUTES]
-    work = _work(stream(seed, "swarm", "work"), names)
+    work = _draw_workloads(stream(seed, "swarm", "work"), names)
     if any(spec.kind == "turnover" for spec in work):
         # Workloads other than `versions` expect that untagged blobs are kept for a day.
         knobs = {**knobs, **SHORT_LEASES}
-        work = (WorkloadSpec("turnover"), *_versions(seed, workloads))
+        work = (WorkloadSpec("turnover"), *_draw_versions_workload(seed, workloads))
     if any(spec.kind == "upgrade" for spec in work):
         knobs["coordination.wire"] = 1
     for kind, share in (("scatter", SCATTER_SHARE), ("total_order", TOTAL_ORDER_SHARE)):
@@ -288,10 +301,10 @@ def _permanent(
     schedule = Schedule(
         seed=seed,
         nodes=count,
-        places=_places(stream(seed, "swarm", "places"), count),
+        places=_draw_places(stream(seed, "swarm", "places"), count),
         duration_s=duration_s,
         knobs=knobs,
-        network=_network(draws),
+        network=_draw_network(draws),
         workloads=work,
         faults=draw_faults(stream(seed, "swarm", "faults"), duration_s),
         trusting=stream(seed, "swarm", "trust").random() < TRUSTING_SHARE,
@@ -310,7 +323,9 @@ def _permanent(
         ("appends", APPENDS_SHARE, ("appends",)),
         ("limited", LIMITED_SHARE, ("limited",)),
     ):
-        if stream(seed, "swarm", name).random() < share and all(one in workloads for one in kinds):
+        if stream(seed, "swarm", name).random() < share and all(
+            needed in workloads for needed in kinds
+        ):
             schedule = _with_first(schedule, kinds)
             with_faults = {
                 "dirty": with_lost_sources,
@@ -322,7 +337,7 @@ def _permanent(
 
 
 def _draw_special_work(schedule: Schedule, workloads: Mapping[str, object]) -> Schedule:
-    """For some seeds, replace all work by a workload that needs its own faults or settings."""
+    """For some seeds, replace all workloads by one that needs its own faults or settings."""
     seed = schedule.seed
     forgets = stream(seed, "swarm", "tombstones").random() < TOMBSTONES_SHARE
     if forgets and "tombstones" in workloads:
@@ -335,7 +350,7 @@ def _draw_special_work(schedule: Schedule, workloads: Mapping[str, object]) -> S
 
 
 def with_schedules(schedule: Schedule) -> Schedule:
-    """Replace the work by all that use schedules, and add clock jumps, partitions and power cuts.
+    """Switch to the workloads that test the scheduler, with clock jumps, partitions and power cuts.
 
     Only one clock jumps far back, because runs may repeat if most clocks do that.
     """
@@ -346,8 +361,8 @@ def with_schedules(schedule: Schedule) -> Schedule:
         faults = (
             Fault(at, "clock_jump", "n1", {"by_s": far_s}),
             Fault(at, "clock_jump", "all", {"by_s": draws.choice((-5.0, 300.0))}),
-            Fault(at, "partition", "coordinator", {"for_s": _seconds(draws, 0.5, 15.0)}),
-            Fault(at, "power_cut", target, {"back_s": _seconds(draws, 0.2, 8.0)}),
+            Fault(at, "partition", "coordinator", {"for_s": _draw_seconds(draws, 0.5, 15.0)}),
+            Fault(at, "power_cut", target, {"back_s": _draw_seconds(draws, 0.2, 8.0)}),
         )
         return draws.choice(faults)
 
@@ -359,26 +374,31 @@ def with_schedules(schedule: Schedule) -> Schedule:
     return _with_recurring(schedule, "scheduler hits", SCHEDULER_HIT_EVERY_S, fault)
 
 
-def _versions(seed: int, workloads: Mapping[str, object]) -> list[WorkloadSpec]:
-    """The workload `versions`, if it may be drawn."""
+def _draw_versions_workload(seed: int, workloads: Mapping[str, object]) -> list[WorkloadSpec]:
+    """Return a list with the `versions` workload, or an empty list if `workloads` excludes it."""
     downgrades = stream(seed, "swarm", "downgrades").random() < DOWNGRADED_SHARE
     return [WorkloadSpec("versions", {"downgrades": downgrades})] if "versions" in workloads else []
 
 
 def _with_upgrade(schedule: Schedule) -> Schedule:
-    """The schedule with an upgrade so quick that a job outlives the last node of its release."""
+    """Switch to a rolling upgrade so fast that a job outlives the nodes of its release."""
     knobs = {name: value for name, value in schedule.knobs.items() if name not in SHORT_LEASES}
     work = (WorkloadSpec("wordcount"), WorkloadSpec("upgrade", {"pause_s": 0.5}))
     return replace(schedule, knobs={**knobs, "coordination.wire": 1}, workloads=work)
 
 
 def with_tombstones(schedule: Schedule) -> Schedule:
-    """The schedule with registers that are forgotten, also while a node is out of the layout."""
-    draws, duration_s = stream(schedule.seed, "swarm", "absence"), schedule.duration_s
+    """Return the schedule with the `tombstones` workload and one node that is absent for long.
+
+    The other nodes remove deleted registers while the absent node is outside the layout.
+    """
+    draws = stream(schedule.seed, "swarm", "absence")
+    duration_s = schedule.duration_s
     kind, key = draws.choice((("kill", "back_s"), ("pause", "for_s"), ("partition", "for_s")))
-    at, absent_s = draws.uniform(0.1, 0.2) * duration_s, draws.uniform(*ABSENT_SHARES) * duration_s
+    at = draws.uniform(0.1, 0.2) * duration_s
+    absent_s = draws.uniform(*ABSENT_SHARES) * duration_s
     absence = Fault(round(at, 3), kind, "any", {key: round(absent_s, 3)})
-    faults = sorted([*schedule.faults[::CALM_FAULTS_EVERY], absence], key=lambda one: one.at)
+    faults = sorted([*schedule.faults[::CALM_FAULTS_EVERY], absence], key=lambda fault: fault.at)
     fixed = ("coordination.wire", *SHORT_LEASES)
     knobs = {name: value for name, value in schedule.knobs.items() if name not in fixed}
     return replace(
@@ -390,31 +410,34 @@ def with_tombstones(schedule: Schedule) -> Schedule:
 
 
 def with_lost_sources(schedule: Schedule) -> Schedule:
-    """The schedule with nodes that lose their outputs just after reduces have read them."""
+    """Add power cuts that destroy a node's task outputs just after reduces have read them."""
 
     def fault(at: float, draws: Stream) -> Fault:
-        back_s, after_s = _seconds(draws, 0.2, 5.0), _seconds(draws, 0.1, 0.5)
+        back_s = _draw_seconds(draws, 0.2, 5.0)
+        after_s = _draw_seconds(draws, 0.1, 0.5)
         return Fault(at, "power_cut", "source", {"back_s": back_s, "after_s": after_s})
 
     return _with_recurring(schedule, "lost sources", SOURCE_LOST_EVERY_S, fault)
 
 
 def with_hit_decisions(schedule: Schedule) -> Schedule:
-    """The schedule with coordinators and contributing nodes that die just after a decision."""
+    """Add power cuts that hit a coordinator or contributing node just after a job's decision."""
 
     def fault(at: float, draws: Stream) -> Fault:
         target = draws.choice(("source:decided", "source:decided", "coordinator:decided"))
-        back_s, after_s = _seconds(draws, 0.2, 3.0), draws.choice((0.0, 0.0, 0.1, 0.4))
+        back_s = _draw_seconds(draws, 0.2, 3.0)
+        after_s = draws.choice((0.0, 0.0, 0.1, 0.4))
         return Fault(at, "power_cut", target, {"back_s": back_s, "after_s": after_s})
 
     return _with_recurring(schedule, "hit decisions", DECISION_HIT_EVERY_S, fault)
 
 
 def with_hit_commits(schedule: Schedule, every_s: float = COMMIT_HIT_EVERY_S) -> Schedule:
-    """The schedule with coordinators that die while they commit an output."""
+    """Add faults that kill a job's coordinator while it commits the job's output."""
 
     def fault(at: float, draws: Stream) -> Fault:
-        back_s, after_s = _seconds(draws, 0.2, 2.0), _seconds(draws, 0.001, 0.1)
+        back_s = _draw_seconds(draws, 0.2, 2.0)
+        after_s = _draw_seconds(draws, 0.001, 0.1)
         return Fault(at, "kill", "coordinator:committing", {"back_s": back_s, "after_s": after_s})
 
     return _with_recurring(schedule, "hit commits", every_s, fault)
@@ -422,7 +445,7 @@ def with_hit_commits(schedule: Schedule, every_s: float = COMMIT_HIT_EVERY_S) ->
 
 def _with_full_disks(schedule: Schedule) -> Schedule:
     def fault(at: float, draws: Stream) -> Fault:
-        return Fault(at, "disk_full", "worker", {"for_s": _seconds(draws, 0.5, 8.0)})
+        return Fault(at, "disk_full", "worker", {"for_s": _draw_seconds(draws, 0.5, 8.0)})
 
     return _with_recurring(schedule, "full disks", FILLED_EVERY_S, fault)
 
@@ -430,7 +453,7 @@ def _with_full_disks(schedule: Schedule) -> Schedule:
 def _with_mover_faults(schedule: Schedule) -> Schedule:
     def fault(at: float, draws: Stream) -> Fault:
         params: dict[str, Value] = {
-            "for_s": _seconds(draws, 1.0, 10.0),
+            "for_s": _draw_seconds(draws, 1.0, 10.0),
             "chance": draws.choice((0.1, 0.5, 1.0)),
         }
         return Fault(at, draws.choice(MOVER_FAULTS), draws.choice(("any", "all")), params)
@@ -442,10 +465,11 @@ def _with_recurring(
     schedule: Schedule, name: str, every_s: float, fault: Callable[[float, Stream], Fault]
 ) -> Schedule:
     draws = stream(schedule.seed, "swarm", name)
-    faults, at = list(schedule.faults), QUIET_START_S
+    faults = list(schedule.faults)
+    at = QUIET_START_S
     while (at := at + draws.uniform(0.0, 2 * every_s)) < schedule.duration_s:
         faults.append(fault(round(at, 3), draws))
-    return replace(schedule, faults=tuple(sorted(faults, key=lambda one: one.at)))
+    return replace(schedule, faults=tuple(sorted(faults, key=lambda added: added.at)))
 
 
 def _with_first(schedule: Schedule, kinds: Sequence[str]) -> Schedule:
@@ -462,7 +486,7 @@ def _with_first(schedule: Schedule, kinds: Sequence[str]) -> Schedule:
 
 
 def with_resources(schedule: Schedule) -> Schedule:
-    """Give a schedule's machines different resources, and jobs that ask for them."""
+    """Give the machines different resources, and run only jobs that request resources."""
     fixed = ("coordination.wire", "execution.slots", *SHORT_LEASES)
     return replace(
         schedule,
@@ -472,8 +496,8 @@ def with_resources(schedule: Schedule) -> Schedule:
     )
 
 
-def _network(draws: Stream) -> dict[str, float]:
-    """The conditions of the network between faults: quiet, lossy, or with high latency."""
+def _draw_network(draws: Stream) -> dict[str, float]:
+    """Choose the network conditions between faults: quiet, lossy, or with high latency."""
     kind = draws.choice(("quiet", "lossy", "far"))
     if kind == "quiet":
         return {}
@@ -486,7 +510,7 @@ def _network(draws: Stream) -> dict[str, float]:
     return {"latency_s_min": 0.005, "latency_s_max": 0.03}
 
 
-def _places(draws: Stream, count: int) -> tuple[Place, ...]:
+def _draw_places(draws: Stream, count: int) -> tuple[Place, ...]:
     """Draw the nodes' zones, capacities and roles; most seeds get uniform nodes."""
     if draws.random() < UNIFORM_SHARE:
         return ()
@@ -497,7 +521,7 @@ def _places(draws: Stream, count: int) -> tuple[Place, ...]:
     return tuple(places)
 
 
-def _work(draws: Stream, names: list[str]) -> tuple[WorkloadSpec, ...]:
+def _draw_workloads(draws: Stream, names: list[str]) -> tuple[WorkloadSpec, ...]:
     number = draws.choice((1, 1, 1, 2))
     chosen = draws.sample(names, min(number, len(names)))
     return tuple(WorkloadSpec(name) for name in names if name in chosen)
@@ -506,7 +530,7 @@ def _work(draws: Stream, names: list[str]) -> tuple[WorkloadSpec, ...]:
 def draw_faults(
     draws: Stream, duration_s: float, *, rate: float | None = None
 ) -> tuple[Fault, ...]:
-    """Faults of a few kinds, at `rate` per second; the rate is drawn if it is None."""
+    """Generate random faults of a few kinds, at `rate` per second (a random rate if None)."""
     kinds = [kind for kind in DRAWN_FAULTS if draws.random() < KINDS_SHARE]
     while len(kinds) < KINDS_MIN:
         kinds.append(draws.choice(DRAWN_FAULTS))
@@ -516,11 +540,11 @@ def draw_faults(
     at = QUIET_START_S
     while (at := at + draws.expovariate(rate)) < duration_s:
         kind = draws.choices(kinds, weights)[0]
-        faults.append(_fault(draws, kind, round(at, 3)))
+        faults.append(_draw_fault(draws, kind, round(at, 3)))
     return tuple(faults)
 
 
-def _fault(draws: Stream, kind: str, at: float) -> Fault:
+def _draw_fault(draws: Stream, kind: str, at: float) -> Fault:
     target = ""
     if FAULTS[kind].needs_target:
         target = draws.choice(TARGETS.get(kind, _DEFAULT_TARGETS))
@@ -531,7 +555,7 @@ def _fault(draws: Stream, kind: str, at: float) -> Fault:
     return Fault(at, kind, target, params)
 
 
-def _seconds(draws: Stream, least: float, most: float) -> float:
-    """A duration between the bounds, log-uniformly distributed."""
+def _draw_seconds(draws: Stream, least: float, most: float) -> float:
+    """Return a random duration between `least` and `most`, log-uniformly distributed."""
     value: float = least * (most / least) ** draws.random()
     return round(value, 4)

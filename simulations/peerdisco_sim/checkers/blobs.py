@@ -1,9 +1,9 @@
-"""Blobs, checked on the disks themselves: see `rules/blobs.py` for the rules.
+"""Checks blobs by reading the simulated disks. The rules are in `rules/blobs.py`.
 
-An acknowledgement is compared with what a power cut at that very moment would leave. This
-immediately finds a missing sync, a failed sync that is treated as successful (B9), and an
-acknowledgement without a quorum. Faults that destroy data trigger a count of the copies. After a
-boot, every copy must be complete.
+When an upload is acknowledged, the checker counts the copies that would survive a power cut at that
+moment. This immediately finds a missing sync, a failed sync that is treated as successful (B9), and
+an acknowledgement without a quorum. The copies are counted again after each fault that destroys
+data. After a node starts, each of its copies must be complete.
 """
 
 from __future__ import annotations
@@ -37,11 +37,14 @@ from peerdisco_sim.world.disk import SimDisk
 from peerdisco_sim.world.recorder import TimedEvent
 
 DESTRUCTIVE = ("power_cut", "crash_at_step", "bit_rot", "disk_loss")
-"""Kinds of faults after which copies are counted."""
+"""The kinds of faults that can destroy data, after which the copies of all blobs are counted."""
 
 
 class BlobChecker:
-    """Checks B1, B3, B4, B6 and B9; every client that reads a blob checks B2."""
+    """Checks that blobs are durable, complete, stored by a client and not deleted too early.
+
+    These are the rules B1, B3, B4, B6 and B9. Clients check the bytes that they read (B2).
+    """
 
     name = "blobs"
 
@@ -51,15 +54,15 @@ class BlobChecker:
         self.rules = BlobRules(arena.fail, lambda: arena.world.now, lease_s)
         self.marks: Counter[str] = Counter()
         self._corrupt: dict[tuple[str, str], float] = {}
-        """When each corrupt copy, by machine and blob, was deleted; inf while it exists."""
+        """When each corrupt copy was deleted, by machine and blob. Infinity if it still exists."""
         self._lost_disks = LostDisks(arena)
         self._seen: dict[tuple[str, str], None] = {}
         self._due = False
         arena.observe(self._observe)
-        arena.recorder.subscribe(self._happened)
+        arena.recorder.subscribe(self._on_event)
 
     def waiting_for(self) -> str:
-        """Name a blob that repair has yet to copy to its replicas in the core (B1), if any."""
+        """Describe a blob that repair has not yet copied to its replicas (B1), or return ""."""
         nodes = {name: node for name in self._arena.core if (node := self._arena.node(name))}
         if not nodes:
             return ""
@@ -72,17 +75,17 @@ class BlobChecker:
             if not self.rules.must_live(blob):
                 continue
             replica_set = layouts.replica_set(partition_of_blob(blob))
-            replicas = replica_set[: self._fewest(nodes.values(), blob)]
+            replicas = replica_set[: self._lowest_replication(nodes.values(), blob)]
             lacking = [names[r] for r in replicas if r in names and not self._has(names[r], blob)]
             # A copy in the trash is not repaired; B6 checks that it is deleted.
             if lacking and any(self._keeps(name, blob) for name in nodes):
                 return f"B1: {blob[:15]} is not on its replicas {lacking}"
         return ""
 
-    def _fewest(self, nodes: Iterable[Node], blob: str) -> int | None:
-        """The lowest replication factor that a tag requests; None for the default.
+    def _lowest_replication(self, nodes: Iterable[Node], blob: str) -> int | None:
+        """Return the lowest replication factor that any node knows for a blob, or None if unset.
 
-        A node that knows of a lower one may delete its copy before the others learn of it.
+        A node that knows of a lower factor may delete its copy before the other nodes learn of it.
         """
         rows = (node.storage._blob_store.row(blob) for node in nodes)
         return min((row.replicas for row in rows if row and row.replicas), default=None)
@@ -91,23 +94,26 @@ class BlobChecker:
         """Check that all copies exist and are intact."""
         if wrong := self.waiting_for():
             self._arena.fail("B1 not repaired", wrong)
-        self._count()
+        self._count_copies()
         for name in self._arena.core:
             self._inspect(name)
 
     def _keeps(self, name: str, blob: str) -> bool:
-        """Whether a machine has a copy that is not marked for deletion."""
+        """Return True if a machine has a copy of the blob that is not marked for deletion."""
         return self._has(name, blob) and not is_in_trash(self._arena.cluster.node(name), blob)
 
     def _has(self, name: str, blob: str) -> bool:
-        """Whether a machine has an intact copy; cached until that copy is deleted."""
+        """Return True if a machine has an intact copy, or a copy that a fault has corrupted.
+
+        The result for an intact copy is cached until the copy is deleted.
+        """
         if (name, blob) not in self._seen and has_intact(self._arena.cluster.node(name), blob):
             self._seen[name, blob] = None
         # Corruption is found when the copy is read or scrubbed, which may be two weeks later.
         return (name, blob) in self._seen or self._had_corrupt(name, blob, self._arena.world.now)
 
     def _had_corrupt(self, name: str, blob: str, since: float) -> bool:
-        """Whether a machine had a corrupt copy after that time."""
+        """Return True if a machine had a corrupt copy of the blob at any time after `since`."""
         return self._corrupt.get((name, blob), 0.0) > since
 
     def _copy_gone(self, name: str, blob: str) -> None:
@@ -120,7 +126,9 @@ class BlobChecker:
 
     def _observe(self, name: str, node: Node) -> None:
         storage = node.storage
-        putter, blob_store, zone = storage.blobs._putter, storage._blob_store, storage._layouts.zone
+        putter = storage.blobs._putter
+        blob_store = storage._blob_store
+        zone = storage._layouts.zone
         machine = self._arena.cluster.node(name)
         disk = machine.devices["disk"]
         assert isinstance(disk, SimDisk)
@@ -133,18 +141,19 @@ class BlobChecker:
             del size, small
             self.rules.begun(blob)
             replicas = targets.replica_set
-            self.marks["blob.stand_in"] += any(each not in replicas for each in targets.now)
+            self.marks["blob.stand_in"] += any(target not in replicas for target in targets.now)
             self.marks["blob.shared_zone"] += len(dict.fromkeys(map(zone, replicas))) < len(
                 replicas
             )
-            owner, began = owner_of(pins.live[0]), self._arena.world.now
+            owner = owner_of(pins.live[0])
+            began = self._arena.world.now
 
             def acked(_: object) -> None:
                 holders = self._holders(blob)
                 # A machine whose disk failed since may have had the copy when it acknowledged it.
                 names = self._arena.cluster.names
-                there = [*holders, *(n for n in names if self._had_corrupt(n, blob, began))]
-                ids = [i for i, m in self._arena.ready.names.items() if m in there]
+                credited = [*holders, *(n for n in names if self._had_corrupt(n, blob, began))]
+                ids = [i for i, m in self._arena.ready.names.items() if m in credited]
                 ids += self._lost_disks.ids
                 # One zone suffices if no node in another zone could store the blob.
                 zones = dict.fromkeys(map(zone, ids))
@@ -180,12 +189,12 @@ class BlobChecker:
             )
         taps.before(storage._repair, "_send", lambda _: self._mark("blob.repaired"))
         taps.around_async(storage.health._disk_space, "measure", lambda: self._see_space)
-        taps.before(blob_store, "_remove", lambda blob, *_: self._dropped(name, node, blob))
+        taps.before(blob_store, "_remove", lambda blob, *_: self._check_deletion(name, node, blob))
         self._observe_collection(name, blob_store, storage.tags)
         self._inspect(name)
 
     def _observe_collection(self, name: str, blob_store: BlobStore, tags: Tags) -> None:
-        """Report changes of tags and verdicts of the garbage collection to the rules (B6)."""
+        """Report tag changes and garbage collection decisions to the safe deletion rule (B6)."""
 
         def append(tag: str, urls: Sequence[Sequence[str]], **_: object) -> taps.Observer:
             named = _blobs_in(urls)
@@ -213,8 +222,12 @@ class BlobChecker:
             taps.before(tags, change, lambda tag, *_, **__: self.rules.changed(tag))
         taps.around_async(blob_store, "judge", judge)
 
-    def _dropped(self, name: str, node: Node, blob: str) -> None:
-        """Check a deletion on a replica; caches and substitutes know only their writer's pins."""
+    def _check_deletion(self, name: str, node: Node, blob: str) -> None:
+        """Check that a replica does not delete a blob that is still needed (B6).
+
+        Caches and temporary substitutes are not checked, because they know only their writer's
+        pins.
+        """
         row = node.storage._blob_store.row(blob)
         is_replica = node.identity.node_id in node.storage.blobs.replica_set(blob)
         if row is not None and row.role is Role.REPLICA and is_replica:
@@ -224,7 +237,10 @@ class BlobChecker:
             self.rules.dropped(name, blob, [owner for owner in owners if owner not in known])
 
     def _newest_generation(self) -> int:
-        """Return the newest garbage collection on any node; only later ones see a new tag."""
+        """Return the number of the newest garbage collection that has begun on any node.
+
+        Only later collections are certain to see a tag change that is made now.
+        """
         return max(map(newest_generation, map(self._arena.cluster.node, self._arena.cluster.names)))
 
     def _mark(self, name: str) -> None:
@@ -238,7 +254,7 @@ class BlobChecker:
         self._mark("blob.file")
         self.rules.begun(blob)
 
-    def _happened(self, event: TimedEvent) -> None:
+    def _on_event(self, event: TimedEvent) -> None:
         if event.kind == "given up":
             self.rules.given_up(str(event.data["blob"]))
         kind = event.data.get("kind", event.detail)
@@ -250,24 +266,24 @@ class BlobChecker:
             self._note_corruption()
         # After several faults at one time, copies are counted once.
         self._due = True
-        self._arena.world.after(0.0, self._count)
+        self._arena.world.after(0.0, self._count_copies)
 
     def _note_corruption(self) -> None:
-        """Note the copies that a fault has corrupted: they are not violations."""
+        """Record the copies that a fault has corrupted, so that they are not violations."""
         for name in self._arena.cluster.names:
             machine = self._arena.cluster.node(name)
             for blob, row in blob_rows(machine):
                 if row.where is Where.FILE and not has_intact(machine, blob):
                     self._corrupt[name, blob] = math.inf
 
-    def _count(self) -> None:
+    def _count_copies(self) -> None:
         self._due = False
         for blob in list(self.rules.acknowledged):
             if self.rules.must_live(blob):
                 self.rules.counted(blob, self._holders(blob))
 
     def _inspect(self, name: str) -> None:
-        """B3, B4: every copy in a machine's index is complete."""
+        """Check that every copy in a machine's index was uploaded (B3) and is complete (B4)."""
         machine = self._arena.cluster.node(name)
         for blob, row in blob_rows(machine):
             if row.where is not Where.NOWHERE:

@@ -1,8 +1,8 @@
-"""N3: a crash at any step of the disk leaves a node that boots again without help.
+"""Generates schedules that check that a node can restart after a crash at any disk step (N3).
 
 A busy node performs a few hundred steps (write, sync, rename, directory sync, commit). `sweep`
-yields a schedule for each n-th step: the node is killed or loses power at that step, and again
-during the recovery that follows. All checkers judge each run.
+yields a schedule for every n-th step. The node is killed or loses power at that step, and again
+during the recovery that follows. All checkers observe each run.
 """
 
 from __future__ import annotations
@@ -12,7 +12,10 @@ from collections.abc import Iterator
 from peerdisco_sim.run.schedule import Fault, Schedule, WorkloadSpec
 
 VICTIM = "n2"
-BEGIN_S, RECOVERY_S, DURATION_S, BACK_S = 0.5, 3.5, 6.0, 0.4
+BEGIN_S = 0.5
+RECOVERY_S = 3.5
+DURATION_S = 6.0
+BACK_S = 0.4
 RECOVERY_STEPS = (1, 3, 8)
 """The steps of the recovery at which the second crash occurs, in rotation."""
 
@@ -24,7 +27,7 @@ WORK = (
 
 
 def crash_point(seed: int, step: int, *, power: bool) -> Schedule:
-    """A run in which the victim crashes at the given disk step, and again soon after."""
+    """Build a schedule that crashes a node at the given disk step, and again while it recovers."""
     recovery = RECOVERY_STEPS[step % len(RECOVERY_STEPS)]
     crash = {"power": power, "back_s": BACK_S}
     return Schedule(
@@ -42,6 +45,6 @@ def crash_point(seed: int, step: int, *, power: bool) -> Schedule:
 
 
 def sweep(seed: int, *, first: int = 1, last: int = 400, every: int = 1) -> Iterator[Schedule]:
-    """A schedule for each `every`-th step, alternating between power cuts and kills."""
+    """Yield a crash schedule for every `every`-th disk step, alternating power cuts and kills."""
     for number, step in enumerate(range(first, last + 1, every)):
         yield crash_point(seed, step, power=number % 2 == 0)

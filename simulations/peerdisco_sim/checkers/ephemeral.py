@@ -1,7 +1,8 @@
-"""Checks that nothing relies on an ephemeral node: it is no voter (E1) and stores no data (E2).
+"""Checks that an ephemeral node is never a voter (E1) and never stores data (E2).
 
-Which machines are ephemeral is taken from the schedule, not from what the nodes believe. Being
-named as a voter is enough for E1: such a node refuses to join, and its group lacks a voter.
+The schedule says which machines are ephemeral, so the check does not rely on what the nodes
+believe. Merely naming such a node as a voter violates E1, because the node refuses to join and its
+group then lacks a voter.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ from peerdisco_sim.run.stored import blob_rows
 
 
 class EphemeralChecker:
-    """Checks E1 and E2."""
+    """Checks that ephemeral nodes are never Raft voters (E1) and store no replicas (E2)."""
 
     name = "ephemeral"
 
@@ -27,7 +28,7 @@ class EphemeralChecker:
             arena.observe(self._observe)
 
     def at_rest(self) -> None:
-        """Ephemeral nodes have caches only."""
+        """Check that ephemeral nodes hold only cached copies of blobs, and no replicas."""
         arena = self._arena
         for name in arena.up:
             rows = blob_rows(arena.cluster.node(name)) if arena.place(name).ephemeral else ()
@@ -38,22 +39,24 @@ class EphemeralChecker:
         me = node.identity.node_id
 
         def creates(group: str, voters: Iterable[str], *_: object, **__: object) -> None:
-            self._voters(group, (me, *voters), name)
+            self._check_voters(group, (me, *voters), name)
 
         def adopted(layout: Layout) -> None:
-            self._voters("layout", layout.voters, name)
-            for other in self._ephemeral(one.id for one in layout.nodes):
+            self._check_voters("layout", layout.voters, name)
+            for other in self._filter_ephemeral(entry.id for entry in layout.nodes):
                 self._arena.fail("E2 ephemeral node stores data", f"{other} is in the layout", name)
 
         records = node.coordination.groups.job_records
         taps.before(node.groups, "create", creates)
-        taps.before(records, "create", lambda job, one: self._voters(job, one.voters, name))
+        taps.before(
+            records, "create", lambda job, entry: self._check_voters(job, entry.voters, name)
+        )
         node.storage.subscribe(adopted)
 
-    def _voters(self, group: str, voters: Iterable[str], seen_on: str) -> None:
-        for name in self._ephemeral(voters):
+    def _check_voters(self, group: str, voters: Iterable[str], seen_on: str) -> None:
+        for name in self._filter_ephemeral(voters):
             self._arena.fail("E1 ephemeral voter", f"{name} is a voter of {group}", seen_on)
 
-    def _ephemeral(self, nodes: Iterable[str]) -> list[str]:
+    def _filter_ephemeral(self, nodes: Iterable[str]) -> list[str]:
         names = map(self._arena.name_of, nodes)
         return [name for name in names if self._arena.place(name).ephemeral]

@@ -1,7 +1,8 @@
-"""Whether a node with a full disk, or nearly so, still serves its blobs (B9).
+"""Checks that a node with a full or nearly full disk still serves its blobs (B9).
 
-Whenever a disk fills up, a client reads a blob from that node that is stored there. Only an error
-response counts, and only when nothing else was wrong with the node or its disk meanwhile.
+Whenever a disk fills up, a client reads one of the blobs that are stored on that node. Only an
+error response is a violation, and only if nothing else went wrong with the node or its disk in the
+meantime.
 """
 
 from __future__ import annotations
@@ -30,21 +31,21 @@ class FullnessChecker:
 
     def begin(self, arena: Arena) -> None:
         self._arena = arena
-        arena.recorder.subscribe(self._happened)
+        arena.recorder.subscribe(self._on_event)
 
     def at_rest(self) -> None:
-        """Nothing to check: disks have free space again."""
+        """Do nothing, because the disks have free space again by the end of a run."""
 
-    def _happened(self, event: TimedEvent) -> None:
+    def _on_event(self, event: TimedEvent) -> None:
         if event.kind == "fault" and event.data.get("kind") in KINDS:
             for name in str(event.data["nodes"]).split(","):
-                self._arena.world.after(NOTICED_S, functools.partial(self._ask, name))
+                self._arena.world.after(NOTICED_S, functools.partial(self._start_read, name))
 
-    def _ask(self, name: str) -> None:
+    def _start_read(self, name: str) -> None:
         node, machine = self._arena.node(name), self._arena.cluster.node(name)
         if node is None or not disk_of(machine).files.foreign_bytes:
             return
-        blobs = (blob for blob, _ in blob_rows(machine) if _has(machine, node, blob))
+        blobs = (blob for blob, _ in blob_rows(machine) if _has_good_copy(machine, node, blob))
         if blob := next(blobs, ""):
             self._arena.spawn(functools.partial(self._read, name, node, blob), CLIENT)
 
@@ -67,6 +68,6 @@ class FullnessChecker:
                 self._arena.fail("B9 unreadable on a full disk", f"{blob[:15]}: {error}", name)
 
 
-def _has(machine: SimNode, node: Node, blob: str) -> bool:
-    """Whether the node has a good copy, which it has not set aside after a read error."""
+def _has_good_copy(machine: SimNode, node: Node, blob: str) -> bool:
+    """Return True if the node has an intact copy that it has not quarantined after a read error."""
     return node.storage._blob_store.has_good(blob) and has_intact(machine, blob)

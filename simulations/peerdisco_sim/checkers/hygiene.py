@@ -1,4 +1,4 @@
-"""How nodes behave as programs: what they log, what they leave open, and how much memory they use.
+"""Checks how nodes behave as processes: their logs, leaked resources and queue sizes.
 
 N1  no node logs an error or an exception; the world itself reports unhandled ones
 N2  a node that was asked to stop leaves no task, no socket and no timer
@@ -33,14 +33,17 @@ TRAFFIC_WAITING_MAX = 20_000
 
 
 class HygieneChecker:
-    """Checks N1, N2, N5 and N8."""
+    """Checks for logged errors, leaks at shutdown, unbounded queues and leaked installation paths.
+
+    These are the rules N1, N2, N5 and N8.
+    """
 
     name = "hygiene"
 
     def begin(self, arena: Arena) -> None:
         self._arena = arena
-        arena.recorder.subscribe(self._happened)
-        arena.world.after(INTERVAL_S, self._look)
+        arena.recorder.subscribe(self._on_event)
+        arena.world.after(INTERVAL_S, self._check_queues)
         # The world buffers all bytes for its digest, so one search covers many messages.
         taps.before(arena.world, "_digest_all", lambda: self._check_sent(arena.world._wire))
         arena.observe(self._observe)
@@ -57,22 +60,22 @@ class HygieneChecker:
         if folder := path_in(data):
             self._arena.fail("N8 path sent", f"{folder}; see peerdisco_sim/world/installation.py")
 
-    def _happened(self, event: TimedEvent) -> None:
+    def _on_event(self, event: TimedEvent) -> None:
         if event.kind == "down" and event.detail == "stopped":
-            self._stopped(event.node)
+            self._check_shutdown(event.node)
         is_error = event.kind == "log" and event.data.get("level") in ("ERROR", "CRITICAL")
-        if is_error and not EXPECTED_ERRORS.search(event.detail) and not self._is_disk(event):
+        if is_error and not EXPECTED_ERRORS.search(event.detail) and not self._is_disk_error(event):
             self._arena.fail("N1 logged an error", event.detail, event.node)
 
-    def _is_disk(self, event: TimedEvent) -> bool:
-        """Whether a message is about the node's disk, which has just failed."""
+    def _is_disk_error(self, event: TimedEvent) -> bool:
+        """Return True if a log event reports an I/O error of a disk that has just failed."""
         machine = self._arena.world.nodes.get(event.node)
         disk = machine.devices.get("disk") if machine is not None else None
         if not isinstance(disk, SimDisk) or not disk.has_just_failed:
             return False
         return any(f"[Errno {number}]" in event.detail for number in DEVICE_ERRNOS)
 
-    def _stopped(self, name: str) -> None:
+    def _check_shutdown(self, name: str) -> None:
         """Check that a stopping daemon leaves no tasks, ports or timers behind (N2)."""
         machine = self._arena.cluster.node(name)
         loop = asyncio.get_running_loop()
@@ -101,13 +104,16 @@ class HygieneChecker:
             if function is None and handle._loop is loop and not handle._cancelled
         ]
         # aiohttp keeps this timer for a connection that arrives while its server stops.
-        timers = [one for one in timers if "RequestHandler._process_keepalive" not in repr(one)]
+        timers = [
+            timer for timer in timers if "RequestHandler._process_keepalive" not in repr(timer)
+        ]
         if timers and not handlers:
             self._arena.fail("N2 timers left", f"{len(timers)}: {timers[0]!r}", name)
 
-    def _look(self) -> None:
+    def _check_queues(self) -> None:
         """Check once a virtual second that heaps and queues stay bounded (N5)."""
-        arena, world = self._arena, self._arena.world
+        arena = self._arena
+        world = self._arena.world
         if len(world._heap) > HEAP_MAX:
             arena.fail("N5 heap", f"{len(world._heap)} events wait")
         for name in arena.cluster.names:
@@ -123,17 +129,21 @@ class HygieneChecker:
                     arena.fail(
                         "N5 queue", f"{length} {what} are queued, the limit is {limit}", name
                     )
-        world.after(INTERVAL_S, self._look)
+        world.after(INTERVAL_S, self._check_queues)
 
 
 def describe(task: asyncio.Task[object]) -> str:
-    """The coroutine stack of a task, outermost first."""
-    return " > ".join(getattr(each, "__qualname__", type(each).__name__) for each in _stack(task))
+    """Describe a task by its coroutine stack, outermost coroutine first."""
+    return " > ".join(
+        getattr(coroutine, "__qualname__", type(coroutine).__name__) for coroutine in _stack(task)
+    )
 
 
 def children_of(task: asyncio.Task[object]) -> list[asyncio.Task[object]]:
-    """The tasks of the task groups that a task has entered and not yet left."""
-    frames = [frame for each in _stack(task) if (frame := getattr(each, "cr_frame", None))]
+    """Return the child tasks of the task groups that a task is currently inside."""
+    frames = [
+        frame for coroutine in _stack(task) if (frame := getattr(coroutine, "cr_frame", None))
+    ]
     groups = [
         value
         for frame in frames
@@ -144,10 +154,10 @@ def children_of(task: asyncio.Task[object]) -> list[asyncio.Task[object]]:
 
 
 def _stack(task: asyncio.Task[object]) -> list[object]:
-    """The coroutine stack of a task, followed by the object that it awaits."""
-    found = []
+    """Return the coroutine stack of a task, followed by the object that the task awaits."""
+    stack = []
     inner: object = task.get_coro()
     while inner is not None:
-        found.append(inner)
+        stack.append(inner)
         inner = getattr(inner, "cr_await", None)
-    return found
+    return stack

@@ -1,7 +1,7 @@
-"""Jobs, checked from their log entries to their results: see `rules/jobs.py`.
+"""Checks jobs, from their log entries to their results. The rules are in `rules/jobs.py`.
 
-Entries are taken from the first voter that applies them. In the end every acknowledged job has
-ended, every node of the core knows it, and none of its files are left.
+Each log entry is observed on the first voter that applies it. At the end of a run, every
+acknowledged job must have ended, must still be known to the cluster, and must have left no files.
 """
 
 from __future__ import annotations
@@ -77,7 +77,10 @@ GARBAGE_S_MAX = 30.0
 
 
 class JobChecker:
-    """Checks F1, J2 to J9 and R7; the workloads check J1."""
+    """Checks the life cycle of every job: assignments, attempts, reported states and cleanup.
+
+    These are the rules F1, J2 to J9 and R7. The workloads check the results (J1).
+    """
 
     name = "jobs"
 
@@ -88,13 +91,13 @@ class JobChecker:
         self.histories = self.undecided = 0
         self._coordinators: dict[str, str] = {}
         self._second_terms: dict[str, None] = {}
-        self._smooth: dict[str, None] = {}
-        """The jobs over items that have had no setback, and so must not run an item twice."""
+        self._jobs_without_setback: dict[str, None] = {}
+        """The jobs over items that have lost no work, and so must not run any item twice."""
         self._followed: Counter[tuple[str, int]] = Counter()
         """How many input records each attempt, by job and number, received after it had started."""
         self._logged: dict[str, list[bytes]] = {}
         self._reported: dict[str, list[tuple[TaskKey, str]]] = {}
-        """The output digests in the log entry that each job is applying."""
+        """The output digests in the log entry that is being applied, by job."""
         self._digests: dict[tuple[str, TaskKey], str] = {}
         self._decided: dict[tuple[str, int], tuple[str, ...]] = {}
         self._stored_at: dict[str, float] = {}
@@ -107,13 +110,14 @@ class JobChecker:
     # -- listening ---------------------------------------------------------------------------
 
     def _observe(self, _: str, node: Node) -> None:
-        me, directory = node.identity.node_id, node.coordination.jobs
+        me = node.identity.node_id
+        directory = node.coordination.jobs
 
         def admitted(group: str, recovered: object, machine: object) -> None:
             del recovered
             if isinstance(machine, JobReplica):
                 job = group.removeprefix(PREFIX)
-                taps.around(machine, "apply", partial(self._applies, job, machine))
+                taps.around(machine, "apply", partial(self._observe_apply, job, machine))
 
         def submitted(_: bytes) -> taps.Observer:
             def acknowledged(handle: JobHandle) -> None:
@@ -133,15 +137,21 @@ class JobChecker:
 
             return reported
 
-        def listed(found: JobList) -> None:
-            for job in found.jobs:
+        def listed(listing: JobList) -> None:
+            for job in listing.jobs:
                 if job.status is JobPhase.READY:
                     self.rules.called_ready(job.name, "a list", me)
 
         taps.before(node.groups, "_admit", admitted)
-        taps.around_async(node.runner, "run", lambda assignment, *_: self._runs(node, assignment))
-        taps.around_async(node.coordination.agent, "more_inputs", self._waits)
-        taps.before(node.runner._pool, "execute", lambda request, *_: self._begins(node, request))
+        taps.around_async(
+            node.runner, "run", lambda assignment, *_: self._observe_attempt(node, assignment)
+        )
+        taps.around_async(node.coordination.agent, "more_inputs", self._observe_more_inputs)
+        taps.before(
+            node.runner._pool,
+            "execute",
+            lambda request, *_: self._check_memory_limit(node, request),
+        )
         taps.around_async(directory, "submit", submitted)
         taps.around_async(directory, "wait", waited)
         taps.around_async(directory, "list", lambda *_, **__: listed)
@@ -181,7 +191,8 @@ class JobChecker:
         taps.around_async(node.storage.blobs, "_track_upload", storing)
 
     def _observe_ends(self, _: str, node: Node) -> None:
-        me, directory = node.identity.node_id, node.coordination.jobs
+        me = node.identity.node_id
+        directory = node.coordination.jobs
         taps.around_async(
             directory, "kill", lambda job, **_options: lambda _: self.rules.killed(job, me)
         )
@@ -190,18 +201,20 @@ class JobChecker:
             directory, "purge", lambda job, **_options: lambda _: self._kept.purged(job)
         )
 
-    def _applies(self, job: str, replica: JobReplica, index: int, command: bytes) -> taps.Observer:
+    def _observe_apply(
+        self, job: str, replica: JobReplica, index: int, command: bytes
+    ) -> taps.Observer:
         if not self.rules.is_new(job, index):
             return lambda _: None
         for event in decode(decode(command, JobLogEntry).newer or command, EventBatch).events:
-            self._event(job, event)
+            self._apply_event(job, event)
             self._kept.applied(job, event)
-            if job in self._smooth and _is_setback(event):
-                del self._smooth[job]
+            if job in self._jobs_without_setback and _is_setback(event):
+                del self._jobs_without_setback[job]
                 self._note(job, "setback")
-        return lambda _: self._look_at(job, replica.state)
+        return lambda _: self._count_rare_states(job, replica.state)
 
-    def _look_at(self, job: str, state: JobState) -> None:
+    def _count_rare_states(self, job: str, state: JobState) -> None:
         self._look_for_versions(job, state)
         for stage, step in enumerate(state.stage_specs[: len(state.stages)]):
             if step.decisions and (texts := describe_decisions(state, stage)):
@@ -212,7 +225,7 @@ class JobChecker:
             self.marks["job.outran"] += any(task.lost_bytes for task in tasks)
 
     def _look_for_versions(self, job: str, state: JobState) -> None:
-        """Record when the state accepts outputs that differ from their task's earlier ones."""
+        """Record each task whose newly accepted outputs differ from its earlier outputs."""
         for key, digest in self._reported.pop(job, ()):
             is_taken = state.has_task(*key) and state.task(key).digest == digest
             if is_taken and digest != self._digests.setdefault((job, key), digest):
@@ -221,7 +234,7 @@ class JobChecker:
                 self._note(job, "changed")
                 self.rules.changed(job, key[0])
 
-    def _event(self, job: str, event: LogEvent) -> None:
+    def _apply_event(self, job: str, event: LogEvent) -> None:
         rules = self.rules
         match event:
             case JobSubmitted():
@@ -263,7 +276,7 @@ class JobChecker:
                 self.marks["job.repeated"] += isinstance(event, StageRepeated)
                 rules.restarted(job)
                 self._reported.pop(job, None)
-                self._digests = {key: one for key, one in self._digests.items() if key[0] != job}
+                self._digests = {key: kept for key, kept in self._digests.items() if key[0] != job}
             case OutputsSummed():
                 self.marks["job.summed"] += 1
             case OutputsLost() | InputsResolved():
@@ -291,15 +304,17 @@ class JobChecker:
             # An earlier coordinator may have run items without logging them.
             self._note(job, "setback")
         elif spec.blocks is not None:
-            self._smooth[job] = None
+            self._jobs_without_setback[job] = None
 
     def _note(self, job: str, what: str) -> None:
         self._arena.recorder.note("job", f"{job}: {what}", job=job, what=what)
 
-    def _runs(self, node: Node, assignment: Assignment) -> taps.Observer:
-        me, job, attempt = node.identity.node_id, assignment.job, assignment.attempt
+    def _observe_attempt(self, node: Node, assignment: Assignment) -> taps.Observer:
+        me = node.identity.node_id
+        job = assignment.job
+        attempt = assignment.attempt
         key = (assignment.stage, assignment.task)
-        working = sum(one.uses_slots for one in node.runner._running.values())
+        working = sum(running.uses_slots for running in node.runner._running.values())
         busy = 0 if assignment.resources.is_run else working + 1
         slots = node.runner.slots
         self.rules.runs(job, attempt, key, me, self._arena.world.now, busy=busy, slots=slots)
@@ -315,24 +330,24 @@ class JobChecker:
                 self.marks["items.split"] += batch.count > 1 and can_item_cause(outcome.error)
             if isinstance(outcome, Finished) and not assignment.reads_job_inputs:
                 self.marks["job.divided"] += assignment.share[1] > 1
-                written = sum(each.records for each in assignment.inputs)
+                written = sum(given.records for given in assignment.inputs)
                 written += assignment.bundled.records if assignment.bundled else 0
                 written += self._followed[job, attempt]
                 self.rules.read(job, attempt, me, outcome.records_in, written)
 
         return ended
 
-    def _waits(self, assignment: Assignment) -> taps.Observer:
+    def _observe_more_inputs(self, assignment: Assignment) -> taps.Observer:
         def got(more: MoreInputs) -> None:
             self.marks["job.fed"] += bool(more.inputs)
             self.marks["job.gave_way"] += more.must_yield
-            records = sum(each.records for each in more.inputs)
+            records = sum(given.records for given in more.inputs)
             self._followed[assignment.job, assignment.attempt] += records
 
         return got
 
-    def _begins(self, node: Node, request: RunTask) -> None:
-        """J7: a worker gets the memory limit that this node's machine allows for one task."""
+    def _check_memory_limit(self, node: Node, request: RunTask) -> None:
+        """Check that a worker's memory limit does not exceed what its node allows per task (J7)."""
         default = node.config.task_memory_bytes
         allowed = int(self._arena.schedule.knobs.get("execution.memory_bytes_max", default))
         if request.memory_bytes_max > allowed:
@@ -345,33 +360,33 @@ class JobChecker:
     # -- at rest -----------------------------------------------------------------------------
 
     def waiting_for(self) -> str:
-        """Name a job that has not ended (J3), or what an ended one left behind (J6), if any."""
+        """Describe a job that has not ended (J3) or not been cleaned up (J6), or return ""."""
         for name, job in self.rules.jobs.items():
             if job.acknowledged and not job.ended:
                 return f"J3: {name} has not ended"
         return next((f"J6: {left}" for left in self._left_behind()), "")
 
     def at_rest(self) -> None:
-        """J5, R7: every acknowledged job is known, and no reported state was wrong."""
+        """Check that no job is lost (J5), and that job histories are linearizable (R7)."""
         if wrong := self.waiting_for():
             self._arena.fail("J6 left behind", wrong)
         for name, history in self._arena.histories.items():
             if isinstance(history, JobHistory):
                 self._judge(name, history)
         jobs = self.rules.jobs.items()
-        self._known([name for name, job in jobs if job.acknowledged and not job.purged])
+        self._check_known([name for name, job in jobs if job.acknowledged and not job.purged])
 
     def _judge(self, name: str, history: JobHistory) -> None:
-        """Check R7, after adding the job's own end to the operations of clients."""
+        """Check that a job's history, including the job's own end, is linearizable (R7)."""
         operations = history.known()
         job = self.rules.jobs.get(name.removeprefix("job "))
         if job is not None and operations:
             # A job with temporary results is ready before its last entry, which kills it.
-            was_ready = job.temporary and any(each.result == READY for each in operations)
+            was_ready = job.temporary and any(operation.result == READY for operation in operations)
             phase = READY if was_ready else job.ended
             # The job died because it could not recompute its temporary results.
             if was_ready and job.ended == DEAD:
-                operations = [_as_ready(each, job.ended_at) for each in operations]
+                operations = [_as_ready(operation, job.ended_at) for operation in operations]
             if phase in (READY, DEAD):
                 stored_at = self._stored_at.get(name.removeprefix("job "), 0.0)
                 ended_at = max(job.ended_at, stored_at) if phase == READY else job.ended_at
@@ -382,13 +397,19 @@ class JobChecker:
         if decision.verdict is Linearizability.VIOLATION:
             self._arena.fail("R7 not linearizable", f"{name}: nothing explains {decision.stuck}")
 
-    def _known(self, names: list[str]) -> None:
-        """Check that the cluster knows the jobs (J5); concurrently, since dead nodes are slow."""
-        machine = next((each for each in self._arena.core if self._arena.node(each)), "")
+    def _check_known(self, names: list[str]) -> None:
+        """Check that the cluster still knows the named jobs (J5).
+
+        The requests run concurrently, because each one may have to wait for a dead node.
+        """
+        machine = next(
+            (candidate for candidate in self._arena.core if self._arena.node(candidate)), ""
+        )
         node = self._arena.node(machine) if machine else None
         if node is None:
             return
-        spawn, status = self._arena.cluster.node(machine).spawn, node.coordination.jobs.status
+        spawn = self._arena.cluster.node(machine).spawn
+        status = node.coordination.jobs.status
         for name, task in [(name, spawn(status(name))) for name in names]:
             try:
                 self._arena.world.run_until_done(task, STATUS_TIMEOUT_S)
@@ -396,7 +417,7 @@ class JobChecker:
                 self._arena.fail("J5 job lost", f"{name}: {type(error).__name__}: {error}", machine)
 
     def _left_behind(self) -> list[str]:
-        """The leftovers of jobs that have ended."""
+        """List the groups, attempts, processes and files that finished jobs have left on nodes."""
         return [
             f"{what} on {name}"
             for name in self._arena.core
@@ -405,32 +426,35 @@ class JobChecker:
         ]
 
     def _leftovers(self, node: Node, devices: Mapping[str, object]) -> list[str]:
-        disk, processes = devices["disk"], devices["processes"]
+        disk = devices["disk"]
+        processes = devices["processes"]
         assert isinstance(disk, SimDisk)
         assert isinstance(processes, SimProcesses)
-        over = {name for name, job in self.rules.jobs.items() if job.ended}
+        ended_jobs = {name for name, job in self.rules.jobs.items() if job.ended}
         jobs = (group.removeprefix(PREFIX) for group in node.groups.names())
-        leftovers = [f"the group of {job}" for job in jobs if job in over]
-        running = [each.assignment for each in node.runner.running()]
+        leftovers = [f"the group of {job}" for job in jobs if job in ended_jobs]
+        running = [entry.assignment for entry in node.runner.running()]
         leftovers += [
-            f"attempt {each.attempt} of {each.job}" for each in running if each.job in over
+            f"attempt {entry.attempt} of {entry.job}"
+            for entry in running
+            if entry.job in ended_jobs
         ]
         pool = node.runner._pool
         lost = len(processes.running) - len(pool._idle) - len(pool._busy)
         leftovers += [f"{lost} worker processes unknown to their node"] if lost > 0 else []
-        roots = {SPOOL: over}
+        roots = {SPOOL: ended_jobs}
         if node.coordination.agent._config.garbage_interval_s <= GARBAGE_S_MAX:
             # Allow time for a sweep, since kept segments may expire at any moment.
             swept_at = node.coordination.agent._ports.wall_time() - 2 * GARBAGE_S_MAX
-            roots[SEGMENTS] = over - self._kept.jobs(swept_at)
+            roots[SEGMENTS] = ended_jobs - self._kept.jobs(swept_at)
         for root, gone in roots.items():
-            found = (job_of(each) for each in disk.files.list(root))
-            leftovers += [f"{root} of {job}" for job in found if job in gone]
+            jobs_on_disk = (job_of(entry) for entry in disk.files.list(root))
+            leftovers += [f"{root} of {job}" for job in jobs_on_disk if job in gone]
         return leftovers
 
 
 def _is_setback(event: LogEvent) -> bool:
-    """Whether a log event means that an attempt may have run in vain."""
+    """Return True if a log event means that an attempt's work may have been wasted."""
     match event:
         case AttemptEnded():
             return not isinstance(event.outcome, Finished)
@@ -443,6 +467,9 @@ def _is_setback(event: LogEvent) -> bool:
 
 
 def _as_ready(operation: Operation, died_at: float) -> Operation:
-    """Turn a correct report of a ready job's later death into `ready`: the model has one end."""
+    """Change a correct `dead` status into `ready`, for a job that died after it was ready.
+
+    Such a job has lost its temporary results. The model allows a job to end only once.
+    """
     is_true = operation.result == DEAD and operation.end >= died_at
     return replace(operation, result=READY) if is_true else operation

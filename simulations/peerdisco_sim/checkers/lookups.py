@@ -1,4 +1,7 @@
-"""B7: at rest every node of the core finds the node nearest to any key: see `rules/lookups.py`."""
+"""Checks that each repaired node can look up the node nearest to a key (B7).
+
+The check runs at the end of a run. The rule is in `rules/lookups.py`.
+"""
 
 from __future__ import annotations
 
@@ -10,19 +13,22 @@ from peerdisco_dht.kademlia.messages import Contact
 from peerdisco_dht.kademlia.service import CHANNEL
 from peerdisco_dht.keys import KEY_BYTES, key_of_node
 from peerdisco_sim.checkers import taps
-from peerdisco_sim.rules.lookups import Trail, wrong_with
+from peerdisco_sim.rules.lookups import Trail, describe_lookup_error
 from peerdisco_sim.run.arena import Arena
 
 KEYS_PER_NODE = 2
 TRIES, LEARNING_S = 4, 10.0
-"""Lookups are retried: few nodes know a node that has just returned, and routing tables are rarely
-refreshed."""
+"""How often a lookup is tried, and the seconds between the tries.
+
+Retries are needed because few nodes know a node that has just returned, and routing tables are
+rarely refreshed.
+"""
 
 LOOKUP_S_MAX = 30.0
 
 
 class LookupChecker:
-    """Checks B7."""
+    """Checks that Kademlia lookups find the nearest node with few hops and datagrams (B7)."""
 
     name = "lookups"
 
@@ -44,7 +50,7 @@ class LookupChecker:
             taps.before(node.storage.kademlia, "_drive", lambda crawl, *_: self._follow(crawl))
 
     def _follow(self, crawl: Crawl) -> None:
-        """Record how this checker's lookup learns of each node; nodes run other lookups."""
+        """Record how the checker's own lookup discovers each node, and ignore all other lookups."""
         if crawl.target != self._key:
             return
         trail = self._trail
@@ -61,29 +67,32 @@ class LookupChecker:
             for _ in range(KEYS_PER_NODE):
                 key = draws.randbytes(KEY_BYTES)
                 for _ in range(TRIES):
-                    wrong = self._look(name, key)
+                    wrong = self._try_lookup(name, key)
                     if not wrong:
                         break
                     self._arena.world.run_for(LEARNING_S)
                 if wrong and not self._arena.world.failures:
                     self._arena.fail("B7 lookup failed", wrong, name)
 
-    def _look(self, name: str, key: bytes) -> str:
-        """Look up a key from a node, and return what was wrong; empty if nothing was."""
+    def _try_lookup(self, name: str, key: bytes) -> str:
+        """Look up `key` from the named node. Return a description of any error, or ""."""
         arena = self._arena
         node = arena.node(name)
         if node is None or node.storage.kademlia is None or arena.world.failures:
             return ""
         nodes = [
-            arena.node(each) for each in arena.core if each != name and each in arena.permanent
+            arena.node(peer) for peer in arena.core if peer != name and peer in arena.permanent
         ]
-        live = [key_of_node(each.identity.node_id) for each in nodes if each is not None]
+        live = [key_of_node(peer.identity.node_id) for peer in nodes if peer is not None]
         if not live:
             return ""
         before = self._sent.get(name, 0)
-        self._key, self._trail = key, Trail()
+        self._key = key
+        self._trail = Trail()
         task = arena.cluster.node(name).spawn(node.storage.kademlia.lookup(key))
-        found = [contact.key for contact in arena.world.run_until_done(task, LOOKUP_S_MAX)]
-        found = [each for each in found if each in live]
-        wrong = wrong_with(key, live, found, self._trail, self._sent.get(name, 0) - before)
+        returned = [contact.key for contact in arena.world.run_until_done(task, LOOKUP_S_MAX)]
+        returned = [peer for peer in returned if peer in live]
+        wrong = describe_lookup_error(
+            key, live, returned, self._trail, self._sent.get(name, 0) - before
+        )
         return f"{key.hex()[:8]}: {wrong}" if wrong else ""

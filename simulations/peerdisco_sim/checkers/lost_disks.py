@@ -1,4 +1,4 @@
-"""Nodes that lost their disk: the loss of their durable data is not a violation."""
+"""Tracks the nodes that lost their disks, whose loss of durable data is not a violation."""
 
 from __future__ import annotations
 
@@ -7,14 +7,14 @@ from peerdisco_sim.world.recorder import TimedEvent
 
 
 class LostDisks:
-    """Collects the `ids` of nodes that lost their disk; these ids never return."""
+    """Collects in `ids` the IDs of nodes that lost their disks. These IDs are never used again."""
 
     def __init__(self, arena: Arena) -> None:
         self._arena = arena
         self.ids: dict[str, None] = {}
-        arena.recorder.subscribe(self._happened)
+        arena.recorder.subscribe(self._on_event)
 
-    def _happened(self, event: TimedEvent) -> None:
+    def _on_event(self, event: TimedEvent) -> None:
         if event.kind == "fault" and event.data.get("kind") == "disk_loss":
             names = str(event.data.get("nodes", "")).split(",")
             ids = [node for node, name in self._arena.ready.names.items() if name in names]

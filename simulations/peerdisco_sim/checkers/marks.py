@@ -1,7 +1,7 @@
-"""Named rare branches: a swarm that never reaches one of them tests too little.
+"""Coverage counters for rare branches that a large campaign must reach.
 
-Checkers and workloads count them in their `marks`. A campaign of many seeds fails if no run reached
-one.
+Checkers and workloads count the branches in their `marks` attributes. A campaign with many seeds
+fails if one of the branches is reached by no run.
 """
 
 from __future__ import annotations
@@ -76,7 +76,7 @@ MARKS: Mapping[str, str] = {
 }
 
 
-def merged(parts: Iterable[object]) -> dict[str, int]:
+def merge_marks(parts: Iterable[object]) -> dict[str, int]:
     """Add up the counts of rare branches of all checkers and workloads."""
     total: Counter[str] = Counter()
     for part in parts:

@@ -1,8 +1,8 @@
-"""Membership, checked in every view of every node: see `rules/membership.py`.
+"""Checks every node's view of the membership. Most rules are in `rules/membership.py`.
 
-In addition to the rules that always hold: without faults no living node is declared dead (M3), a
-node that crashes without other faults, or stays down in the recovery phase, is known to be dead
-within a time limit (M2), and in the end all views of the core agree with the truth (M1).
+Three more rules are checked here. Without faults, no running node is declared dead (M3). A node
+that crashes without other faults, or stays down in the recovery phase, is known to be dead within a
+time limit (M2). In the end, all repaired nodes know which nodes are running (M1).
 """
 
 from __future__ import annotations
@@ -43,7 +43,9 @@ HARMLESS = (
 """Kinds of faults that must not make any node look dead."""
 
 SHORT_PAUSE_S_MAX = 0.5
-"""The longest pause after which a node can still refute a suspicion: half of the shortest one.
+"""The longest pause after which a node can still refute a suspicion.
+
+This is half of the shortest suspicion timeout.
 
 A second pause before membership has settled counts like any other fault.
 """
@@ -56,7 +58,7 @@ LATENCY_S_MAX = 0.03
 
 
 class MembershipChecker:
-    """Checks M1 to M7."""
+    """Checks that membership views are accurate, converge, and never move backwards (M1 to M7)."""
 
     name = "membership"
 
@@ -68,10 +70,10 @@ class MembershipChecker:
         self.marks: Counter[str] = Counter()
         self._recovery_checks = 0
         arena.observe(self._observe)
-        arena.recorder.subscribe(self._happened)
+        arena.recorder.subscribe(self._on_event)
 
     def waiting_for(self) -> str:
-        """Name a view in the core that differs from the truth (M1), if any."""
+        """Describe a repaired node whose view of the members is wrong (M1), or return ""."""
         for name in self._arena.core:
             wrong = self._differences(name, self._arena.core)
             if wrong:
@@ -86,13 +88,16 @@ class MembershipChecker:
 
     def _observe(self, name: str, node: Node) -> None:
         core = node.membership._core
-        merger, queue = core.merger, core._queue
+        merger = core.merger
+        queue = core._queue
         self._configs[name] = core._config
         self.rules.born(merger.me.id, merger.me.generation)
         taps.after(merger, "_raise_incarnation", lambda *_: self._raised(merger))
         taps.after(merger, "_add", lambda added, record: self._added(merger, record, added))
         taps.around(
-            merger, "_accept_claim", lambda claim, record, _: self._believes(merger, claim, record)
+            merger,
+            "_accept_claim",
+            lambda claim, record, _: self._observe_claim(merger, claim, record),
         )
         for rumours in (queue._membership, queue._metadata):
             self._tap_rumours(rumours, name)
@@ -117,7 +122,7 @@ class MembershipChecker:
         if added:
             self.rules.met(merger.me.id, record.id, record.claim_version)
 
-    def _believes(self, merger: ClaimMerger, claim: Claim, record: Record) -> taps.Observer:
+    def _observe_claim(self, merger: ClaimMerger, claim: Claim, record: Record) -> taps.Observer:
         before = (Belief(record.state), record.claim_version)
 
         def finish(_: None) -> None:
@@ -132,20 +137,21 @@ class MembershipChecker:
                 self.marks["member.refuted"] += refuted
                 self._note(merger, record, after[0])
             if isinstance(claim, Dead) and claim.by == merger.me.id:
-                self._declared_dead(merger, record)
+                self._check_declared_death(merger, record)
 
         return finish
 
     def _note(self, merger: ClaimMerger, record: Record, belief: Belief) -> None:
-        subject, observer = self._arena.name_of(record.id), self._arena.name_of(merger.me.id)
+        subject = self._arena.name_of(record.id)
+        observer = self._arena.name_of(merger.me.id)
         self._arena.recorder.note(
             "member", f"{subject} is {belief.name}", observer, subject=subject, state=belief.name
         )
 
     # -- M3, M2 ------------------------------------------------------------------------------
 
-    def _declared_dead(self, merger: ClaimMerger, record: Record) -> None:
-        """M3: without faults no living node is declared dead."""
+    def _check_declared_death(self, merger: ClaimMerger, record: Record) -> None:
+        """Report a violation if a running node is declared dead without any fault (M3)."""
         self.marks["member.dead"] += 1
         subject = self._arena.name_of(record.id)
         machine = self._arena.world.nodes.get(subject)
@@ -153,14 +159,17 @@ class MembershipChecker:
             detail = f"{subject} was declared dead without any fault"
             self._arena.fail("M3 false death", detail, self._arena.name_of(merger.me.id))
 
-    def _happened(self, event: TimedEvent) -> None:
+    def _on_event(self, event: TimedEvent) -> None:
         if self._arena.phase is Phase.FAULTS and event.kind == "fault":
             self._expect_detection()
         elif self._arena.phase is Phase.RECOVERY and event.kind in ("phase", "ready"):
             self._expect_truth()
 
     def _expect_truth(self) -> None:
-        """M2: the core detects the nodes that stay down, within a limit from its last boot."""
+        """Schedule a check that the repaired nodes detect the nodes that stay down (M2).
+
+        The time limit counts from the last start of a repaired node.
+        """
         self._recovery_checks = number = self._recovery_checks + 1
         arena = self._arena
 
@@ -172,7 +181,7 @@ class MembershipChecker:
         arena.world.after(self._bound_s, check)
 
     def _expect_detection(self) -> None:
-        """M2: a crash without other faults is known to all nodes within the limit."""
+        """Schedule a check that all nodes detect a crash in time, if no faults follow (M2)."""
         number = self._disturbances.count
         downs = [n for n in self._arena.cluster.names if not self._arena.cluster.node(n).is_running]
         if not downs:
@@ -194,8 +203,9 @@ class MembershipChecker:
                 self._arena.fail("M2 crash unnoticed", wrong, name)
 
     def _differences(self, name: str, must_be_alive: tuple[str, ...]) -> list[str]:
-        """How a node's view differs from the truth."""
-        node, cluster = self._arena.node(name), self._arena.cluster
+        """List the differences between a node's view of the members and their actual states."""
+        node = self._arena.node(name)
+        cluster = self._arena.cluster
         if node is None:
             return []
         wrong = []
@@ -213,10 +223,10 @@ class MembershipChecker:
 
 
 def detection_bound_s(config: GossipConfig, nodes: int) -> float:
-    """The maximum time until all nodes know of a crash, if nothing else happens.
+    """Return the maximum seconds until all nodes know of a crash, if nothing else happens.
 
-    Each node is probed at least once in two rounds, at the longest interval that
-    local health may cause; then comes the longest suspicion, and the change has to spread.
+    Each node is probed at least once in two rounds, at the longest interval that poor local health
+    can cause. The longest suspicion timeout follows, and then the news has to spread.
     """
     periods = 2 * nodes + math.ceil(math.log2(max(nodes, 2))) * config.retransmit_mult + 5
     suspicion = config.suspicion_mult * max(1.0, math.log10(max(nodes, 1)))
@@ -237,16 +247,16 @@ class Disturbances:
         self.count = 0
         self._quiet_from = 0.0
         self._paused_until = -SETTLE_S
-        arena.recorder.subscribe(self._happened)
+        arena.recorder.subscribe(self._on_event)
 
     @property
     def is_quiet(self) -> bool:
-        """Whether there was no recent fault, and the network is good enough."""
+        """Whether there was no recent fault and the network is healthy."""
         return self._arena.world.now >= self._quiet_from and not self.lasting
 
     @property
     def lasting(self) -> bool:
-        """Whether the network is bad at the moment, or a node has no CPU."""
+        """Whether a fault is currently degrading the network, or pausing or slowing a node."""
         world = self._arena.world
         network = world.network
         if network._cuts or network._links or is_bad(network.conditions):
@@ -259,8 +269,9 @@ class Disturbances:
             loop is not None and (loop.cost_s > 0 or loop.busy_until > awake) for loop in loops
         )
 
-    def _happened(self, event: TimedEvent) -> None:
-        now, for_s = self._arena.world.now, float(event.data.get("for_s", 0.0))
+    def _on_event(self, event: TimedEvent) -> None:
+        now = self._arena.world.now
+        for_s = float(event.data.get("for_s", 0.0))
         kind = str(event.data.get("kind", event.detail.partition(" ")[0]))
         is_short = kind == "pause" and for_s <= SHORT_PAUSE_S_MAX
         if event.kind == "fault" and is_short and now >= self._paused_until + SETTLE_S:
@@ -273,7 +284,7 @@ class Disturbances:
 
 
 def _unsettles(event: TimedEvent, kind: str) -> bool:
-    """Whether an event stops or starts something that other nodes have to learn of."""
+    """Return True if an event changes a node or link in a way that other nodes must discover."""
     if event.kind == "fault ended":
         return kind not in (*HARMLESS, "pause")
     again = (("boot", "again"), ("phase", Phase.RECOVERY.value))
@@ -281,5 +292,5 @@ def _unsettles(event: TimedEvent, kind: str) -> bool:
 
 
 def is_bad(conditions: Conditions) -> bool:
-    """Whether loss or latency is high enough to make a live node look dead."""
+    """Return True if packet loss or latency is high enough to make a running node look dead."""
     return conditions.loss > LOSS_MAX or conditions.latency_s_max > LATENCY_S_MAX

@@ -1,7 +1,7 @@
-"""Progress: once the core is healed, each of its nodes serves clients at a minimum rate.
+"""Checks that the repaired nodes serve clients at a minimum rate during recovery (N6).
 
-Workloads end with the fault phase, so this client puts a blob, adds it to a tag and reads the tag,
-at one node of the core after the other.
+Most workloads stop when the fault phase ends, so this checker has its own client. The client
+uploads a blob, appends it to a tag and reads the tag, at each repaired node in turn.
 """
 
 from __future__ import annotations
@@ -22,14 +22,14 @@ TAG = "tags/sim:calm"
 ROUNDS = 12
 
 ROUNDS_TIMEOUT_S = 60.0
-"""The time for all rounds, counted from when the core is healed."""
+"""The time limit for all rounds of requests, counted from the start of the recovery phase."""
 
 ATTEMPT_TIMEOUT_S = 5.0
 PAUSE_S = 0.2
 
 
 class ProgressChecker:
-    """Checks the part of N6 that concerns clients."""
+    """Checks that the repaired nodes serve uploads, appends and reads within a time limit (N6)."""
 
     name = "progress"
 
@@ -38,24 +38,24 @@ class ProgressChecker:
         self._done = 0
         self._last_error = ""
         if arena.schedule.heal:
-            arena.recorder.subscribe(self._happened)
+            arena.recorder.subscribe(self._on_event)
 
     def waiting_for(self) -> str:
-        """Say how far the client has got; empty once all its rounds are done."""
+        """Describe the client's progress, or return "" once it has completed all rounds."""
         if self._done >= ROUNDS or not self._arena.schedule.heal:
             return ""
         return f"N6: a client has done {self._done} of {ROUNDS} rounds. {self._last_error}"
 
     def at_rest(self) -> None:
-        """Nothing to check beyond `waiting_for`."""
+        """Do nothing, because `waiting_for` has already verified the client's progress."""
 
-    def _happened(self, event: TimedEvent) -> None:
+    def _on_event(self, event: TimedEvent) -> None:
         if event.kind == "phase" and event.detail == Phase.RECOVERY:
             # Deferred: the core is about to be healed.
             self._arena.world.after(0.0, self._begin)
 
     def _begin(self) -> None:
-        self._arena.spawn(self._ask, CLIENT)
+        self._arena.spawn(self._run_rounds, CLIENT)
         self._arena.world.after(ROUNDS_TIMEOUT_S, self._judge)
 
     def _judge(self) -> None:
@@ -64,20 +64,20 @@ class ProgressChecker:
                 "N6 clients make no progress", f"after {ROUNDS_TIMEOUT_S:.0f} s: {wrong}"
             )
 
-    async def _ask(self) -> None:
+    async def _run_rounds(self) -> None:
         core = self._arena.core
         number = 0
         while self._done < ROUNDS:
             number += 1
             try:
-                await self._round(core[number % len(core)], number)
+                await self._run_round(core[number % len(core)], number)
             except ClientError as error:
                 self._last_error = str(error)
                 await asyncio.sleep(PAUSE_S)
             else:
                 self._done += 1
 
-    async def _round(self, node: str, number: int) -> None:
+    async def _run_round(self, node: str, number: int) -> None:
         blob = await self._call(node, "POST", "blobs", BlobView, f"calm {number}".encode())
         entry = Append(urls=((blob.url,),), session="calm", sequence=number)
         await self._call(node, "POST", TAG, TagView, msgspec.json.encode(entry))

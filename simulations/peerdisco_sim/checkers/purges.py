@@ -1,8 +1,9 @@
-"""Whether a purge has freed all that the job held (J15), on the disks themselves.
+"""Checks on the disks that a purge releases all blobs that the job held (J15).
 
-A machine is checked if its node was told of the purge, or if no fault can have kept it from that.
-It is excused if it has restarted since, if its disk has failed, or if the job's name may be free
-again: late copies then wait for the garbage collection. That a purge deletes nothing else is B6.
+A machine is checked if its node was told of the purge, or if no fault can have prevented that. It
+is excused if it has restarted since, if its disk has failed, or if the job's name may be available
+again. In those cases, remaining copies wait for garbage collection. Rule B6 checks that a purge
+deletes nothing else.
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ LATE_S = 30.0
 
 
 class PurgeChecker:
-    """Checks J15."""
+    """Checks that purging a job releases every blob that the job held (J15)."""
 
     name = "purges"
 
@@ -43,33 +44,41 @@ class PurgeChecker:
             def purged(_: object) -> None:
                 if not hides_data(self._arena.recorder.events, began):
                     for machine, job in product(self._freed, jobs):
-                        self._free(machine, job)
-                        self._free(machine, PINNED_INPUTS_TAG + job)
+                        self._expect_freed(machine, job)
+                        self._expect_freed(machine, PINNED_INPUTS_TAG + job)
 
             return purged
 
         node.storage.on_forgetting(self._excuse_all)
         taps.around_async(node.coordination.jobs, "purge_all", purge)
-        taps.before(node.storage.blobs._pin_releaser, "_release", lambda one: self._free(name, one))
+        taps.before(
+            node.storage.blobs._pin_releaser,
+            "_release",
+            lambda owner: self._expect_freed(name, owner),
+        )
 
     def _excuse_all(self) -> None:
         for freed in self._freed.values():
             freed.clear()
 
-    def _free(self, name: str, owner: str) -> None:
+    def _expect_freed(self, name: str, owner: str) -> None:
         self._freed[name].setdefault(owner, disk_of(self._arena.cluster.node(name)).errors)
 
     def waiting_for(self) -> str:
-        """Name a copy that a purged job still holds, for up to LATE_S after it was noticed."""
-        left, now = next(self._left(), ""), self._arena.world.now
+        """Describe a copy that a purged job still holds, or return "".
+
+        The recovery phase waits for each such copy for at most `LATE_S` after it was first noticed.
+        """
+        left = next(self._describe_leftovers(), "")
+        now = self._arena.world.now
         return f"J15: {left}" if left and now < self._seen.setdefault(left, now) + LATE_S else ""
 
     def at_rest(self) -> None:
         """Fail if a purged job still holds a copy (J15)."""
-        if left := next(self._left(), ""):
+        if left := next(self._describe_leftovers(), ""):
             self._arena.fail("J15 not freed by a purge", left)
 
-    def _left(self) -> Iterator[str]:
+    def _describe_leftovers(self) -> Iterator[str]:
         for name, freed in self._freed.items():
             if not freed or name not in self._arena.core or self._arena.node(name) is None:
                 continue

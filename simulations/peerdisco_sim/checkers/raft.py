@@ -1,7 +1,7 @@
-"""Raft's guarantees, checked in every group of every node: see `rules/raft.py` for the rules.
+"""Checks Raft's guarantees in every group on every node. The rules are in `rules/raft.py`.
 
-It listens to the effects of the cores and to outgoing messages. When an entry is applied
-for the first time it reads the stores of the voters: a quorum must have it on disk.
+The checker observes the effects that each Raft core emits, and all outgoing messages. When an entry
+is first applied, the checker reads the voters' stores to verify that a quorum has it on disk.
 """
 
 from __future__ import annotations
@@ -63,7 +63,7 @@ class _Member:
 
 
 class RaftChecker:
-    """Checks R1 to R6, R9 and R10."""
+    """Checks the safety and progress of all Raft groups (R1 to R6, R9 and R10)."""
 
     name = "raft"
 
@@ -75,7 +75,10 @@ class RaftChecker:
         arena.observe(self._observe)
 
     def waiting_for(self) -> str:
-        """Name a group that has a majority but no leader, or uncommitted entries (R10), if any."""
+        """Describe a group with a running majority that is not making progress (R10), or return "".
+
+        Such a group has no agreed leader, or has uncommitted entries.
+        """
         for group, members in self._groups_of_core().items():
             nodes = {member.core.me: member for member in members}
             newest = max(members, key=lambda member: (member.term, member.core.log.committed))
@@ -86,7 +89,7 @@ class RaftChecker:
             leaders = dict.fromkeys(nodes[node].leader for node in up)
             leader = self._member(next(iter(leaders)) or "", group)
             if len(leaders) != 1 or leader is None or not leader.is_leader:
-                names = [self._arena.name_of(each or "none") for each in leaders]
+                names = [self._arena.name_of(leader_id or "none") for leader_id in leaders]
                 return f"R10: {group} is led by {names}, {len(up)} of {len(voters)} are up"
             if leader.core.log.committed < leader.core.log.last:
                 return f"R10: {leader.core.log.last - leader.core.log.committed} of {group} wait"
@@ -97,17 +100,19 @@ class RaftChecker:
             self._arena.fail("R10 no progress", wrong)
 
     def _groups_of_core(self) -> dict[str, list[Group]]:
-        found: dict[str, list[Group]] = {}
+        members_by_group: dict[str, list[Group]] = {}
         for name in self._arena.core:
             node = self._arena.node(name)
-            for group in node.groups.names() if node is not None else ():
-                member = node.groups.get(group) if node is not None else None
+            if node is None:
+                continue
+            for group in node.groups.names():
+                member = node.groups.get(group)
                 if member is not None:
-                    found.setdefault(group, []).append(member)
-        return found
+                    members_by_group.setdefault(group, []).append(member)
+        return members_by_group
 
     def _member(self, node_id: str, group: str) -> Group | None:
-        """A member of a group, in the core or not, if its process runs."""
+        """Return a node's member of a Raft group, or None if it has none or is down."""
         name = self._arena.name_of(node_id)
         node = self._arena.node(name) if name in self._arena.cluster.names else None
         return None if node is None else node.groups.get(group)
@@ -118,17 +123,17 @@ class RaftChecker:
         groups = node.groups
 
         def sent(to: str, group: str, message: GroupMessage) -> None:
-            self._sent(groups.me, to, group, message)
+            self._on_sent(groups.me, to, group, message)
 
         def dissolved(group: str) -> None:
             member = groups.get(group)
             self.rules.forgotten(group, groups.me, 0 if member is None else member.core.log.last)
 
-        taps.after(groups, "_admit", lambda group, *_: self._admitted(name, group))
+        taps.after(groups, "_admit", lambda group, *_: self._on_admitted(name, group))
         taps.before(groups, "post", sent)
         taps.before(groups, "dissolve", dissolved)
 
-    def _admitted(self, name: str, group: Group) -> None:
+    def _on_admitted(self, name: str, group: Group) -> None:
         """Start checking a newly opened member, which has applied its committed entries."""
         core = group.core
         self.marks["raft.reopened"] += core.term > 0
@@ -136,34 +141,36 @@ class RaftChecker:
         self.rules.recovered(group.name, core.me, core.term, core.log.committed)
         if core.configuration.voters and self.rules.group(group.name).members is None:
             self.rules.reconfigured(group.name, member.members)
-        taps.before(group, "_perform", lambda effects: self._performed(member, effects))
+        taps.before(group, "_perform", lambda effects: self._on_effects(member, effects))
 
-    def _sent(self, me: str, to: str, group: str, message: GroupMessage) -> None:
+    def _on_sent(self, me: str, to: str, group: str, message: GroupMessage) -> None:
         if isinstance(message, VoteRequest | VoteResponse) and message.pre:
             return
         if isinstance(message, VoteResponse) and message.granted:
             self.rules.voted(group, me, message.term, to)
         self.rules.sent(group, me, message.term)
 
-    def _performed(self, member: _Member, effects: list[Effect]) -> None:
-        core, name = member.core, member.group.name
+    def _on_effects(self, member: _Member, effects: list[Effect]) -> None:
+        core = member.core
+        name = member.group.name
         self.rules.observed(name, core.me, core.term, core.log.committed)
         if core.role.name in CAMPAIGNING:
-            self._campaigns(member)
+            self._on_campaign(member)
         # A configuration takes force between effects, so any in this list may have formed the
         # quorum.
         counted = [member.members] if member.members.voters else []
         for effect in effects:
             if isinstance(effect, Persist):
-                self._persists(member, effect)
+                self._on_persist(member, effect)
             elif isinstance(effect, Apply):
-                self._applies(member, effect, counted)
+                self._on_apply(member, effect, counted)
             elif isinstance(effect, Restore):
                 self.marks["raft.restored"] += 1
         member.members = _members(core.configuration)
 
-    def _campaigns(self, member: _Member) -> None:
-        core, name = member.core, member.group.name
+    def _on_campaign(self, member: _Member) -> None:
+        core = member.core
+        name = member.group.name
         self.rules.campaigned(name, core.me, core.term)
         if core.role.name is Role.LEADER and member.led != core.term:
             # Record the leader's own vote only now: a candidate's may be lost in a crash.
@@ -172,8 +179,9 @@ class RaftChecker:
             self.marks["raft.leader"] += 1
             self.rules.led(name, core.me, core.term, core.log.last, core.log.term)
 
-    def _persists(self, member: _Member, effect: Persist) -> None:
-        core, name = member.core, member.group.name
+    def _on_persist(self, member: _Member, effect: Persist) -> None:
+        core = member.core
+        name = member.group.name
         snapshot = effect.snapshot
         if effect.erase is not None and effect.entries and snapshot is None:
             self.marks["raft.truncated"] += effect.entries[0].index <= effect.erase[1]
@@ -181,19 +189,19 @@ class RaftChecker:
             if snapshot is not None and entry.index == snapshot.index:
                 continue  # this entry only marks where the log was cut
             before = core.log.term(entry.index - 1)
-            self.rules.wrote(name, core.me, entry.index, _item(entry), before)
+            self.rules.wrote(name, core.me, entry.index, _to_log_entry(entry), before)
         if snapshot is not None:
             self.marks["raft.snapshot"] += 1
-            state = _state(name, snapshot.data)
+            state = _decode_snapshot(name, snapshot.data)
             self.rules.snapshotted(name, core.me, snapshot.index, snapshot.term, state)
 
-    def _applies(self, member: _Member, effect: Apply, counted: list[Members]) -> None:
+    def _on_apply(self, member: _Member, effect: Apply, counted: list[Members]) -> None:
         name = member.group.name
         for entry in effect.entries:
             if entry.kind is EntryKind.CONFIGURATION:
                 counted.append(_members(configuration_of(entry)))
                 self.marks["raft.joint"] += bool(counted[-1].outgoing)
-            if self.rules.applied(name, member.core.me, entry.index, _item(entry)):
+            if self.rules.applied(name, member.core.me, entry.index, _to_log_entry(entry)):
                 if counted:
                     holders = self._holders(name, entry, counted)
                     self.rules.committed(name, member.core.me, entry.index, counted, holders)
@@ -201,9 +209,10 @@ class RaftChecker:
                     self.rules.reconfigured(name, counted[-1])
 
     def _holders(self, group: str, entry: Entry, counted: list[Members]) -> list[str]:
-        """Which voters have the entry on disk, as they would find it after a power cut.
+        """List the voters that would still have the entry on disk after a power cut.
 
-        A voter that lost its disk counts too: it may have had the entry when acknowledging it.
+        A voter that lost its disk is included, because it may have had the entry when it sent its
+        acknowledgement.
         """
         key = storage._log_key(storage.prefix(group), entry.index)
         row = storage._encode_row(key, entry)
@@ -223,13 +232,13 @@ class RaftChecker:
 
 
 def _holds(stored: bytes | None, row: bytes, key: bytes, entry: Entry) -> bool:
-    """Whether a row holds an entry; another version may encode it differently."""
+    """Return True if a stored row contains `entry`, even if another version has encoded it."""
     if stored is None or stored == row:
         return stored is not None
     return storage._decode_row("", key, stored, Entry) == entry
 
 
-def _state(group: str, data: bytes) -> object:
+def _decode_snapshot(group: str, data: bytes) -> object:
     """Decode a snapshot for comparison, since another version may encode it differently.
 
     Groups of the Raft scenario are compared byte by byte.
@@ -249,5 +258,5 @@ def _members(configuration: Configuration) -> Members:
     return Members(configuration.voters, configuration.outgoing)
 
 
-def _item(entry: Entry) -> LogEntry:
+def _to_log_entry(entry: Entry) -> LogEntry:
     return LogEntry(entry.term, int(entry.kind), entry.data)

@@ -1,4 +1,7 @@
-"""The acceptors of tags and job records, checked at every response: see `rules/registers.py`."""
+"""Checks every response of the acceptors that store tags and job records.
+
+The rules are in `rules/registers.py`.
+"""
 
 from __future__ import annotations
 
@@ -20,7 +23,7 @@ from peerdisco_sim.run.arena import Arena
 
 
 class RegisterChecker:
-    """T1 and T2: an acceptor never contradicts an earlier response."""
+    """Checks that acceptors keep their promises (T1) and never return to an older epoch (T2)."""
 
     name = "registers"
 
@@ -31,11 +34,12 @@ class RegisterChecker:
         arena.observe(self._observe)
 
     def at_rest(self) -> None:
-        """Nothing to check: these rules are checked continuously."""
+        """Do nothing, because these rules are checked at every response."""
 
     def _observe(self, _: str, node: Node) -> None:
         # Go by node id: a machine that lost its disk returns as another acceptor.
-        me, layouts = node.identity.node_id, node.storage._layouts
+        me = node.identity.node_id
+        layouts = node.storage._layouts
 
         def asked(asks: Sequence[AcceptorRequest]) -> taps.Observer:
             epoch = layouts.epoch

@@ -1,8 +1,9 @@
-"""Whether a node ever runs more than it has (J10), or a task that needs other labels (J11).
+"""Checks that nodes run only tasks that fit their capacity (J10) and their labels (J11).
 
-It uses none of the product's accounting: whenever a worker process takes a task, it adds up what
-the node's processes are working on, and compares that with the machine in the schedule. Devices
-are those that the processes were told to use.
+The checker does not use peerdisco's own accounting. Whenever a worker process starts a task, the
+checker adds up the needs of all tasks that the node's processes are running, and compares the sum
+with the machine's description in the schedule. GPU use is taken from the devices that each process
+was told to use.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ from peerdisco_sim.world.processes import SimProcess, SimProcesses
 
 
 class ResourceChecker:
-    """Checks J10 and J11."""
+    """Checks that tasks fit their node's slots, memory and GPUs (J10) and its labels (J11)."""
 
     name = "resources"
 
@@ -29,27 +30,30 @@ class ResourceChecker:
         arena.observe(self._observe)
 
     def at_rest(self) -> None:
-        """Nothing to check: no task runs."""
+        """Do nothing, because resources are checked whenever a task starts."""
 
     def _observe(self, name: str, _node: Node) -> None:
         processes = self._arena.cluster.node(name).devices["processes"]
         assert isinstance(processes, SimProcesses)
-        processes.on_task = functools.partial(self._began, name, processes)
+        processes.on_task = functools.partial(self._check_new_task, name, processes)
 
-    def _began(self, name: str, processes: SimProcesses, frame: bytes) -> None:
-        place, new = self._arena.place(name), decode_request(frame)
+    def _check_new_task(self, name: str, processes: SimProcesses, frame: bytes) -> None:
+        place = self._arena.place(name)
+        new = decode_request(frame)
         slots = int(self._arena.schedule.knobs.get("execution.slots", place.slots))
         tasks = [new, *filter(None, map(_task_of, processes.running.values()))]
-        for excess in _excesses(tasks, place, slots):
-            self._arena.fail("J10 more than the node has", f"{excess}: {_named(tasks)}", name)
+        for excess in _describe_excesses(tasks, place, slots):
+            self._arena.fail(
+                "J10 more than the node has", f"{excess}: {_describe_tasks(tasks)}", name
+            )
         has = (*place.labels, *(label.split("=")[0] for label in place.labels))
         for label in new.assignment.resources.labels:
             if label not in has:
-                self._arena.fail("J11 label missing", f"{label}: {_named([new])}", name)
+                self._arena.fail("J11 label missing", f"{label}: {_describe_tasks([new])}", name)
 
 
 def _task_of(process: SimProcess) -> RunTask | None:
-    """The task that a process has begun and not completed, unless it offers its slot."""
+    """Return the task that a process is running, or None if it is idle or has offered its slot."""
     if not process.request or process.is_draining:
         return None
     is_done = process.response and isinstance(decode_response(process.response), Completed)
@@ -58,7 +62,7 @@ def _task_of(process: SimProcess) -> RunTask | None:
     return None if is_done or is_throttled else task
 
 
-def _excesses(tasks: Sequence[RunTask], place: Place, slots: int) -> Iterator[str]:
+def _describe_excesses(tasks: Sequence[RunTask], place: Place, slots: int) -> Iterator[str]:
     """Describe each way in which the tasks together exceed the machine's resources."""
     needs = [task.assignment.resources for task in tasks]
     if (cpus := sum(need.cpus or 1 for need in needs if not need.is_run)) > slots:
@@ -81,6 +85,8 @@ def _excesses(tasks: Sequence[RunTask], place: Place, slots: int) -> Iterator[st
             yield f"{thousandths} thousandths of device {device}"
 
 
-def _named(tasks: Sequence[RunTask]) -> str:
+def _describe_tasks(tasks: Sequence[RunTask]) -> str:
     assignments = (task.assignment for task in tasks)
-    return ", ".join(f"{one.job} {one.stage_name}:{one.task}" for one in assignments)
+    return ", ".join(
+        f"{assignment.job} {assignment.stage_name}:{assignment.task}" for assignment in assignments
+    )

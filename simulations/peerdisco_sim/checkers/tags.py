@@ -1,4 +1,4 @@
-"""Tags, judged by the responses that clients got.
+"""Checks tags by analyzing the responses that clients received.
 
 Workloads record their requests and the responses in `arena.histories`. Lists that were only
 appended to are judged exactly (`list_append.py`), others by a search with a budget
@@ -19,7 +19,10 @@ from peerdisco_sim.run.arena import Arena
 
 
 class TagChecker:
-    """Checks B5, R7 and R8, and counts the histories that were `undecided` within their budget."""
+    """Checks that tag operations are linearizable and applied exactly once (B5, R7 and R8).
+
+    `undecided` counts the histories for which the search ran out of budget.
+    """
 
     name = "tags"
 

@@ -1,4 +1,4 @@
-"""Observes calls of methods of one node's objects.
+"""Lets checkers observe the method calls of a node's objects.
 
 A tap replaces a method on one instance by a wrapper that calls an observer and changes nothing
 else. Nodes are rebuilt at each boot, so a tap ends with its process. Observers get the original
@@ -53,7 +53,7 @@ def around(target: object, method: str, observe: Callable[..., Observer]) -> Non
 
 
 def around_async(target: object, method: str, observe: Callable[..., Observer]) -> None:
-    """Like `around`, for a coroutine method; `finish` is called when it has been awaited."""
+    """Like `around`, but for a coroutine method. `finish` is called when the coroutine returns."""
     original: Callable[..., Awaitable[Any]] = getattr(target, method)
 
     async def tapped(*args: Any, **kwargs: Any) -> Any:

@@ -1,4 +1,4 @@
-"""Bounded traffic in the real cluster (M6, B8): datagrams, bytes, calls and copies per node."""
+"""Checks that each node's datagrams, bytes, calls and blob copies stay bounded (M6 and B8)."""
 
 from __future__ import annotations
 
@@ -12,11 +12,11 @@ from peerdisco_sim.world.recorder import TimedEvent
 DATAGRAMS_PER_S = 400.0
 DATAGRAM_BYTES_PER_S = 256 * 1024.0
 CALLS_PER_S = 2000.0
-"""The limit on one node's calls to all others; a busy node with ten clients needs 300."""
+"""The maximum calls per second from one node. A busy node with ten clients makes about 300."""
 
 
 class TrafficChecker:
-    """Checks M6 and B8."""
+    """Checks that gossip traffic (M6), calls and blob copies (B8) stay within their limits."""
 
     name = "traffic"
 
@@ -27,13 +27,14 @@ class TrafficChecker:
         self.calls = RateLimit(arena.fail, "B8 too many calls", CALLS_PER_S)
         self.copying = CopyLimit(arena.fail)
         arena.observe(self._observe)
-        arena.recorder.subscribe(self._happened)
+        arena.recorder.subscribe(self._on_event)
 
     def at_rest(self) -> None:
-        """Nothing to check: the limits are checked continuously."""
+        """Do nothing, because the limits are checked at every message."""
 
     def _observe(self, name: str, node: Node) -> None:
-        world, storage = self._arena.world, node.storage
+        world = self._arena.world
+        storage = node.storage
 
         def datagram(address: object, channel: int, payload: bytes) -> None:
             del address, channel
@@ -47,26 +48,26 @@ class TrafficChecker:
         for method in ("call", "fetch", "push"):
             taps.before(node.peers, method, call)
 
-        putter, sender, blob_store = (
-            storage.blobs._putter,
-            storage.blobs._putter._sender,
-            storage._blob_store,
-        )
+        putter = storage.blobs._putter
+        sender = storage.blobs._putter._sender
+        blob_store = storage._blob_store
         taps.before(putter, "_spread", lambda blob, *_: self.copying.put(name, blob))
         for method in ("_remove", "_forget", "suspect"):
             taps.before(blob_store, method, lambda blob, *_: self.copying.lost(name, blob))
-        taps.around_async(sender, "send_small", lambda peer, keep: self._copies(name, peer, keep))
+        taps.around_async(
+            sender, "send_small", lambda peer, keep: self._observe_copy(name, peer, keep)
+        )
         for way in ("_request_pull", "_push"):
             taps.around_async(
-                sender, way, lambda peer, offer, *_, **__: self._copies(name, peer, offer)
+                sender, way, lambda peer, offer, *_, **__: self._observe_copy(name, peer, offer)
             )
 
-    def _happened(self, event: TimedEvent) -> None:
+    def _on_event(self, event: TimedEvent) -> None:
         if event.kind == "fault" and event.data.get("kind") == "disk_loss":
             # The fault wipes only the first of the named nodes.
             self.copying.lost_all(str(event.data["nodes"]).split(",")[0])
 
-    def _copies(self, name: str, peer: str, what: Keep | Offer) -> taps.Observer:
+    def _observe_copy(self, name: str, peer: str, what: Keep | Offer) -> taps.Observer:
         def finish(stored: Stored) -> None:
             if stored.copy is Copy.HELD:
                 self.copying.copied(name, self._arena.name_of(peer), what.id)

@@ -1,6 +1,6 @@
-"""Measuring mode: callbacks of simulated nodes take the CPU time that they actually use.
+"""Measures performance by charging each simulated callback the CPU time that it really uses.
 
-A run with faults (`campaign/`) lets callbacks take no time, so it never sees a node whose event
-loop is too busy. This mode does: `meter.py` charges costs and records them, `big_job.py` runs a job
-on hundreds of nodes, `command.py` is `peerdisco simulate measure`.
+In a run with faults (`campaign/`), callbacks take no virtual time, so an overloaded event loop goes
+unnoticed. Here, `meter.py` charges and records the costs, `big_job.py` runs a job on hundreds of
+nodes, and `command.py` implements `peerdisco simulate measure`.
 """

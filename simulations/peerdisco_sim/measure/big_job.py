@@ -1,4 +1,4 @@
-"""One large job on a large cluster of real daemons, whose callbacks cost CPU time.
+"""Measures one large job on a large simulated cluster, with callbacks that cost CPU time.
 
 All daemons start and agree on a layout at no cost. Then the meter runs, one node accepts the job,
 and a client on another follows its status. The tasks only take time: no worker code runs. Some
@@ -37,16 +37,17 @@ from peerdisco_sim.world.world import World
 
 JOB = "big@measured"
 SEEDS = 3
-START_S_MAX, JOB_S_MAX = 300.0, 600.0
+START_S_MAX = 300.0
+JOB_S_MAX = 600.0
 STEP_S = 0.25
 STATUS_WAIT_S = 5.0
 JOIN_AFTER_S = 2.0
-"""How soon a new node enters the layout; short, since the startup is not measured."""
+"""The delay before a new node enters the layout. It is short, because startup is not measured."""
 T = TypeVar("T")
 
 
 class Plan(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The job and the cluster.
+    """The size of the job and the cluster to measure.
 
     Attributes:
         slots: The slots of each node.
@@ -67,7 +68,7 @@ class Plan(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     @property
     def ideal_s(self) -> float:
-        """How long the job takes when coordination takes no time."""
+        """The duration that the job would have if coordination took no time."""
         slots = self.nodes * self.slots
         return -(-self.tasks // slots + -self.partitions // slots) * self.task_s
 
@@ -80,11 +81,11 @@ class Recording(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     @classmethod
     def of(cls, plan: Plan, meter: Meter) -> Recording:
-        """The recording of a run that has ended."""
+        """Create the recording of a finished run from the costs that `meter` has charged."""
         return cls(plan, zlib.compress(meter.costs))
 
     def meter(self) -> Meter:
-        """A meter that charges the recorded costs."""
+        """Return a meter that replays the recorded costs."""
         return Meter(zlib.decompress(self.costs))
 
 
@@ -126,10 +127,11 @@ class Sleeper:
 def measure(plan: Plan, meter: Meter) -> Measurements:
     """Run the job once. Raises AssertionError when it does not succeed."""
     with World(plan.seed) as world:
-        cluster, ready = started(world, plan, ModelWorker if plan.partitions else Sleeper)
+        cluster, ready = start_cluster(world, plan, ModelWorker if plan.partitions else Sleeper)
         model = ShuffleModel(plan.partitions)
-        for name, node in ready.nodes.items() if plan.partitions else ():
-            model.install(cluster.node(name), node)
+        if plan.partitions:
+            for name, node in ready.nodes.items():
+                model.install(cluster.node(name), node)
         meter.start(world)
         began = world.now
         watch = _Watch(
@@ -168,7 +170,9 @@ class _Watch:
 
     def _look(self) -> None:
         hosted = (node.coordination.groups._hosted.get(JOB) for node in self._ready.nodes.values())
-        coordinator = next((one.coordinator for one in hosted if one and one.coordinator), None)
+        coordinator = next(
+            (group.coordinator for group in hosted if group and group.coordinator), None
+        )
         state = coordinator._replica.state if coordinator else JobState()
         is_last = len(state.stages) == 1 + bool(self._plan.partitions)
         if self._kill is not None and (is_last or not self._plan.partitions):
@@ -180,13 +184,13 @@ class _Watch:
             self._world.after(STEP_S, self._look)
 
 
-def started(
+def start_cluster(
     world: World,
     plan: Plan,
     worker: ServiceFactory = Sleeper,
     costs: WorkerCosts | None = None,
 ) -> tuple[Cluster, ReadyNodes]:
-    """Start a cluster of storage nodes, and wait until they agree on the layout."""
+    """Start a cluster of storage nodes, and wait until all of them agree on the layout."""
     costs = costs or WorkerCosts(frame_s=plan.task_s, byte_s=0.0, jitter=0.0)
 
     async def daemon(sim: SimNode, seeds: tuple[tuple[str, int], ...]) -> None:
@@ -202,7 +206,8 @@ def started(
         )
         await run_node(machine, config, lambda node: ready.add(sim, node))
 
-    cluster, ready = Cluster(world, daemon), ReadyNodes()
+    cluster = Cluster(world, daemon)
+    ready = ReadyNodes()
     seeds: tuple[tuple[str, int], ...] = ()
     for number in range(1, plan.nodes + 1):
         sim = cluster.start(f"n{number}", seeds)
@@ -217,7 +222,7 @@ def _setting(name: str, default: T) -> T:
 
 
 def _agree(ready: ReadyNodes, nodes: int) -> bool:
-    """Whether every node has a layout that includes all nodes."""
+    """Return True if every node has a layout that includes all nodes."""
     known = ready.nodes.values()
     return len(known) == nodes and all(len(node.storage.layout.nodes) == nodes for node in known)
 
@@ -232,7 +237,7 @@ def run_until(world: World, holds: Callable[[], bool]) -> None:
 
 
 def pack_of(inputs: Iterable[str], partitions: int = 0) -> bytes:
-    """The pack of a job with a map for each input, and a reduce for each partition."""
+    """Build a job pack with a map task for each input and a reduce task for each partition."""
     spec = JobSpec(
         name=JOB,
         owner="measured",

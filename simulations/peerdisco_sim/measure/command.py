@@ -42,7 +42,7 @@ DEFAULT = Plan()
     "--partitions",
     type=click.IntRange(min=0),
     default=DEFAULT.partitions,
-    help="Number of reduces after these tasks, whose fetches are modelled.",
+    help="Number of reduce tasks to add. Their shuffle is only modelled.",
 )
 @click.option(
     "--task-seconds",
@@ -84,7 +84,8 @@ def measure(
             recording = msgspec.json.decode(file.read_bytes(), type=Recording)
         except msgspec.MsgspecError as error:
             raise click.ClickException(f"{file} is not a recording: {error}") from None
-        plan, meter = recording.plan, recording.meter()
+        plan = recording.plan
+        meter = recording.meter()
     measured = run(plan, meter)
     _show(plan, measured)
     if output is not None:
@@ -102,5 +103,5 @@ def _show(plan: Plan, measured: Measurements) -> None:
         f"coordinator {measured.coordinator_mb:.0f} MB"
     )
     click.echo("Slowest callbacks:")
-    for one in measured.slowest:
-        click.echo(f"{1000 * one.cost_s:8.1f} ms  {one.node:5} {one.name}")
+    for callback in measured.slowest:
+        click.echo(f"{1000 * callback.cost_s:8.1f} ms  {callback.node:5} {callback.name}")

@@ -23,7 +23,7 @@ from peerdisco_dht.blobs.identity import chunk_list_of, key_of_blob
 from peerdisco_dht.blobs.messages import Copy, Stored
 from peerdisco_dht.repair.repair import Repair
 from peerdisco_sim.checkers import taps
-from peerdisco_sim.measure.big_job import JOB_S_MAX, Plan, run_until, started
+from peerdisco_sim.measure.big_job import JOB_S_MAX, Plan, run_until, start_cluster
 from peerdisco_sim.run.daemon import PEER_PORT
 from peerdisco_sim.world.machine import disk_of
 from peerdisco_sim.world.world import World
@@ -31,7 +31,10 @@ from peerdisco_sim.world.world import World
 WRITER = "n1"
 READER = "n2"
 BLOBS_BEFORE_GROWTH = 160
-"""About an eighth of these lose all three replicas when the cluster doubles."""
+"""The number of blobs uploaded early.
+
+About an eighth lose all replicas when the cluster doubles.
+"""
 BLOBS_ON_FULL_DISKS = 20
 FREE_SHARE = 0.005
 SETTLE_S = 5.0
@@ -66,12 +69,12 @@ async def _send_nothing(*_: object) -> Stored:
 
 
 class _Experiment:
-    """A cluster that begins with half of its nodes."""
+    """A cluster that starts with half of its nodes, in which blobs are displaced and then read."""
 
     def __init__(self, world: World, size: int) -> None:
         self._world = world
         self._size = size
-        self._cluster, self._ready = started(world, Plan(nodes=size // 2, slots=1))
+        self._cluster, self._ready = start_cluster(world, Plan(nodes=size // 2, slots=1))
         self._nodes = self._ready.nodes
 
     def displace_by_growth(self) -> list[bytes]:

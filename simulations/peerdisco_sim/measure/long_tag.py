@@ -1,4 +1,4 @@
-"""Measures how soon a job with a very long tag starts, when callbacks cost CPU time.
+"""Measures how quickly a job starts when its input is a very long tag.
 
 A thousand blobs exist, and the tag repeats them until it has the wanted length; a job reads every
 entry.
@@ -11,16 +11,17 @@ import msgspec
 from peerdisco.node.coordination.state.messages import JobStatus
 from peerdisco.node.node import Node
 from peerdisco_common.urls import blob_url, tag_url
-from peerdisco_sim.measure.big_job import JOB, JOB_S_MAX, Plan, pack_of, started
+from peerdisco_sim.measure.big_job import JOB, JOB_S_MAX, Plan, pack_of, start_cluster
 from peerdisco_sim.measure.meter import Callback, Meter
 from peerdisco_sim.world.world import World
 
-TAG, BLOBS = "long", 1000
+TAG = "long"
+BLOBS = 1000
 STATUS_WAIT_S = 0.2
 
 
 class StartTimes(msgspec.Struct, frozen=True):
-    """How quickly the job started.
+    """The time that a job took to start.
 
     Attributes:
         start_s: From the submission until its first task runs.
@@ -37,7 +38,9 @@ class StartTimes(msgspec.Struct, frozen=True):
 def measure(inputs: int, meter: Meter) -> StartTimes:
     """Submit one job on three nodes and watch it from a node other than its coordinator."""
     with World(1) as world:
-        cluster, ready = started(world, Plan(nodes=3, slots=2, tasks=inputs, task_s=JOB_S_MAX))
+        cluster, ready = start_cluster(
+            world, Plan(nodes=3, slots=2, tasks=inputs, task_s=JOB_S_MAX)
+        )
         filling = cluster.node("n1").spawn(_fill(ready.nodes["n1"], inputs))
         world.run_until_done(filling, JOB_S_MAX)
         meter.start(world)

@@ -1,4 +1,4 @@
-"""Many small jobs at once on three real daemons, whose callbacks cost CPU time.
+"""Measures the throughput of many concurrent small jobs on three simulated nodes.
 
 Other work on the machine hardly changes these figures, unlike those of real processes. Each
 simulated machine has a core for its event loop, and tasks take no time.
@@ -11,7 +11,7 @@ import msgspec
 from peerdisco.node.coordination.state.log_events import JobPhase
 from peerdisco.node.node import Node
 from peerdisco.worker.service import Service
-from peerdisco_sim.measure.big_job import JOB_S_MAX, Plan, follow, started
+from peerdisco_sim.measure.big_job import JOB_S_MAX, Plan, follow, start_cluster
 from peerdisco_sim.measure.meter import Meter
 from peerdisco_sim.measure.small_job import NODES, small_pack
 from peerdisco_sim.world.processes import WorkerCosts
@@ -19,7 +19,7 @@ from peerdisco_sim.world.world import World
 
 
 class Throughput(msgspec.Struct, frozen=True):
-    """How quickly the jobs finished.
+    """The time and CPU that a batch of small jobs took.
 
     Attributes:
         makespan_s: From the submissions to the end of the last job.
@@ -31,10 +31,10 @@ class Throughput(msgspec.Struct, frozen=True):
 
 
 def measure(jobs: int, meter: Meter) -> Throughput:
-    """Submit all jobs at the same time, and follow each. Raises when one does not succeed."""
+    """Submit all jobs at once and wait for them. Raises AssertionError if a job fails."""
     with World(1) as world:
         free = WorkerCosts(frame_s=0.0, byte_s=0.0, jitter=0.0)
-        cluster, ready = started(world, Plan(nodes=len(NODES), slots=2), Service, free)
+        cluster, ready = start_cluster(world, Plan(nodes=len(NODES), slots=2), Service, free)
         packs = {name: small_pack(name) for name in (f"small@1:{n}" for n in range(jobs))}
         meter.start(world)
         began = world.now

@@ -1,4 +1,4 @@
-"""The memory of one node's coordinator, in a process that holds hundreds of nodes."""
+"""Measures the memory of one node's coordinator, in a process that simulates hundreds of nodes."""
 
 from __future__ import annotations
 
@@ -16,13 +16,21 @@ OWNERS = ("peerdisco.node.coordination", "peerdisco.messages", "peerdisco_electi
 
 def bytes_held(root: object) -> int:
     """Sum the sizes of the job, Raft and plain objects that can be reached from `root`."""
-    seen, waiting, total = {id(root)}, [root], 0
+    seen = {id(root)}
+    waiting = [root]
+    total = 0
     while waiting:
-        one = waiting.pop()
-        total += sys.getsizeof(one)
+        current = waiting.pop()
+        total += sys.getsizeof(current)
         # The garbage collector does not see the fields of all Structs, nor keys that are strings.
-        fields = [getattr(one, name) for name in getattr(type(one), "__struct_fields__", ())]
-        for part in (*fields, *gc.get_referents(one), *(one if isinstance(one, dict) else ())):
+        fields = [
+            getattr(current, name) for name in getattr(type(current), "__struct_fields__", ())
+        ]
+        for part in (
+            *fields,
+            *gc.get_referents(current),
+            *(current if isinstance(current, dict) else ()),
+        ):
             is_ours = type(part).__module__.startswith(OWNERS) and not isinstance(part, Ports)
             if (is_ours or isinstance(part, PLAIN)) and id(part) not in seen:
                 seen.add(id(part))

@@ -1,4 +1,4 @@
-"""`Meter`: charges each callback its CPU time, by the thread's clock.
+"""Charges each simulated callback the CPU time that it uses, according to the thread's clock.
 
 For the duration of a callback's cost, its node handles nothing else. The costs are recorded, since
 no second run would measure the same ones: a replay charges the recorded costs and is exact. One
@@ -30,12 +30,12 @@ SLOWEST_KEPT = 10
 
 
 class CostsExhausted(Exception):
-    """A replay ran more callbacks than were recorded: it has diverged."""
+    """Raised when a replay runs more callbacks than were recorded, which means that it diverged."""
 
 
 @dataclass(order=True, slots=True)
 class Callback:
-    """One of the slowest callbacks: seconds, when it ran, on which node, and what it was."""
+    """A slow callback: its CPU seconds, its virtual time, its node and its name."""
 
     cost_s: float
     at: float
@@ -45,7 +45,7 @@ class Callback:
 
 @dataclass(slots=True)
 class Meter:
-    """Charges callbacks of a world from `start` on.
+    """Charges virtual time for each of a world's callbacks, once `start` has been called.
 
     Attributes:
         recorded: The costs of an earlier run, to replay; empty to measure them.
@@ -93,7 +93,7 @@ class Meter:
 
 
 def _name(handle: asyncio.Handle) -> str:
-    """The function of a callback, or the coroutine stack of a task after its step."""
+    """Return the name of a callback's function, or its coroutine stack if it runs a task."""
     callback = handle._callback  # type: ignore[attr-defined]  # private to asyncio
     owner = getattr(callback, "__self__", None)
     if not isinstance(owner, asyncio.Task):

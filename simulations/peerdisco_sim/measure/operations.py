@@ -1,7 +1,7 @@
-"""Counts the operations that a small job and a task cause on three nodes.
+"""Counts the operations that a small job and a single task cause on three nodes.
 
-They are the fixed costs in a form that does not vary with the machine. What idle nodes do
-meanwhile is included, and adds a few tenths.
+The counts express fixed costs in a form that does not depend on the machine. They include the
+background work of idle nodes, which adds a few tenths.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from peerdisco.node.peers.service import Peers
 from peerdisco.worker.service import Service
 from peerdisco_common.urls import RAW
 from peerdisco_election import Group
-from peerdisco_sim.measure.big_job import JOB_S_MAX, Plan, follow, started
+from peerdisco_sim.measure.big_job import JOB_S_MAX, Plan, follow, start_cluster
 from peerdisco_sim.measure.small_job import NODES, small_pack
 from peerdisco_sim.world.disk import SimDisk
 from peerdisco_sim.world.filesystem import FileSystem
@@ -30,23 +30,24 @@ from peerdisco_sim.world.processes import SimProcesses, WorkerCosts
 from peerdisco_sim.world.store import StoreFile
 from peerdisco_sim.world.world import World
 
-JOBS, TASKS = 10, 1000
+JOBS = 10
+TASKS = 1000
 TASK_S = 0.001
 QUIET_S = 0.5
-"""In this time after its end, a job is archived and its files are removed."""
+"""The seconds to wait after a job ends, so that it is archived and its files are removed."""
 
 Counts = dict[str, float]
 
 
 def of_small_job() -> Counts:
-    """The operations for a job of two maps and a reduce, until nothing is left of it to do."""
+    """Return the mean operation counts of a job with two maps and a reduce, with cleanup."""
     names = [f"small@{number}" for number in range(JOBS)]
     counts = _count({name: small_pack(name) for name in names})
     return {kind: round(count / JOBS, 1) for kind, count in counts.items()}
 
 
 def of_task() -> Counts:
-    """The operations for each of many tasks that do nothing."""
+    """Return the mean operation counts per task, for a job with many tasks that do nothing."""
     stages = (StageSpec("map", Grouping.SPLIT),)
     spec = JobSpec("tasks@0", "measured", stages, ((f"{RAW}x",),) * TASKS, 0, PYTHON)
     counts = _count({spec.name: build(spec, {"map": lambda _entry, _params: ()})})
@@ -54,11 +55,12 @@ def of_task() -> Counts:
 
 
 def _count(packs: dict[str, bytes]) -> Counter[str]:
-    """Run jobs one after the other."""
+    """Run the jobs one after the other, and return the total count of each kind of operation."""
     with World(1) as world:
         costs = WorkerCosts(start_s=0.0, frame_s=TASK_S, byte_s=0.0, jitter=0.0)
-        cluster, ready = started(world, Plan(nodes=len(NODES), slots=2), Service, costs)
-        machine, node = cluster.node(NODES[0]), ready.nodes[NODES[0]]
+        cluster, ready = start_cluster(world, Plan(nodes=len(NODES), slots=2), Service, costs)
+        machine = cluster.node(NODES[0])
+        node = ready.nodes[NODES[0]]
         with _counting() as counts:
             for name, pack in packs.items():
                 world.run_until_done(machine.spawn(node.coordination.jobs.submit(pack)), JOB_S_MAX)
@@ -112,5 +114,5 @@ def _one(*_: object) -> int:
 
 
 def _two(*_: object) -> int:
-    """A request and its response."""
+    """Count a call as two messages: the request and its response."""
     return 2

@@ -1,9 +1,9 @@
-"""A model of the shuffle, for a job whose data no simulation could hold.
+"""A model of the shuffle, for jobs whose data would not fit in a simulation.
 
-Maps report outputs that do not exist, equally much under every label. A node that is asked to sum
-them responds with a message of the real size. A reduce fetches nothing, but fails if a node of its
-bundles is dead, and the first one makes each node ask the coordinator for its bundle. All that the
-coordinator sends, receives and commits is real.
+Maps report outputs that do not exist, with the same size under every label. A node that is asked to
+sum their sizes responds with a message of realistic size. A reduce fetches nothing, but fails if a
+node that holds one of its bundles is dead. The first reduce makes each node ask the coordinator for
+its bundle. Everything that the coordinator sends, receives and commits is real.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ RECORD_BYTES = 100
 SUM_METHOD = "model/sum"
 SUM_TIMEOUT_S = 10.0
 POLL_S = 0.25
-"""How often a reduce looks whether all nodes have found their bundles."""
+"""The interval at which a reduce checks whether all nodes have found their bundles."""
 
 
 class ModelWorker:
@@ -40,16 +40,18 @@ class ModelWorker:
     def handle(self, frame: bytes) -> Generator[bytes, bytes | None, None]:
         """Respond immediately: the simulated process adds the time."""
         request = decode_request(frame)
-        task, finished = request.assignment, Finished(())
+        task = request.assignment
+        finished = Finished(())
         if task.stage == 0:
-            path, records = f"{request.output_directory}/0", MAP_BYTES // RECORD_BYTES
+            path = f"{request.output_directory}/0"
+            records = MAP_BYTES // RECORD_BYTES
             output = Output(0, path, MAP_BYTES, records, count=task.partitions)
             finished = Finished((output,), digest=digest_of(b"%d" % task.task))
         yield encode(Completed(finished, again=True))
 
 
 class ShuffleModel:
-    """Takes the place of the shuffle on all nodes.
+    """Replaces the real shuffle on all nodes.
 
     Attributes:
         dead: The ids of the nodes that were killed.
@@ -79,7 +81,8 @@ class ShuffleModel:
 
     async def _sum(self, _peer: str, body: bytes) -> AsyncIterator[bytes]:
         size = MAP_BYTES * len(decode(body, SumRequest).members) // self._partitions
-        sizes, records = (size,) * self._partitions, (size // RECORD_BYTES,) * self._partitions
+        sizes = (size,) * self._partitions
+        records = (size // RECORD_BYTES,) * self._partitions
         yield encode(Summed(Sums(tuple(range(self._partitions)), sizes, records)))
 
     async def _read(self, assignment: Assignment, _staging: Staging) -> list[Unreadable]:
@@ -88,15 +91,22 @@ class ShuffleModel:
         by_node = self._bundles.get(assignment.bundled.bundles) or self._begin(assignment)
         while any(node not in self.dead for node in self._asking.values()):  # noqa: ASYNC110
             await asyncio.sleep(POLL_S)  # an event would belong to one node's loop
-        missed = [one for node in self.dead for one in by_node.get(node, ())]
-        if self._unknown and any(one in self._unknown for ids in by_node.values() for one in ids):
+        missed = [bundle_id for node in self.dead for bundle_id in by_node.get(node, ())]
+        if self._unknown and any(
+            bundle_id in self._unknown for ids in by_node.values() for bundle_id in ids
+        ):
             missed.append(UNKNOWN_BUNDLE)
-        return [Unreadable(Input(()), (), is_gone=False, bundle=one) for one in missed]
+        return [Unreadable(Input(()), (), is_gone=False, bundle=bundle_id) for bundle_id in missed]
 
     def _begin(self, assignment: Assignment) -> dict[str, list[str]]:
         """Make nodes ask the coordinator for an assignment's new bundles; return all by node."""
         assert assignment.bundled is not None
-        known = {one: None for old in self._bundles.values() for ids in old.values() for one in ids}
+        known = {
+            bundle_id: None
+            for old in self._bundles.values()
+            for ids in old.values()
+            for bundle_id in ids
+        }
         by_node = self._bundles[assignment.bundled.bundles] = {}
         for bundle in decode(assignment.bundled.bundles, tuple[Bundle, ...]):
             by_node.setdefault(bundle.node, []).append(bundle.id)

@@ -12,7 +12,7 @@ from peerdisco.messages import Grouping, JobSpec, StageSpec
 from peerdisco.node.coordination.state.log_events import JobPhase
 from peerdisco.worker.service import Service
 from peerdisco_common.urls import RAW
-from peerdisco_sim.measure.big_job import JOB_S_MAX, Plan, follow, started
+from peerdisco_sim.measure.big_job import JOB_S_MAX, Plan, follow, start_cluster
 from peerdisco_sim.run.daemon import ReadyNodes
 from peerdisco_sim.world.cluster import Cluster
 from peerdisco_sim.world.machine import disk_of
@@ -29,16 +29,16 @@ JOBS = 5
 
 
 def measure() -> float:
-    """The sequential syncs from submission to result, for two maps and a reduce."""
+    """Return how many sequential disk syncs lie between a small job's submission and result."""
     with World(1) as world:
         free = WorkerCosts(start_s=FORK_S, frame_s=0.0, byte_s=0.0, jitter=0.0)
-        cluster, ready = started(world, Plan(nodes=len(NODES), slots=2), Service, free)
+        cluster, ready = start_cluster(world, Plan(nodes=len(NODES), slots=2), Service, free)
         fast, slow = (_seconds(world, cluster, ready, sync_s) for sync_s in SYNC_S)
     return round((slow - fast) / (SYNC_S[1] - SYNC_S[0]), 1)
 
 
 def _seconds(world: World, cluster: Cluster, ready: ReadyNodes, sync_s: float) -> float:
-    """The mean duration of a job when each sync takes `sync_s`."""
+    """Return the mean duration of a small job when each disk sync takes `sync_s`."""
 
     def duration(operation: str, size: int = 0) -> float:
         del size
@@ -49,7 +49,8 @@ def _seconds(world: World, cluster: Cluster, ready: ReadyNodes, sync_s: float) -
     total_s = 0.0
     for number in range(JOBS):
         world.run_for(5.0)  # the previous job is archived meanwhile
-        began, name = world.now, f"small@{round(1000 * sync_s)}:{number}"
+        began = world.now
+        name = f"small@{round(1000 * sync_s)}:{number}"
         submission = ready.nodes["n1"].coordination.jobs.submit(small_pack(name))
         world.run_until_done(cluster.node("n1").spawn(submission), JOB_S_MAX)
         following = cluster.node("n1").spawn(follow(ready.nodes["n1"], name))
@@ -60,7 +61,7 @@ def _seconds(world: World, cluster: Cluster, ready: ReadyNodes, sync_s: float) -
 
 
 def small_pack(name: str) -> bytes:
-    """The pack of a job of two maps and a reduce over a few words."""
+    """Build the pack of a job that counts a few words with two maps and a reduce."""
     spec = JobSpec(
         name=name,
         owner="measured",

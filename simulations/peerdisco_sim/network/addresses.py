@@ -1,4 +1,4 @@
-"""Names and IPv4 addresses inside the world.
+"""Host names and IPv4 addresses in the simulated network.
 
 A node is reachable at its own address and, from itself, at 127.0.0.0/8. Node names resolve like
 host names. There is no IPv6.
@@ -19,17 +19,17 @@ LOCALHOST = "127.0.0.1"
 
 
 def is_loopback(ip: str) -> bool:
-    """Whether an address is only reachable from its own node."""
+    """Return True if `ip` is a loopback address, which only its own node can reach."""
     return ip.startswith("127.")
 
 
 def node_ip(number: int) -> str:
-    """The address of the node with that number, from 1."""
+    """Return the IP address of the node with the given number, counting from 1."""
     return str(ipaddress.IPv4Address("10.0.0.0") + number)
 
 
 def resolve(world: World, host: Any) -> str:
-    """The IPv4 address of a host; raises socket.gaierror as a resolver would."""
+    """Return the IPv4 address of a host. Raises socket.gaierror if the host is unknown."""
     if host in world.network.hosts:  # fast path: the host is usually an address already
         known: str = host
         return known

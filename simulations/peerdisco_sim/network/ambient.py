@@ -1,4 +1,4 @@
-"""The process-wide clocks, randomness and sockets, replaced by the world's while it runs.
+"""Replaces the process-wide clocks, randomness and sockets while a simulated world runs.
 
 Unmodified libraries read `time.monotonic`, `os.urandom`, the module-level `random` functions or
 generators that they made at import, and they create sockets. While a world runs, all of these are
@@ -54,7 +54,7 @@ _REAL: dict[str, Callable[..., Any]] = {
 
 
 class _Running(threading.local):
-    """The running world. Other threads, such as those of a real client, stay outside of it."""
+    """Holds the running world per thread, so that other threads stay outside the simulation."""
 
     world: World | None = None
 
@@ -63,7 +63,7 @@ _running = _Running()
 
 
 def running_world() -> World | None:
-    """The world whose event is being executed, or None outside of every run."""
+    """Return the world that is running in this thread, or None if no simulation is running."""
     return _running.world
 
 
@@ -106,7 +106,7 @@ def _sleep(seconds: float) -> None:
 
 
 def _unless_simulated(what: str, name: str) -> Callable[..., Any]:
-    """Wrap a real function so that a node's code may not call it."""
+    """Wrap a real function so that it raises EscapedSimulation when a simulated node calls it."""
 
     def function(*args: Any, **options: Any) -> Any:
         world = _running.world
@@ -146,10 +146,10 @@ def _urandom(size: int, /) -> bytes:
 
 
 def _seed(self: random.Random, a: Any = None, version: int = 2) -> None:
-    """Replace `Random.seed`, so that the default seed comes from the world, not the system.
+    """Replace `Random.seed`, so that the default seed comes from the world instead of the system.
 
-    All get the same seed, as do generators created before the world began: whether a module was
-    imported before or inside the world must make no difference.
+    All generators receive the same seed, including those created before the world began. This way,
+    it makes no difference whether a module was imported before or during the simulation.
     """
     if a is None and _running.world is not None:
         a = f"{_running.world.seed}/library"
@@ -202,29 +202,33 @@ def _scan() -> type[_Scan]:
 
 
 class Ambient:
-    """One world's share of the process-wide state, kept between its runs."""
+    """Installs one world's clocks, randomness and sockets, and keeps their state between runs."""
 
     def __init__(self, world: World) -> None:
         self._world = world
         self._global_state = stream(world.seed, "global").getstate()
         self._library_states: dict[int, Any] = {}
-        self._found: type[_Scan] = _Scan
+        self._last_scan: type[_Scan] = _Scan
 
     def scan_modules(self) -> None:
-        """Scan the modules loaded so far; those loaded later see the replacements anyway."""
-        self._found = _scan()
+        """Find the real clocks and generators in loaded modules, so that they can be replaced.
+
+        Modules that are loaded later import the replacements directly.
+        """
+        self._last_scan = _scan()
 
     @contextmanager
     def installed(self) -> Iterator[None]:
         """Replace clocks, randomness and sockets by the world's for the duration of the block."""
         if threading.Thread.start is _START_THREAD:  # in any thread
             raise EscapedSimulation("a world is running already")
-        found = self._found
-        undo = [(names, attribute, names[attribute]) for names, attribute, _ in found.sites]
-        for names, attribute, key in found.sites:
+        scan = self._last_scan
+        undo = [(names, attribute, names[attribute]) for names, attribute, _ in scan.sites]
+        for names, attribute, key in scan.sites:
             names[attribute] = _REPLACEMENTS[key]
-        real_socket, outer_state = socket.socket, random.getstate()
-        generators = [g for g in (ref() for ref in found.generators) if g is not None]
+        real_socket = socket.socket
+        outer_state = random.getstate()
+        generators = [g for g in (ref() for ref in scan.generators) if g is not None]
         outer_states = self._lend_generators(generators)
         random.setstate(self._global_state)
         socket.socket = self._world.socket_class  # type: ignore[misc,assignment]  # replaced on purpose
@@ -242,7 +246,7 @@ class Ambient:
             socket.socket = real_socket  # type: ignore[misc]  # restored
             self._global_state = random.getstate()
             random.setstate(outer_state)
-            self._take_back(generators, outer_states)
+            self._restore_generators(generators, outer_states)
             for names, attribute, value in undo:
                 names[attribute] = value
 
@@ -257,7 +261,7 @@ class Ambient:
                 generator.setstate(state)
         return outer
 
-    def _take_back(self, generators: list[random.Random], outer: list[Any]) -> None:
+    def _restore_generators(self, generators: list[random.Random], outer: list[Any]) -> None:
         self._library_states = {id(g): g.getstate() for g in generators}
         for generator, state in zip(generators, outer, strict=True):
             generator.setstate(state)

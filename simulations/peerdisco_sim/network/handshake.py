@@ -1,4 +1,4 @@
-"""The TCP handshake: SYN, SYN-ACK, ACK.
+"""Simulates the TCP handshake: SYN, SYN-ACK and ACK.
 
 A live node without a listener refuses immediately. A node without power, a cut link or a full
 backlog does not respond, and the SYN is retransmitted after 1, 2, 4, ... seconds until the attempt
@@ -41,7 +41,7 @@ class Listener:
 
 
 class Dial:
-    """One attempt to connect a socket; `established` completes or fails as connect() would."""
+    """One attempt to connect a socket. The future `established` ends as `connect()` would."""
 
     def __init__(
         self, sock: SimSocket, address: Address, established: asyncio.Future[None]
@@ -76,7 +76,8 @@ class Dial:
             error = TimeoutError(errno.ETIMEDOUT, f"Connect call failed {self._address}")
             self.established.set_exception(error)
             return
-        world, target = self._world, self._target
+        world = self._world
+        target = self._target
         if target is not None and not self._is_dropped(self._node, target):
             delay = self._network.delay(self._node.ip, target.ip, HEADER_BYTES)
             world.push(world.now + delay, self._syn_arrives, target)

@@ -1,4 +1,4 @@
-"""Links between nodes: delays, losses and partitions.
+"""Simulates the links between nodes, with delays, packet loss and partitions.
 
 This file decides only whether and when packets arrive. Datagrams are in `udp.py`, connections in
 `tcp.py`. All faults are directed: a cut from a to b leaves b to a open.
@@ -25,7 +25,7 @@ _FRAGMENT_BYTES = 1472
 
 @dataclass(frozen=True, slots=True)
 class Conditions:
-    """How a link behaves.
+    """The latency, loss and bandwidth of a network link.
 
     Attributes:
         latency_s_min: Minimum one-way delay.
@@ -45,12 +45,12 @@ class Conditions:
 
 
 LAN = Conditions()
-"""A quiet local network."""
+"""The conditions of a healthy local network."""
 
 
 @dataclass(slots=True)
 class Traffic:
-    """What the network has carried since the world began."""
+    """Counters of the traffic that the simulated network has carried."""
 
     datagrams_sent: int = 0
     datagrams_lost: int = 0
@@ -61,7 +61,7 @@ class Traffic:
 
 
 class Network:
-    """All links of the world."""
+    """The links between all simulated machines, and their faults."""
 
     def __init__(self, world: World, conditions: Conditions) -> None:
         self.world = world
@@ -69,7 +69,10 @@ class Network:
         self.traffic = Traffic()
         self.hosts: dict[str, SimNode] = {}
         self.tap: Callable[[Address, Address, bytes], bytes | None] | None = None
-        """A hook that gets each datagram's source, target and data; returns new data, or None."""
+        """A hook that receives each datagram's source, target and data.
+
+        It returns the data to deliver, or None to drop the datagram.
+        """
         self._links: dict[tuple[str, str], Conditions] = {}
         self._cuts: dict[tuple[str, str], int] = {}
         self._clogged_until: dict[str, float] = {}
@@ -83,7 +86,7 @@ class Network:
         self._links[source.ip, target.ip] = conditions
 
     def reset_link(self, source: SimNode, target: SimNode) -> None:
-        """Undo `set_link`."""
+        """Restore the default conditions of a link that `set_link` has changed."""
         self._links.pop((source.ip, target.ip), None)
 
     def cut(self, sources: Iterable[SimNode], targets: Iterable[SimNode]) -> None:
@@ -96,7 +99,7 @@ class Network:
                     self._cuts[link] = self._cuts.get(link, 0) + 1
 
     def mend(self, sources: Iterable[SimNode], targets: Iterable[SimNode]) -> None:
-        """Undo one `cut` of the same links; links that other cuts include stay cut."""
+        """Undo one call of `cut`. Links that another cut also includes stay cut."""
         targets = list(targets)
         for source in sources:
             for target in targets:
@@ -107,16 +110,17 @@ class Network:
 
     def partition(self, left: Iterable[SimNode], right: Iterable[SimNode]) -> None:
         """Cut the links between two groups of nodes, in both directions."""
-        left, right = list(left), list(right)
+        left = list(left)
+        right = list(right)
         self.cut(left, right)
         self.cut(right, left)
 
     def clog(self, node: SimNode, seconds: float) -> None:
-        """Hold back all that a node sends or receives; it arrives late, in one burst."""
+        """Delay all traffic to and from a node for `seconds`, then deliver it in one burst."""
         self._clogged_until[node.ip] = self.world.now + seconds
 
     def heal(self) -> None:
-        """Undo every cut, clog and special link. Connections notice at their next retry."""
+        """Undo all cuts, clogs and per-link conditions. Connections notice at their next retry."""
         self._cuts.clear()
         self._links.clear()
         self._clogged_until.clear()
@@ -124,21 +128,23 @@ class Network:
     # -- losses and delays -------------------------------------------------------------------
 
     def route(self, source: SimNode, address: Address) -> tuple[SimNode | None, Address]:
-        """The node that `source` reaches at an address, and that node's own form of the address."""
+        """Return the node that `source` reaches at `address`, and the normalized address."""
         ip, port = address
         if ip == ANY:
             ip = "127.0.0.1"
         return (source if is_loopback(ip) else self.hosts.get(ip)), (ip, port)
 
     def is_cut(self, source: str, target: str) -> bool:
-        """Whether packets from one address to the other are currently dropped."""
+        """Return True if packets from the IP address `source` to `target` are being dropped."""
         return (source, target) in self._cuts
 
     def delay(self, source: str, target: str, size: int) -> float:
-        """Seconds until a packet of `size` bytes arrives."""
+        """Return a random delay in seconds until a packet of `size` bytes arrives."""
         if source == target:
             return _LOOPBACK_S
-        return self._delay(source, target, size, self._of(source, target), self._stream(source))
+        return self._delay(
+            source, target, size, self._conditions_of(source, target), self._stream(source)
+        )
 
     def _delay(
         self, source: str, target: str, size: int, conditions: Conditions, draws: Stream
@@ -153,19 +159,20 @@ class Network:
         return delay
 
     def is_lost(self, source: str, target: str, size: int) -> bool:
-        """Draw whether a packet is lost; one lost fragment loses the whole."""
-        loss = self._of(source, target).loss
+        """Decide at random whether a packet is lost. Losing any fragment loses the whole packet."""
+        loss = self._conditions_of(source, target).loss
         if not loss or source == target:
             return False
         return self._stream(source).random() < _loss(loss, size)
 
     def datagram_delays(self, source: str, target: str, size: int) -> list[float]:
-        """When the copies of a datagram arrive, in seconds from now; empty when it is lost."""
+        """Return the delay of each copy of a datagram that arrives, or [] if it is lost."""
         if source == target:
             return [_LOOPBACK_S]
         if (source, target) in self._cuts:
             return []
-        conditions, draws = self._of(source, target), self._stream(source)
+        conditions = self._conditions_of(source, target)
+        draws = self._stream(source)
         if conditions.loss and draws.random() < _loss(conditions.loss, size):
             return []
         delays = [self._delay(source, target, size, conditions, draws)]
@@ -176,16 +183,16 @@ class Network:
                 delays.append(delays[0] * draws.uniform(1.0, _REORDER_FACTOR_MAX))
         return delays
 
-    def _of(self, source: str, target: str) -> Conditions:
+    def _conditions_of(self, source: str, target: str) -> Conditions:
         if self._links:
             return self._links.get((source, target), self.conditions)
         return self.conditions
 
     def _stream(self, source: str) -> Stream:
-        found = self._streams.get(source)
-        if found is None:
-            found = self._streams[source] = self.world.stream("network", source)
-        return found
+        draws = self._streams.get(source)
+        if draws is None:
+            draws = self._streams[source] = self.world.stream("network", source)
+        return draws
 
     def _queueing(self, source: str, transmission_s: float) -> float:
         """Queue a packet on the sender's link, and return the seconds until it is sent."""
@@ -195,7 +202,7 @@ class Network:
 
 
 def _loss(loss: float, size: int) -> float:
-    """The probability that at least one fragment of a packet is lost."""
+    """Return the probability that at least one fragment of a packet is lost."""
     if size <= _FRAGMENT_BYTES:
         return loss
     return 1.0 - (1.0 - loss) ** math.ceil(size / _FRAGMENT_BYTES)

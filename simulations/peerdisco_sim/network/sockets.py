@@ -1,4 +1,4 @@
-"""The replacement of `socket.socket` inside the world: it holds an address, and does no I/O.
+"""The simulated replacement for `socket.socket`, which holds an address but does no I/O.
 
 asyncio creates, binds and listens on sockets itself; all data moves through the transports of
 `udp.py` and `tcp_transport.py`. Reading or writing a socket directly raises EscapedSimulation.
@@ -20,12 +20,13 @@ if TYPE_CHECKING:
     from peerdisco_sim.network.udp import UdpTransport
     from peerdisco_sim.world.node import SimNode
 
-_EPHEMERAL_FIRST, _EPHEMERAL_LAST = 32_768, 60_999
+_EPHEMERAL_FIRST = 32_768
+_EPHEMERAL_LAST = 60_999
 _REAL_SOCKET = socket.socket
 
 
 class Ports:
-    """Which sockets of one kind (UDP or TCP) are bound on one node."""
+    """The table of a node's bound sockets for one protocol, UDP or TCP."""
 
     def __init__(self) -> None:
         self.forwarded: tuple[int, ...] = ()
@@ -34,7 +35,7 @@ class Ports:
         self._next = _EPHEMERAL_FIRST
 
     def bind(self, sock: SimSocket, ip: str, port: int) -> Address:
-        """Reserve a port, a free one for 0; raises OSError when it is taken."""
+        """Bind a socket to `port`, or to a free port if it is 0. Raises OSError if it is in use."""
         port = port or self.free_port()
         clash = [key for key in self._bound if key[1] == port and ANY in (ip, key[0])]
         if clash or (ip, port) in self._bound:
@@ -53,11 +54,11 @@ class Ports:
         raise OSError(errno.EADDRNOTAVAIL, "no ephemeral port is free")
 
     def find(self, ip: str, port: int) -> SimSocket | None:
-        """The socket that receives what is sent to this address."""
-        found = self._bound.get((ip, port)) or self._bound.get((ANY, port))
-        if found is None and port in self.forwarded:
+        """Return the socket that receives packets for this address, or None."""
+        sock = self._bound.get((ip, port)) or self._bound.get((ANY, port))
+        if sock is None and port in self.forwarded:
             return self._bound.get((LOCALHOST, port))
-        return found
+        return sock
 
     def release(self, address: Address, sock: SimSocket) -> None:
         if self._bound.get(address) is sock:
@@ -72,7 +73,7 @@ class SimSocket:
     """An IPv4 socket of a node, with only the methods that asyncio uses."""
 
     def __new__(cls, *args: Any, **options: Any) -> Any:
-        """Threads outside the world get a real socket."""
+        """Create a simulated socket, or a real socket in threads outside the simulation."""
         return _REAL_SOCKET(*args, **options) if running_world() is None else super().__new__(cls)
 
     def __init__(
@@ -102,14 +103,14 @@ class SimSocket:
 
     @classmethod
     def of_end(cls, end: End) -> SimSocket:
-        """The socket of an accepted connection."""
+        """Create the socket for an accepted connection."""
         sock = cls()
         sock.end, sock.local, sock.peer = end, end.address, end.peer_address
         return sock
 
     @property
     def ports(self) -> Ports:
-        """Where this kind of socket is bound on its node."""
+        """The node's table of bound sockets for this socket's protocol."""
         node = self.node
         return node.udp_ports if self.type == socket.SOCK_DGRAM else node.tcp_ports
 
@@ -120,7 +121,7 @@ class SimSocket:
         self.local = self.ports.bind(self, ip, int(address[1]))
 
     def bind_towards(self, ip: str) -> Address:
-        """Bind to a local address that can reach `ip`, unless bound already; return it."""
+        """Return the socket's local address, first binding one that can reach `ip` if necessary."""
         if self.local is None:
             own = LOCALHOST if is_loopback(ip) else self.node.ip
             self.local = self.ports.bind(self, own, 0)
@@ -131,7 +132,7 @@ class SimSocket:
         self.peer = address
 
     def listen(self, backlog: int = 100) -> None:  # noqa: ARG002 - the listener has it
-        """Let others connect, as soon as the loop serves this socket."""
+        """Mark the socket as listening. Connections are accepted once the event loop serves it."""
         if self.local is None:
             self.bind((ANY, 0))
         self.listening = True

@@ -1,4 +1,4 @@
-"""A TCP connection between two kernels: ordered, reliable, with the failures of a real one.
+"""Simulates a TCP connection between two kernels, including the ways in which it can fail.
 
 Loss costs retransmission time. A cut stalls; after a quarter of an hour without progress the
 sender's side ends with ETIMEDOUT, as on Linux: a caller without a timeout waits that long.
@@ -30,7 +30,8 @@ HEADER_BYTES = 40
 PIPE_BYTES = 256 * 1024
 _SEGMENT_BYTES_MAX = 64 * 1024
 _SPLIT_PROBABILITY = 0.05
-_RETRY_S_MIN, _RETRY_S_MAX = 0.2, 120.0
+_RETRY_S_MIN = 0.2
+_RETRY_S_MAX = 120.0
 _TIMEOUT_S = 924.0
 """The timeout that results from Linux's default `tcp_retries2` of 15."""
 
@@ -86,15 +87,15 @@ class End:
 
     @property
     def is_orphan(self) -> bool:
-        """Whether the kernel that knew this connection is gone."""
+        """Whether the machine has lost power since this connection was opened."""
         return not self.node.is_powered or self.node.kernel_boot != self.kernel_boot
 
     def free_bytes(self) -> int:
-        """The free space in the send buffer."""
+        """Return the free space in the send buffer."""
         return PIPE_BYTES - self.held
 
     def send(self, data: bytes) -> None:
-        """Accept bytes for sending; never more than `free_bytes`."""
+        """Queue bytes for sending. The caller must not pass more than `free_bytes()`."""
         self.held += len(data)
         draws = self.node.segment_draws
         while data:
@@ -113,7 +114,7 @@ class End:
             self.connection.transmit(self)
 
     def consumed(self, size: int) -> None:
-        """The process has read `size` bytes, so the peer may send more."""
+        """Report that the process has read `size` bytes, so that the peer may send more."""
         self.connection.confirm(self.connection.other(self), size)
 
     def close(self) -> None:
@@ -159,7 +160,7 @@ class End:
 
 
 class Connection:
-    """Two ends and the segments in flight between them."""
+    """A TCP connection: its two ends, and the segments in flight between them."""
 
     def __init__(
         self, world: World, client: tuple[SimNode, Address], server: tuple[SimNode, Address]
@@ -184,8 +185,10 @@ class Connection:
 
     def transmit(self, end: End) -> None:
         """Send all queued segments, unless the link is cut."""
-        network, world = self._network, self._world
-        source, target = end.node.ip, self.other(end).node.ip
+        network = self._network
+        world = self._world
+        source = end.node.ip
+        target = self.other(end).node.ip
         while end.waiting:
             if network.is_cut(source, target):
                 self._stall(end)
@@ -205,7 +208,8 @@ class Connection:
 
     def send_reset(self, end: End) -> None:
         """Send a reset to the other end; it is lost if the link is cut."""
-        source, target = end.node.ip, self.other(end).node.ip
+        source = end.node.ip
+        target = self.other(end).node.ip
         if not self._network.is_cut(source, target):
             when = self._world.now + self._network.delay(source, target, HEADER_BYTES)
             self._world.push(max(when, end.last_arrival), self._reset_arrives, self.other(end))
@@ -218,7 +222,7 @@ class Connection:
             return
         receiver = self.other(sender)
         if not receiver.node.is_powered or self._network.is_cut(sender.node.ip, receiver.node.ip):
-            self._take_back(sender)
+            self._requeue_in_flight(sender)
             return
         if self._network.is_cut(receiver.node.ip, sender.node.ip):
             sender.awaits_ack = True
@@ -253,7 +257,7 @@ class Connection:
         end.fail(ConnectionResetError(errno.ECONNRESET, "Connection reset by peer"))
 
     def confirm(self, sender: End, size: int) -> None:
-        """The receiver's process read `size` bytes; the sender learns it unless cut off."""
+        """Free `size` bytes of the sender's window, or defer that while the return path is cut."""
         receiver = self.other(sender)
         if self._network.is_cut(receiver.node.ip, sender.node.ip):
             sender.unconfirmed += size
@@ -265,8 +269,8 @@ class Connection:
 
     # -- stalling ----------------------------------------------------------------------------
 
-    def _take_back(self, sender: End) -> None:
-        """The segments in flight are lost: queue them for retransmission, in order."""
+    def _requeue_in_flight(self, sender: End) -> None:
+        """Treat the segments in flight as lost, and queue them for retransmission in order."""
         sender.waiting.extendleft(reversed(sender.in_flight))
         sender.in_flight.clear()
         sender.transmission += 1
@@ -292,7 +296,8 @@ class Connection:
         if receiver.node.is_powered and not there:
             self.transmit(sender)
             if not back:
-                sender.stalled_since, sender.awaits_ack = None, False
+                sender.stalled_since = None
+                sender.awaits_ack = False
                 confirmed, sender.unconfirmed = sender.unconfirmed, 0
                 self.confirm(sender, confirmed)
                 return

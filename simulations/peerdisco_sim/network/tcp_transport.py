@@ -1,4 +1,4 @@
-"""The asyncio side of a connection: reading, writing, flow control, closing.
+"""The asyncio transport for simulated TCP: reading, writing, flow control and closing.
 
 It follows the stock selector transport call by call (what is called when, with which arguments,
 and what an exception in a callback does); the conformance suite compares the two.
@@ -89,7 +89,10 @@ class TcpTransport(transports._FlowControlMixin, asyncio.Transport):
         self.readable_again()
 
     def readable(self) -> None:
-        """Called by the simulated kernel when it has data, an EOF or an error."""
+        """Deliver pending data, EOF or an error to the protocol.
+
+        The simulated kernel calls this.
+        """
         if not self._reading or self._paused or self._closing or self._read_queued:
             return
         loop = self._loop
@@ -155,7 +158,7 @@ class TcpTransport(transports._FlowControlMixin, asyncio.Transport):
         return not self._paused and not self._closing
 
     def pause_reading(self) -> None:
-        """Leave data in the kernel, which will stop the sender."""
+        """Stop reading. Data then stays in the kernel, which eventually blocks the sender."""
         if self.is_reading():
             self._paused = True
 
@@ -193,7 +196,7 @@ class TcpTransport(transports._FlowControlMixin, asyncio.Transport):
         self.write(b"".join(list_of_data))
 
     def writable(self) -> None:
-        """Called by the simulated kernel when it has free buffer space again."""
+        """Schedule a write of buffered data. The simulated kernel calls this when it has space."""
         if self._buffer and not self._write_queued and not self._lost:
             self._write_queued = True
             self._loop.call_soon(self._write_ready, context=self._context)
@@ -228,7 +231,7 @@ class TcpTransport(transports._FlowControlMixin, asyncio.Transport):
         return True
 
     def get_write_buffer_size(self) -> int:
-        """Bytes that the kernel has not taken yet."""
+        """Return the number of buffered bytes that the kernel has not accepted yet."""
         return len(self._buffer)
 
     def _make_empty_waiter(self) -> asyncio.Future[None]:
@@ -248,7 +251,7 @@ class TcpTransport(transports._FlowControlMixin, asyncio.Transport):
         return self._closing
 
     def close(self) -> None:
-        """Close after everything that was written has been given to the kernel."""
+        """Close the transport once all buffered data has been passed to the kernel."""
         if self._closing:
             return
         self._closing = True
@@ -257,7 +260,7 @@ class TcpTransport(transports._FlowControlMixin, asyncio.Transport):
             self._loop.call_soon(self._lose, None)
 
     def abort(self) -> None:
-        """Close at once; what the kernel has not taken is dropped."""
+        """Close the transport immediately, discarding buffered data."""
         self._force_close(None)
 
     def _fatal_error(self, error: BaseException, message: str = "Fatal error") -> None:

@@ -1,9 +1,9 @@
-"""Authentication of peers without TLS, whose randomness cannot be replayed.
+"""Authenticates simulated peers without TLS, whose randomness cannot be replayed.
 
-A caller names its node id and sends a MAC of it under a key derived from the cluster secret: a
-valid MAC needs the secret. It also names the intended node, and no other responds, as no other has
-the right certificate under TLS. It does not bind the proof to the connection, as TLS does; that is
-what the scenario under real TLS is for.
+A caller sends its node ID with a MAC whose key is derived from the cluster secret, so only members
+can produce a valid MAC. The caller also names the node that it wants to reach, and no other node
+responds, just as no other node would have the right certificate under TLS. Unlike TLS, this scheme
+does not bind the proof to the connection. Only runs with real TLS test that.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ class PlaintextSecurity:
         """Return no context: simulated nodes serve plaintext."""
 
     def request_headers(self, server: str) -> Mapping[str, str]:
-        """The caller's node id, its proof and the intended node."""
+        """Return the headers with the caller's node ID, its proof and the intended server."""
         return {**self._headers, SERVER_HEADER: server}
 
     def identify(self, headers: Mapping[str, str], connection: ssl.SSLObject | None) -> str | None:

@@ -1,4 +1,4 @@
-"""UDP: a transport that behaves like asyncio's, and the delivery of datagrams.
+"""Simulates UDP: an asyncio datagram transport, and the delivery of datagrams.
 
 Loss, duplication and reordering are decided in `network.py`. A socket's receive buffer is
 finite, as the kernel's is: what a paused node does not read in time is dropped. Sending to a live
@@ -27,7 +27,7 @@ _WIRE_UDP = 1
 
 
 class UdpTransport(asyncio.DatagramTransport):
-    """One UDP socket of one node."""
+    """The asyncio transport for one simulated UDP socket."""
 
     def __init__(
         self,
@@ -83,7 +83,8 @@ class UdpTransport(asyncio.DatagramTransport):
         self._send(target, data)
 
     def _send(self, address: Address, data: bytes) -> None:
-        network, own = self._network, self._node
+        network = self._network
+        own = self._node
         traffic = network.traffic
         traffic.datagrams_sent += 1
         traffic.bytes_sent += len(data)
@@ -109,7 +110,8 @@ class UdpTransport(asyncio.DatagramTransport):
 
     def receive(self, data: bytes, source: Address) -> None:
         """Deliver an arriving datagram, or buffer it while the node is busy."""
-        world, loop = self._world, self._loop
+        world = self._world
+        loop = self._loop
         if self._connected and loop.busy_until <= world.now and not loop.held:
             world.enter(loop)
             try:
@@ -160,14 +162,14 @@ class UdpTransport(asyncio.DatagramTransport):
         self._protocol = protocol
 
     def get_write_buffer_size(self) -> int:
-        """Always 0: the simulated kernel takes every datagram at once."""
+        """Return 0, because the simulated kernel accepts every datagram immediately."""
         return 0
 
     def abort(self) -> None:
         self.close()
 
     def close(self) -> None:
-        """Release the port; `connection_lost` follows."""
+        """Release the port, and schedule the protocol's `connection_lost` callback."""
         if self._closing:
             return
         self._closing = True

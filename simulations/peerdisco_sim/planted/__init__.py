@@ -1,8 +1,9 @@
-"""Bugs that are planted in the product on purpose, to test whether the simulator finds them.
+"""Deliberate bugs that are injected into peerdisco to test whether the simulator finds them.
 
-Each is a function that replaces a method of the product by a plausible wrong one, with the rules
-that must report it. It is called in a forked process that runs one seed and ends. A simulator that
-does not find them within `search.SEEDS_MAX` seeds tests too little.
+Each bug is a function that replaces one of peerdisco's methods with a plausible but wrong version,
+and lists the rules that must report it. The function is called in a forked process that runs one
+seed and exits. If a bug is not found within `search.SEEDS_MAX` seeds, the simulator's coverage is
+too weak.
 """
 
 from __future__ import annotations

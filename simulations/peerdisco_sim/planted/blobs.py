@@ -1,4 +1,4 @@
-"""Planted bugs of blobs: durability, acknowledgements and garbage collection."""
+"""Planted bugs in blob storage: durability, acknowledgements and garbage collection."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from peerdisco_dht.blobs.spool import Spool
 from peerdisco_dht.collection import rules
 from peerdisco_dht.collection.rules import Decision, Generation
 from peerdisco_dht.repair.coverage import ScarceBlobs
-from peerdisco_sim.planted.bug import bug, focused, put, with_work
+from peerdisco_sim.planted.bug import bug, focus_schedule, put, with_work
 from peerdisco_sim.run.schedule import Fault, Schedule, WorkloadSpec
 from peerdisco_sim.world.disk import SimDisk, Steps
 
@@ -21,7 +21,7 @@ LOST = ("B1 acknowledged too early", "B1 blob lost", "B4")
 
 @bug(*LOST, schedule=with_work("blobs"))
 def missing_sync() -> None:
-    """A blob is acknowledged although its bytes were never synced."""
+    """Plant a bug that acknowledges a blob although its bytes were never synced."""
 
     async def finish(self: Spool) -> None:
         await self.writer.close()
@@ -31,7 +31,7 @@ def missing_sync() -> None:
 
 @bug(*LOST, schedule=with_work("blobs"))
 def missing_directory_sync() -> None:
-    """A file's new name is lost by a power cut after the blob was acknowledged.
+    """Plant a bug that lets a power cut lose a blob's file name after the acknowledgement.
 
     It is planted in the simulated disk, where `peerdisco.host.storage.disk` syncs the directory.
     """
@@ -45,7 +45,7 @@ def missing_directory_sync() -> None:
 
 @bug("B1", schedule=with_work("blobs"))
 def early_acknowledgement() -> None:
-    """A put is acknowledged before a quorum has durable copies."""
+    """Plant a bug that acknowledges an upload before a quorum has durable copies."""
 
     async def spread(
         self: Putter, blob: str, size: int, pins: Pins, targets: Targets, small: Keep | None = None
@@ -60,14 +60,14 @@ def early_acknowledgement() -> None:
 
 
 def _collecting(seed: int) -> Schedule:
-    """Garbage collections every few seconds instead of once a day."""
+    """Build a schedule that collects garbage every few seconds instead of once a day."""
     knobs = {"storage.collection_interval_s": 5.0, "storage.trash_s": 5.0}
-    return focused(seed, work={"blobs": {}}, knobs=knobs)
+    return focus_schedule(seed, work={"blobs": {}}, knobs=knobs)
 
 
 @bug("B6", "B1", "B5", schedule=_collecting)
 def live_blob_collected() -> None:
-    """Garbage collection honours only the trash period, and ignores tags and leases."""
+    """Plant a bug that makes garbage collection ignore tags and leases."""
 
     def decide(
         row: BlobRow, generation: Generation, *, is_replica: bool, **known: bool
@@ -87,7 +87,7 @@ def live_blob_collected() -> None:
 
 @bug("B6", "B1", schedule=with_work("turnover"))
 def marks_ignored() -> None:
-    """The garbage collection removes blobs that a tag names once their lease has expired."""
+    """Plant a bug that makes garbage collection remove tagged blobs once their leases expire."""
     original = rules.decide
 
     def decide(
@@ -100,7 +100,7 @@ def marks_ignored() -> None:
 
 
 def _lacking_third_copies(seed: int) -> Schedule:
-    """Nine nodes, of which one misses puts. It then gets its copies slowly."""
+    """Build a schedule in which one of nine nodes misses uploads, and is then repaired slowly."""
     return Schedule(
         seed=seed,
         nodes=9,
@@ -120,7 +120,7 @@ def _lacking_third_copies(seed: int) -> Schedule:
 
 @bug("B1 blob lost", schedule=_lacking_third_copies)
 def two_promised_early() -> None:
-    """The status says that two nodes may be lost while blobs still lack their third copy."""
+    """Plant a bug that reports a tolerance of two failures while blobs lack their third copy."""
     original = ScarceBlobs.note
 
     def note(self: ScarceBlobs, blob: str, copies: int, wanted: int, _tolerated: int = 0) -> bool:

@@ -14,7 +14,7 @@ from peerdisco_sim.workloads import WORKLOADS
 
 DURATION_S = 45.0
 NO_FAULTS = ("none",)
-"""The `kinds` for `focused` that drop every drawn fault."""
+"""Pass this as `kinds` to `focus_schedule` to drop all randomly generated faults."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -34,32 +34,35 @@ class Bug:
     schedule: Callable[[int], Schedule]
 
     def is_found_by(self, rules: Sequence[str]) -> bool:
-        """Whether one of the violated rules is expected to report this bug."""
+        """Return True if any of the violated `rules` is expected to report this bug."""
         return any(rule.startswith(start) for rule in rules for start in self.expected)
 
 
 def bug(*expected: str, schedule: Callable[[int], Schedule]) -> Callable[[Callable[[], None]], Bug]:
-    """Turn the function that plants a bug into a `Bug` of the same name."""
+    """Return a decorator that turns a bug-planting function into a `Bug` with the same name.
+
+    `expected` contains the prefixes of the rules that must report the bug.
+    """
     return lambda plant: Bug(plant.__name__.replace("_", "-"), expected, plant, schedule)
 
 
 def put(owner: Any, name: str, wrong: Any) -> None:
-    """Replace an existing method of a class, or function of a module."""
+    """Replace the existing attribute `name` of a class or module with the buggy version `wrong`."""
     assert hasattr(owner, name), f"{owner} has no {name}: the product has changed"
     setattr(owner, name, wrong)
 
 
 def swarm_schedule(seed: int) -> Schedule:
-    """What `simulate run --swarm` runs for a seed."""
+    """Return the schedule that `simulate run --swarm` runs for a seed."""
     return generate(seed, WORKLOADS)
 
 
 def with_work(*kinds: str) -> Callable[[int], Schedule]:
     """Return a function that draws a seed's schedule, but with the given workloads."""
-    return lambda seed: focused(seed, work={kind: {} for kind in kinds})
+    return lambda seed: focus_schedule(seed, work={kind: {} for kind in kinds})
 
 
-def focused(
+def focus_schedule(
     seed: int,
     *,
     work: Mapping[str, Mapping[str, Value]],
@@ -70,10 +73,11 @@ def focused(
     nodes: int | None = None,
     duration_s: float = DURATION_S,
 ) -> Schedule:
-    """The swarm's schedule of a seed, changed so that it reveals a bug more often.
+    """Generate a seed's random schedule, adjusted to reveal a particular bug more often.
 
-    `work` (workloads with their parameters), `network` and `nodes` replace what was drawn. `faults`
-    and `knobs` are added to it. If `kinds` is given, drawn faults of other kinds are dropped.
+    `work` (workloads with their parameters), `network` and `nodes` replace the generated values.
+    `faults` and `knobs` are added to the generated ones. If `kinds` is given, generated faults of
+    other kinds are dropped.
     """
     drawn = generate(seed, work, duration_s=duration_s, nodes=nodes)
     kept = [fault for fault in drawn.faults if not kinds or fault.kind in kinds]

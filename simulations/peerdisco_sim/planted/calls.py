@@ -1,4 +1,4 @@
-"""Planted bugs of calls with limits."""
+"""Planted bugs in rate limits, call caps and memoization."""
 
 from __future__ import annotations
 
@@ -12,10 +12,11 @@ from peerdisco.node.coordination.limits.gate import Gate
 from peerdisco.spec.call_limits import CallCounts, CallGrant, CallLimits, CallRequest, Result
 from peerdisco.worker.calls import core
 from peerdisco.worker.calls.core import DispatcherCore, State
-from peerdisco_sim.planted.bug import NO_FAULTS, bug, focused, put
+from peerdisco_sim.planted.bug import NO_FAULTS, bug, focus_schedule, put
 from peerdisco_sim.run.schedule import Fault, Schedule
 
-DURATION_S, KILL_EVERY_S = 20, 4
+DURATION_S = 20
+KILL_EVERY_S = 4
 
 
 def _dying_coordinators(seed: int, cap_chance: float = 0.0) -> Schedule:
@@ -23,7 +24,7 @@ def _dying_coordinators(seed: int, cap_chance: float = 0.0) -> Schedule:
         Fault(float(at), "kill", "coordinator", {"back_s": 1.0})
         for at in range(KILL_EVERY_S - 1, DURATION_S, KILL_EVERY_S)
     ]
-    return focused(
+    return focus_schedule(
         seed,
         work={"limited": {"users": 4, "pause_s": 0.1, "cap_chance": cap_chance}},
         kinds=NO_FAULTS,
@@ -36,7 +37,7 @@ def _dying_coordinators(seed: int, cap_chance: float = 0.0) -> Schedule:
 
 @bug("J17", schedule=_dying_coordinators)
 def moments_given_twice() -> None:
-    """A coordinator forgets which moments of the rate it has handed out."""
+    """Plant a bug that makes a coordinator grant the same time slots of a rate limit again."""
     original = Gate.grant
 
     def grant(self: Gate, attempt: int, request: CallRequest, ready: int, now: float) -> CallGrant:
@@ -48,7 +49,7 @@ def moments_given_twice() -> None:
 
 @bug("J18 cap exceeded", schedule=lambda seed: _dying_coordinators(seed, 1.0))
 def spent_calls_forgotten() -> None:
-    """A new coordinator counts only the calls that tasks had reported, not those granted."""
+    """Plant a bug that makes a new coordinator count only reported calls, not all granted calls."""
     original = Gate.__init__
 
     def init(self: Gate, limits: CallLimits, counted: CallCounts, *args: Any, **more: Any) -> None:
@@ -60,7 +61,7 @@ def spent_calls_forgotten() -> None:
 
 @bug("J19", schedule=_dying_coordinators)
 def results_stored_at_the_end() -> None:
-    """A task sends its results to be remembered only when it has made all its calls."""
+    """Plant a bug that makes a task store its memoized results only after its last call."""
     original = DispatcherCore._results_to_store
 
     def results_to_store(self: DispatcherCore, now: float) -> tuple[Result, ...]:

@@ -18,7 +18,12 @@ CANARY_SEEDS = 3
 
 
 @click.command()
-@click.option("--only", type=click.Choice(list(BUGS)), multiple=True, help="These bugs only.")
+@click.option(
+    "--only",
+    type=click.Choice(list(BUGS)),
+    multiple=True,
+    help="Plant only this bug. Can be repeated.",
+)
 @click.option(
     "--seeds",
     type=click.IntRange(min=1),
@@ -27,7 +32,7 @@ CANARY_SEEDS = 3
     help="Maximum number of seeds for each bug.",
 )
 @click.option("--seed", type=int, help="Run this seed once, and show what it finds.")
-@click.option("--swarm", is_flag=True, help="Run the general schedules, not those for the bug.")
+@click.option("--swarm", is_flag=True, help="Use general schedules instead of each bug's own.")
 @click.option("--jobs", type=click.IntRange(min=1), default=None, help="Number of concurrent runs.")
 @click.option("--verbose", is_flag=True, help="Print every run.")
 @click.option("--json", "as_json", is_flag=True, help="End with one line of JSON.")
@@ -53,26 +58,26 @@ def planted(
         for bug in bugs:
             click.echo(run_planted(bug, seed).text())
         return
-    found: list[SearchResult] = []
+    searches: list[SearchResult] = []
     for bug in bugs:
-        found.append(search(bug, processes=jobs or processors(), seeds_max=seeds, show=show))
-        click.echo(found[-1].text())
-    hits = [each for each in found if each.rule]
+        searches.append(search(bug, processes=jobs or processors(), seeds_max=seeds, show=show))
+        click.echo(searches[-1].text())
+    hits = [outcome for outcome in searches if outcome.rule]
     if as_json:
         click.echo(
             json.dumps(
                 {
-                    "planted": len(found),
+                    "planted": len(searches),
                     "planted_found": len(hits),
-                    "max_seeds_to_find": max((each.seeds for each in hits), default=0),
-                    "cpu_s": round(sum(each.cpu_s for each in found), 1),
-                    "seeds_to_find": {each.bug: each.seeds for each in hits},
-                    "rules": {each.bug: each.rule for each in hits},
-                    "missed": [each.bug for each in found if not each.rule],
+                    "max_seeds_to_find": max((outcome.seeds for outcome in hits), default=0),
+                    "cpu_s": round(sum(outcome.cpu_s for outcome in searches), 1),
+                    "seeds_to_find": {outcome.bug: outcome.seeds for outcome in hits},
+                    "rules": {outcome.bug: outcome.rule for outcome in hits},
+                    "missed": [outcome.bug for outcome in searches if not outcome.rule],
                 }
             )
         )
-    if len(hits) < len(found):
+    if len(hits) < len(searches):
         sys.exit(1)
 
 
@@ -87,7 +92,7 @@ def canary(as_json: bool) -> None:
         results.append(result)
         rules[seed] = expected_rule(CANARY, result)
         if not rules[seed]:
-            click.echo(f"{result.text()}\nThis simulator does not even find an obvious bug.")
+            click.echo(f"{result.text()}\nThe simulator has missed an obvious bug.")
             break
         click.echo(f"seed {seed} fails, as it must: {rules[seed]}")
     missed = [seed for seed, rule in rules.items() if not rule]

@@ -1,4 +1,4 @@
-"""Planted bugs of jobs over items."""
+"""Planted bugs in jobs over items, which `peerdisco.map` and the Executor submit."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from peerdisco.messages import WIRE
 from peerdisco.node.coordination.scheduling.batches import BatchCutter
 from peerdisco.node.coordination.scheduling.input_recorder import InputRecorder
 from peerdisco.node.coordination.state.messages import AddItems
-from peerdisco_sim.planted.bug import DURATION_S, bug, focused, put
+from peerdisco_sim.planted.bug import DURATION_S, bug, focus_schedule, put
 from peerdisco_sim.run.schedule import Fault, Schedule
 
 KILL_EVERY_S = 3
@@ -22,12 +22,12 @@ def _dying_coordinators(seed: int, workload: str) -> Schedule:
     # With few slots, items wait long before they are cut into batches.
     knobs = {"coordination.wire": WIRE, "execution.slots": 1}
     work = {workload: {"jobs_max": 20, "pause_s": 0.1}}
-    return focused(seed, work=work, kinds=("clog",), faults=faults, knobs=knobs, nodes=3)
+    return focus_schedule(seed, work=work, kinds=("clog",), faults=faults, knobs=knobs, nodes=3)
 
 
 @bug("J12 no result", schedule=lambda seed: _dying_coordinators(seed, "map"))
 def rest_of_batch_forgotten() -> None:
-    """A new coordinator takes a whole batch for done although its task has stopped early."""
+    """Plant a bug that makes a new coordinator treat a partly processed batch as complete."""
     original = BatchCutter._list_covered_ranges
 
     def covered(self: BatchCutter) -> list[tuple[int, int]]:
@@ -40,7 +40,7 @@ def rest_of_batch_forgotten() -> None:
 
 @bug("J12 items from nowhere", schedule=lambda seed: _dying_coordinators(seed, "executor"))
 def items_added_twice() -> None:
-    """A job takes the items of a repeated request again."""
+    """Plant a bug that makes a job add the items of a retried request a second time."""
     original = InputRecorder.add_items
 
     def add_items(self: InputRecorder, request: AddItems, wall: float) -> None:

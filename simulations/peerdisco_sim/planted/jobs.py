@@ -1,4 +1,4 @@
-"""Planted bugs of jobs, and of calls between nodes and membership."""
+"""Planted bugs in jobs, in calls between nodes, and in membership."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ from peerdisco_gossip.members import MemberState
 from peerdisco_gossip.merger import ClaimMerger
 from peerdisco_gossip.messages import Alive, Claim
 from peerdisco_sim.campaign.swarm import with_hit_decisions, with_lost_sources
-from peerdisco_sim.planted.bug import DURATION_S, NO_FAULTS, bug, focused, put, with_work
+from peerdisco_sim.planted.bug import DURATION_S, NO_FAULTS, bug, focus_schedule, put, with_work
 from peerdisco_sim.run.schedule import Fault, Place, Schedule, WorkloadSpec
 from peerdisco_sim.streams import stream
 
@@ -42,7 +42,7 @@ LOSSES = 15
 
 @bug("F1", schedule=with_work("small_jobs", "wordcount"))
 def no_fencing() -> None:
-    """A coordinator assigns work before that is committed, even after it was deposed."""
+    """Plant a bug that makes a coordinator, even a deposed one, send uncommitted assignments."""
     original = Coordinator._commit
 
     async def commit(self: Coordinator, decisions: Decisions) -> bool:
@@ -54,7 +54,7 @@ def no_fencing() -> None:
 
 
 def _slow_workers(seed: int) -> Schedule:
-    """Slow workers, so that backups start while several tasks are unfinished."""
+    """Build a schedule with slow workers, so that backups start while several tasks are running."""
     draws = stream(seed, "planted", "double output")
     faults = [
         Fault(
@@ -64,7 +64,7 @@ def _slow_workers(seed: int) -> Schedule:
         )
         for _ in range(SLOW)
     ]
-    return focused(
+    return focus_schedule(
         seed,
         work={"wordcount": {}, "sort": {}},
         kinds=("worker_slow", "pause", "slow", "disk_slow", "partition"),
@@ -75,7 +75,7 @@ def _slow_workers(seed: int) -> Schedule:
 
 @bug("J1", "J2", "wrong result", schedule=_slow_workers)
 def double_output() -> None:
-    """Records are counted twice when a task and its backup both succeed."""
+    """Plant a bug that counts records twice when a task and its backup both succeed."""
     original = attempts._on_success
 
     def finished(state: JobState, attempt: Attempt, outcome: Finished, at: float) -> None:
@@ -92,7 +92,7 @@ def double_output() -> None:
 
 
 def _busy_gpus(seed: int) -> Schedule:
-    """Many jobs on two nodes whose devices run out before their slots, and whose tasks overlap."""
+    """Build a schedule with many overlapping jobs on two nodes that have more slots than GPUs."""
     return Schedule(
         seed=seed,
         nodes=2,
@@ -105,7 +105,7 @@ def _busy_gpus(seed: int) -> Schedule:
 
 @bug("J10", schedule=_busy_gpus)
 def summed_gpus() -> None:
-    """Shares of GPUs are counted as one sum, so two devices that are half free take a whole one."""
+    """Plant a bug that sums free GPU fractions, so two half-free devices count as one free GPU."""
 
     def count(self: Headroom, gpus: int) -> int:
         return sum(self.gpus) // gpus
@@ -121,13 +121,13 @@ def summed_gpus() -> None:
 
 @bug("J9", "J1 result not there", schedule=with_work("small_jobs"))
 def ready_before_stored() -> None:
-    """A job is ready as soon as its log says so, while its small results are still being stored."""
+    """Plant a bug that reports a job as ready while its small results are still being stored."""
     put(Finalizer, "is_saving", property(lambda _: False))
 
 
 @bug("J6 kill not committed", "R7", schedule=with_work("small_jobs"))
 def early_kill() -> None:
-    """A kill is acknowledged before it is committed."""
+    """Plant a bug that acknowledges a kill before it is committed."""
 
     async def kill(self: Coordinator, cause: str = "") -> Nothing:
         self._finalizer.released.set()
@@ -140,7 +140,7 @@ def early_kill() -> None:
 
 @bug("B6", "B1 blob lost", "J1 result not there", schedule=with_work("small_jobs"))
 def greedy_purge() -> None:
-    """A purge releases the claims of all owners to the job's blobs."""
+    """Plant a bug that makes a purge release every owner's pins on the job's blobs."""
 
     def release(pins: Pins, owner: str) -> Pins:
         del owner
@@ -151,12 +151,14 @@ def greedy_purge() -> None:
 
 def _written(seed: int) -> Schedule:
     work = {"written": {"jobs_max": 10, "pause_s": 0.1}}
-    return focused(seed, work=work, kinds=NO_FAULTS, knobs={"coordination.wire": WIRE}, nodes=3)
+    return focus_schedule(
+        seed, work=work, kinds=NO_FAULTS, knobs={"coordination.wire": WIRE}, nodes=3
+    )
 
 
 @bug("J15", schedule=_written)
 def shallow_purge() -> None:
-    """A purge releases only the blobs that the job's archive lists."""
+    """Plant a bug that makes a purge release only the blobs that the job's archive lists."""
 
     async def release_owners(
         self: Blobs, owners: Sequence[str], others: Sequence[str] = ()
@@ -167,19 +169,19 @@ def shallow_purge() -> None:
 
 
 def _lost_outputs(seed: int, *kinds: str) -> Schedule:
-    """Nodes that come back soon, so that many jobs lose outputs halfway."""
+    """Build a schedule with brief power cuts, so that many running jobs lose task outputs."""
     draws = stream(seed, "planted", "lost outputs")
     times = (round(draws.uniform(1.0, DURATION_S - 5), 3) for _ in range(LOSSES))
     faults = [Fault(at, "power_cut", "worker", {"back_s": 0.5}) for at in times]
     work = {kind: {"pause_s": 0.1} for kind in kinds}
-    return focused(
+    return focus_schedule(
         seed, work=work, kinds=NO_FAULTS, faults=faults, knobs={"coordination.wire": WIRE}
     )
 
 
 @bug("J1 wrong result", schedule=lambda seed: _lost_outputs(seed, "scatter"))
 def stale_consumer() -> None:
-    """A finished task keeps its outputs although a task that it read from has new ones."""
+    """Plant a bug that keeps a finished task's outputs although its inputs have changed."""
     original = revising._undo_task
 
     def undo(state: JobState, key: TaskKey, at: float) -> None:
@@ -196,39 +198,41 @@ def stale_consumer() -> None:
 
 
 def _hit_decisions(seed: int) -> Schedule:
-    """Only the faults that follow decisions."""
+    """Build a schedule whose only faults strike just after a job has made a decision."""
     work = {"scans": {"pause_s": 0.1}}
     knobs = {"coordination.wire": WIRE}
-    return with_hit_decisions(focused(seed, work=work, kinds=NO_FAULTS, knobs=knobs))
+    return with_hit_decisions(focus_schedule(seed, work=work, kinds=NO_FAULTS, knobs=knobs))
 
 
 @bug("J1 wrong result", schedule=_hit_decisions)
 def stale_decision() -> None:
-    """A revised stage keeps its scan tasks, although the decision for them has flipped."""
+    """Plant a bug that keeps a revised stage's scan tasks although their decision has flipped."""
     original = contributions.list_scan_groups
 
     def list_scan_groups(state: JobState, stage: int) -> list[InputGroup]:
         kept = (task.scanned for task in state.stages[stage].tasks if task.is_scan)
-        return original(state, stage) or [InputGroup(0, "", (), scanned=one) for one in kept]
+        return original(state, stage) or [
+            InputGroup(0, "", (), scanned=scanned) for scanned in kept
+        ]
 
     put(revising, "list_scan_groups", list_scan_groups)
 
 
 @bug("J1 wrong result", schedule=_hit_decisions)
 def key_without_contributions() -> None:
-    """A scan task is reused although earlier stages have contributed something else."""
+    """Plant a bug that reuses a scan task although earlier stages contributed different values."""
     put(task_keys, "collect_contributions", lambda _state, _stage: {})
 
 
 def _slow_reduces(seed: int) -> Schedule:
     knobs = {"coordination.wire": WIRE, "coordination.scheduler.backup_after_s": 0.5}
     work = {"dirty": {"pause_s": 0.1}}
-    return with_lost_sources(focused(seed, work=work, kinds=NO_FAULTS, knobs=knobs))
+    return with_lost_sources(focus_schedule(seed, work=work, kinds=NO_FAULTS, knobs=knobs))
 
 
 @bug("J1 wrong counters", "J1 wrong totals", schedule=_slow_reduces)
 def forgotten_counts() -> None:
-    """A re-opened task no longer counts, although a reader of its outputs may end the job."""
+    """Plant a bug that drops a reopened task's counts, although it may never run again."""
     original = mutations.reopen_task
 
     def reopen_task(state: JobState, stage: int, number: int) -> None:
@@ -241,11 +245,11 @@ def forgotten_counts() -> None:
 
 @bug("J1 wrong result", "J2", schedule=lambda seed: _lost_outputs(seed, "foreign"))
 def unchecked_outputs() -> None:
-    """Readers trust outputs as they find them, although nothing has synced them."""
+    """Plant a bug that makes readers trust unsynced task outputs without verifying them."""
     original = InputStreams.add
 
     def add(self: InputStreams, streams: Sequence[Stream], inputs: Sequence[LocalInput]) -> object:
-        return original(self, streams, [replace(one, checksum=b"") for one in inputs])
+        return original(self, streams, [replace(given, checksum=b"") for given in inputs])
 
     def read(self: InputStreams, local: LocalInput, offset: int, size: int) -> bytes:
         try:
@@ -261,7 +265,7 @@ def unchecked_outputs() -> None:
 
 @bug("J1 wrong result", "J2", schedule=lambda seed: _lost_outputs(seed, "scatter"))
 def short_merge() -> None:
-    """A node leaves a task out when it merges tiny outputs, and no reader counts its records."""
+    """Plant a bug that omits a task from a merge of tiny outputs, and disables the record count."""
     original = Merge.cut
 
     def cut(self: Merge, index: bytes) -> None:
@@ -273,7 +277,7 @@ def short_merge() -> None:
 
 @bug("B8 too many calls", "M6", "N5", schedule=with_work("small_jobs"))
 def retry_storm() -> None:
-    """Each call that fails is repeated twice, at once and without a limit."""
+    """Plant a bug that immediately retries each failed call twice, without any limit."""
     original = Peers.call
 
     async def call(self: Peers, peer: str, method: str, body: bytes, *, timeout: float) -> bytes:
@@ -289,7 +293,7 @@ def retry_storm() -> None:
 
 @bug("M5", schedule=with_work("tags"))
 def resurrection() -> None:
-    """An old update revives a dead member, since alive wins over dead at equal incarnations."""
+    """Plant a bug that lets an old update with the same incarnation revive a dead member."""
     original = ClaimMerger._apply_claim
 
     def apply_claim(self: ClaimMerger, claim: Claim, now: float) -> None:

@@ -1,4 +1,4 @@
-"""Planted bugs that lose or double the messages for the webhook."""
+"""Planted bugs that lose or duplicate webhook notifications."""
 
 from __future__ import annotations
 
@@ -11,13 +11,13 @@ from peerdisco.node.notifications.core import State
 from peerdisco.node.notifications.notifier import Notifier
 from peerdisco.node.notifications.posting import NotDelivered
 from peerdisco.node.notifications.sender import Sender
-from peerdisco_sim.planted.bug import NO_FAULTS, bug, focused, put
+from peerdisco_sim.planted.bug import NO_FAULTS, bug, focus_schedule, put
 from peerdisco_sim.run.schedule import Fault, Schedule
 
 
 def _with_partition(seed: int) -> Schedule:
-    """Cut off the node that sends the messages, for long enough that another one takes over."""
-    return focused(
+    """Build a schedule that isolates the node that sends notifications until another takes over."""
+    return focus_schedule(
         seed,
         work={"notifications": {"period_s": 2}},
         kinds=NO_FAULTS,
@@ -31,7 +31,7 @@ def _with_partition(seed: int) -> Schedule:
 
 @bug("H1", schedule=_with_partition)
 def removed_before_delivery() -> None:
-    """A message leaves the outbox when its delivery begins, so a failure loses it."""
+    """Plant a bug that removes a message from the outbox before its delivery has succeeded."""
     original = Sender.send_waiting
 
     async def send_waiting(self: Sender, now: float) -> bool:
@@ -46,7 +46,7 @@ def removed_before_delivery() -> None:
 
 @bug("H2", schedule=_with_partition)
 def cursors_kept_in_memory() -> None:
-    """Each node trusts its own memory of the cursors, so a successor reports old runs again."""
+    """Plant a bug that keeps cursors only in memory, so that a successor reports old runs again."""
     original = Notifier._observe
 
     async def observe(self: Notifier, state: State) -> State:

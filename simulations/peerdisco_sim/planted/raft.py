@@ -1,4 +1,4 @@
-"""Planted bugs of Raft."""
+"""Planted bugs in Raft."""
 
 from __future__ import annotations
 
@@ -8,19 +8,20 @@ from peerdisco_election.candidate import Candidate
 from peerdisco_election.core import Core
 from peerdisco_election.leader import Leader
 from peerdisco_sim.campaign.swarm import with_ephemeral
-from peerdisco_sim.planted.bug import NO_FAULTS, bug, focused, put, with_work
+from peerdisco_sim.planted.bug import NO_FAULTS, bug, focus_schedule, put, with_work
 from peerdisco_sim.run.schedule import Fault, Schedule, Value
 from peerdisco_sim.streams import stream
 
-LEADERS, LEADERS_S = 60, 60.0
+LEADERS = 60
+LEADERS_S = 60.0
 FAR = {"latency_s_min": 0.02, "latency_s_max": 0.05}
-"""Slow messages: a leader can crash between its own write and those of its followers."""
+"""Network conditions so slow that a leader can crash between its own write and its followers'."""
 
 ONE_BY_ONE: dict[str, Value] = {"raft.append_entries_max": 1, "raft.inflight_appends_max": 1}
 
 
 def _falling_leaders(seed: int) -> Schedule:
-    """Leaders that repeatedly fail within a tenth of a second of their election.
+    """Build a schedule in which leaders repeatedly fail about 0.1 seconds after their election.
 
     The bug needs a chain of leaders that each crash at the wrong moment, which random faults do
     not produce.
@@ -34,7 +35,7 @@ def _falling_leaders(seed: int) -> Schedule:
         params: dict[str, Value] = {key: round(draws.uniform(0.2, 3.0), 3), "after_s": after}
         at = round(draws.uniform(1.0, LEADERS_S - 5), 3)
         faults.append(Fault(at, kind, draws.choice(("leader:new", "coordinator")), params))
-    return focused(
+    return focus_schedule(
         seed,
         work={"wordcount": {}},
         kinds=NO_FAULTS,
@@ -47,21 +48,22 @@ def _falling_leaders(seed: int) -> Schedule:
 
 
 def _with_ephemeral(seed: int) -> Schedule:
-    return with_ephemeral(focused(seed, work={"wordcount": {}}, kinds=("kill",), nodes=3))
+    return with_ephemeral(focus_schedule(seed, work={"wordcount": {}}, kinds=("kill",), nodes=3))
 
 
 @bug("E1", schedule=_with_ephemeral)
 def ephemeral_voter() -> None:
-    """Any living node may become a voter of a job."""
+    """Plant a bug that lets ephemeral nodes become voters of a job."""
     put(ClusterMembers, "without_ephemeral", lambda _self, nodes: list(nodes))
 
 
 @bug("R3", "R4", schedule=_falling_leaders)
 def figure_8() -> None:
-    """A leader commits entries of earlier terms by counting replicas (Raft, section 5.4.2)."""
+    """Plant a bug that commits entries of old terms by counting replicas (Raft, 5.4.2)."""
 
     def advance(self: Leader, now: float) -> None:
-        core, log = self._core, self._core.log
+        core = self._core
+        log = self._core.log
         before = log.committed
         index = quorum.quorum_value(core.configuration, self.match())
         if index > log.committed:
@@ -78,13 +80,13 @@ def figure_8() -> None:
 
 @bug("R1", "R3", "R5", "R9", schedule=with_work("small_jobs"))
 def early_vote() -> None:
-    """A member votes and acknowledges before that is durable."""
+    """Plant a bug that sends votes and acknowledgements before they are durable."""
     put(Core, "send_when_durable", Core.send)
 
 
 def _drained_in_turn(seed: int) -> Schedule:
-    """No faults: an operator drains the nodes, one after the other."""
-    return focused(
+    """Build a schedule without faults, in which an operator drains one node after another."""
+    return focus_schedule(
         seed,
         work={"operator": {"nodes_min": 3, "pause_s": 15.0}},
         kinds=NO_FAULTS,
@@ -97,12 +99,12 @@ def _drained_in_turn(seed: int) -> Schedule:
 
 @bug("R10", schedule=_drained_in_turn)
 def lonely_candidate() -> None:
-    """A member starts an election although it would not vote for itself.
+    """Plant a bug that makes a member start elections although it would not vote for itself.
 
-    It was once alone in its group, was replaced, and joins again: while it replays the log it is
-    the only member that it knows of, and starts one term after another. This happens to the
-    layout's group when three nodes are drained one after the other, since it has one voter
-    meanwhile.
+    The member was once alone in its group, was replaced, and now joins again. While it replays the
+    log, it is the only member that it knows of, so it starts one term after another. This happens
+    in the layout's group when three nodes are drained in turn, because the group temporarily has a
+    single voter.
     """
     original = Candidate._count_votes
 

@@ -1,4 +1,4 @@
-"""Planted bugs of registers, which hold tags and job records."""
+"""Planted bugs in the replicated registers that hold tags and job records."""
 
 from __future__ import annotations
 
@@ -19,13 +19,13 @@ from peerdisco_dht.registers.messages import (
 )
 from peerdisco_dht.registers.rows import AcceptorRows
 from peerdisco_sim.campaign.swarm import with_tombstones
-from peerdisco_sim.planted.bug import NO_FAULTS, bug, focused, put, with_work
+from peerdisco_sim.planted.bug import NO_FAULTS, bug, focus_schedule, put, with_work
 from peerdisco_sim.run.schedule import Schedule, Value
 
 
 @bug("B5", "R7", schedule=with_work("tags"))
 def stale_read() -> None:
-    """A tag is read from one replica instead of a majority."""
+    """Plant a bug that reads a tag from one replica instead of a majority."""
 
     async def read(self: router.Router, name: str) -> RegisterValue:
         sets = self._context.layouts.quorum_sets(partition_of_name(name))
@@ -42,7 +42,7 @@ def stale_read() -> None:
 
 @bug("B5", "R7", "B1", "J5", schedule=with_work("tags"))
 def lost_append() -> None:
-    """A new proposer continues from any response of its quorum instead of the newest one."""
+    """Plant a bug that makes a new proposer adopt an arbitrary response instead of the newest."""
 
     def newest(responses: Mapping[str, AcceptorResponse]) -> AcceptorResponse:
         return responses[min(responses)]
@@ -52,13 +52,13 @@ def lost_append() -> None:
 
 @bug("B5", "R8", schedule=with_work("tags"))
 def no_deduplication() -> None:
-    """An append that is repeated after a lost response is applied twice."""
+    """Plant a bug that applies an append twice when it is retried after a lost response."""
     put(value, "_find_earlier_response", lambda _sessions, _operation: None)
 
 
 @bug("T1", "B5", "R7", schedule=with_work("tags"))
 def early_promise() -> None:
-    """An acceptor responds before its row is durable."""
+    """Plant a bug that makes an acceptor respond before its row is durable."""
     original = AcceptorRows._commit
 
     async def commit(self: AcceptorRows, writes: list[Write]) -> None:
@@ -71,21 +71,23 @@ def early_promise() -> None:
 
 def _forgetful(seed: int) -> Schedule:
     work: dict[str, dict[str, Value]] = {"tombstones": {}}
-    return with_tombstones(focused(seed, work=work, kinds=NO_FAULTS, nodes=4, duration_s=60.0))
+    return with_tombstones(
+        focus_schedule(seed, work=work, kinds=NO_FAULTS, nodes=4, duration_s=60.0)
+    )
 
 
 @bug("T3", "J16", schedule=_forgetful)
 def revenant() -> None:
-    """A node that returns to the layout keeps the registers that the others have forgotten."""
+    """Plant a bug that lets a returning node keep registers that the other nodes have removed."""
     put(AcceptorRows, "is_outdated", False)
 
 
 @bug(
     *("B5", "T1", "R7", "B1", "V3"),
-    schedule=lambda seed: focused(seed, work={"tags": {}}, nodes=3, duration_s=20.0),
+    schedule=lambda seed: focus_schedule(seed, work={"tags": {}}, nodes=3, duration_s=20.0),
 )
 def canary() -> None:
-    """Acceptors acknowledge without storing anything: every seed must find this."""
+    """Plant a bug that every seed must find: acceptors acknowledge without storing anything."""
 
     def accept(row: AcceptorRow, request: Accept) -> tuple[AcceptorRow, AcceptorResponse]:
         promised = max(request.ballot, request.upcoming)

@@ -1,4 +1,4 @@
-"""Planted bugs of jobs that reuse stored outputs."""
+"""Planted bugs in the reuse of cached or resumed task outputs."""
 
 from __future__ import annotations
 
@@ -7,24 +7,26 @@ from msgspec.structs import replace
 from peerdisco.messages import WIRE, StoredTask
 from peerdisco.node.coordination.scheduling.reuse import Reusable
 from peerdisco.node.coordination.state import task_keys
-from peerdisco_sim.planted.bug import bug, focused, put
+from peerdisco_sim.planted.bug import bug, focus_schedule, put
 from peerdisco_sim.run.schedule import Schedule
 
 
 def _reusing(seed: int) -> Schedule:
     work = {"reuse": {"jobs_max": 20, "pause_s": 0.1}}
-    return focused(seed, work=work, kinds=("kill",), knobs={"coordination.wire": WIRE}, nodes=3)
+    return focus_schedule(
+        seed, work=work, kinds=("kill",), knobs={"coordination.wire": WIRE}, nodes=3
+    )
 
 
 @bug("J1 wrong result", schedule=_reusing)
 def key_without_producers() -> None:
-    """A task that reads a whole stage is reused although that stage has other outputs now."""
+    """Plant a bug that reuses a task although the stage that it reads now has different outputs."""
     put(task_keys, "_hash_common_inputs", lambda _state, _stage: (b"", b""))
 
 
 @bug("J1 wrong result", schedule=_reusing)
 def mended_input_resumed() -> None:
-    """A task without a finished one of its key takes over another of its stage."""
+    """Plant a bug that reuses another task's outputs when no stored task has a matching key."""
     original = Reusable._find_stored
 
     def stored(self: Reusable, stage: int, key: bytes) -> StoredTask | None:
@@ -36,18 +38,20 @@ def mended_input_resumed() -> None:
 
 def _dirty(seed: int) -> Schedule:
     work = {"dirty": {"jobs_max": 20, "pause_s": 0.1}}
-    return focused(seed, work=work, kinds=("kill",), knobs={"coordination.wire": WIRE}, nodes=3)
+    return focus_schedule(
+        seed, work=work, kinds=("kill",), knobs={"coordination.wire": WIRE}, nodes=3
+    )
 
 
 @bug("J1 wrong counters", schedule=_dirty)
 def counters_not_resumed() -> None:
-    """The finished tasks of a failed job are kept without their counters."""
+    """Plant a bug that drops the counters of the tasks that a resumed job reuses."""
     original = task_keys._rebuild_outcome
     put(task_keys, "_rebuild_outcome", lambda *given: replace(original(*given), counters=()))
 
 
 @bug("J1 wrong bad records", schedule=_dirty)
 def bad_records_not_resumed() -> None:
-    """The finished tasks of a failed job are kept without their lists of bad records."""
+    """Plant a bug that drops the bad records of the tasks that a resumed job reuses."""
     original = task_keys._rebuild_outcome
     put(task_keys, "_rebuild_outcome", lambda *given: replace(original(*given), side_results=None))

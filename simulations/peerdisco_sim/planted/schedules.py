@@ -1,4 +1,4 @@
-"""Planted bugs that lose or double the runs of schedules, or the rows that those runs append."""
+"""Planted bugs that lose or duplicate scheduled runs, or the rows that those runs append."""
 
 from __future__ import annotations
 
@@ -10,14 +10,14 @@ from peerdisco.node.schedules.scheduler import Scheduler
 from peerdisco.node.schedules.undo import Undo
 from peerdisco.node.schedules.watched_tags import WatchedTags
 from peerdisco_common.rest.schedules import RunState
-from peerdisco_sim.planted.bug import NO_FAULTS, bug, focused, put
+from peerdisco_sim.planted.bug import NO_FAULTS, bug, focus_schedule, put
 from peerdisco_sim.run.schedule import Fault, Schedule
 
 DURATION_S = 12.0
 
 
 def _calm(seed: int, *faults: Fault, kind: str = "schedules") -> Schedule:
-    return focused(
+    return focus_schedule(
         seed,
         work={kind: {"period_s": 1}},
         kinds=NO_FAULTS,
@@ -39,7 +39,7 @@ def _holds_with_partition(seed: int) -> Schedule:
 
 @bug("C1", schedule=_with_power_cut)
 def missed_times_skipped() -> None:
-    """A run covers only its own period, and not the times that were missed before it."""
+    """Plant a bug that makes a run cover only its own period, and not earlier missed periods."""
     original = core.succeeded_until
 
     def succeeded_until(schedule: state.Schedule, now: core.Now) -> float:
@@ -51,7 +51,7 @@ def missed_times_skipped() -> None:
 
 @bug("C1", schedule=_calm)
 def change_during_run_lost() -> None:
-    """Every change of the watched tag during a run counts as that run's own change."""
+    """Plant a bug that attributes every change of the watched tag during a run to that run."""
 
     async def find_authors(*_: Any) -> core.Authors:
         return core.Authors(has_others=False)
@@ -61,13 +61,14 @@ def change_during_run_lost() -> None:
 
 @bug("C2", "C3", schedule=_with_power_cut)
 def successor_runs_again() -> None:
-    """A scheduler starts a new run instead of following the run that its predecessor submitted."""
+    """Plant a bug that makes a new scheduler repeat its predecessor's unfinished run."""
     original = Scheduler._follow_run
 
     async def follow_run(
         self: Scheduler, name: str, schedule: state.Schedule, now: core.Now
     ) -> state.Schedule:
-        run, own = schedule.runs[0], vars(self).setdefault("own_runs", [])
+        run = schedule.runs[0]
+        own = vars(self).setdefault("own_runs", [])
         if run.state is RunState.STARTING:
             own.append(run.name)
         if run.name not in own:
@@ -79,7 +80,7 @@ def successor_runs_again() -> None:
 
 @bug("C4", schedule=_holds_with_partition)
 def purge_forgets_append() -> None:
-    """A purge deletes a run's journal before the schedule has recorded the run's appends."""
+    """Plant a bug that purges a run's journal before the schedule has recorded its appends."""
 
     async def record_before_purge(*_: Any) -> None:
         pass
@@ -89,7 +90,7 @@ def purge_forgets_append() -> None:
 
 @bug("C6", schedule=_holds_with_partition)
 def undo_keeps_rows() -> None:
-    """An undo releases the hold, but looks for the run's changes under the schedule's name."""
+    """Plant a bug that makes an undo release the hold without removing the run's rows."""
     original = Undo._list_tags
 
     async def list_tags(self: Undo) -> dict[str, set[str]]:

@@ -1,7 +1,7 @@
-"""Searches for a planted bug: runs one seed after another until an expected rule is violated.
+"""Searches for a planted bug by running one seed after another until an expected rule fails.
 
-The schedule that found it is then run without the bug: if the rule is violated again, it has found
-something else, which proves nothing.
+The failing schedule is then run without the bug. If the rule fails again, the seed has found a
+different problem, and does not count.
 """
 
 from __future__ import annotations
@@ -60,7 +60,8 @@ def search(
     show: Callable[[Result], None] = lambda _: None,
 ) -> SearchResult:
     """Run the seeds up to `seeds_max` with the bug planted, until one of them finds it."""
-    cpu_s, seeds = 0.0, 0
+    cpu_s = 0.0
+    seeds = 0
     with closing(run_all(_runs(bug, seeds_max, planted=True), processes=processes)) as results:
         for result in results:
             show(result)
@@ -78,15 +79,15 @@ def run_planted(bug: Bug, seed: int) -> Result:
 
 
 def expected_rule(bug: Bug, result: Result) -> str:
-    """The expected rule that was violated; empty when there was none."""
+    """Return the first violated rule that is expected to report the bug, or ""."""
     rules = [violation.name for violation in result.violations]
     return next((rule for rule in rules if bug.is_found_by([rule])), "")
 
 
-def _without_bug(bug: Bug, found: Result) -> Result:
+def _without_bug(bug: Bug, failed: Result) -> Result:
     """Repeat a run without the bug, up to the moment at which it was found."""
-    until = _StopAt(found.violations[0].at + PAST_S)
-    run = replace(_run(bug, found.seed, planted=False), watchers=(until,))
+    until = _StopAt(failed.violations[0].at + PAST_S)
+    run = replace(_run(bug, failed.seed, planted=False), watchers=(until,))
     return next(run_all([run], processes=1))
 
 

@@ -1,4 +1,4 @@
-"""Planted bugs of the earlier versions of tags."""
+"""Planted bugs in the retention of earlier tag versions."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from peerdisco.messages import WIRE
 from peerdisco_dht.collection.collector import Collector
 from peerdisco_dht.tags.head import TagHead
 from peerdisco_dht.versions.retention import KeptBlobs, Retention
-from peerdisco_sim.planted.bug import NO_FAULTS, bug, focused, put
+from peerdisco_sim.planted.bug import NO_FAULTS, bug, focus_schedule, put
 from peerdisco_sim.run.schedule import Schedule
 from peerdisco_sim.workloads.turnover import SHORT_LEASES
 
@@ -16,12 +16,12 @@ from peerdisco_sim.workloads.turnover import SHORT_LEASES
 def _versions(seed: int, *, downgrades: bool = False) -> Schedule:
     work = {"versions": {"downgrades": downgrades}}
     knobs = {**SHORT_LEASES, "coordination.wire": WIRE}
-    return focused(seed, work=work, kinds=NO_FAULTS, knobs=knobs, nodes=3)
+    return focus_schedule(seed, work=work, kinds=NO_FAULTS, knobs=knobs, nodes=3)
 
 
 @bug("B10", schedule=_versions)
 def versions_unmarked() -> None:
-    """The garbage collection marks the pages of a log, but not the entries that are in them."""
+    """Plant a bug that makes garbage collection ignore the entries in a version log's pages."""
 
     async def kept_blobs(_self: Retention, head: TagHead) -> KeptBlobs:
         return KeptBlobs([page.blob for page in head.log.pages] if head.log else [])
@@ -31,7 +31,7 @@ def versions_unmarked() -> None:
 
 @bug("B10", schedule=partial(_versions, downgrades=True))
 def earlier_collector() -> None:
-    """A node of release 0.5.0 may run a garbage collection while tags keep versions."""
+    """Plant a bug that lets a node of release 0.5.0 collect garbage while tags keep versions."""
 
     async def object_to_earlier_release(_self: Collector) -> str:
         return ""

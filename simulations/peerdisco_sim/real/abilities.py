@@ -21,14 +21,17 @@ _PROBE_MIB = 16
 
 @dataclass(frozen=True, slots=True)
 class Abilities:
-    """Why network faults and power cuts are unavailable; empty for those that are available."""
+    """The reasons why network faults and power cuts are unavailable. "" means available."""
 
     no_network: str
     no_power: str
 
 
 def find_abilities(*, root: bool | None = None) -> Abilities:
-    """Probe everything once. Nothing is tried unless `root`, which defaults to being root."""
+    """Find out which faults this machine can inject.
+
+    Nothing is tried unless `root` is true. By default, it is true if the process runs as root.
+    """
     if root is None:
         root = os.geteuid() == 0
     if not root:

@@ -1,4 +1,4 @@
-"""A cluster of real daemons, each on its own host if this machine allows that.
+"""Runs a cluster of real daemons, each in its own network namespace if possible.
 
 With namespaces every daemon has its own address and its REST port speaks TLS, as between real
 machines; without, all are on loopback. All know the cluster's secret from the start, so they need
@@ -33,7 +33,7 @@ from peerdisco.security.tokens import make_grant
 from peerdisco_common.rest.messages import MemberList, MemberState
 from peerdisco_sim.real.abilities import Abilities
 from peerdisco_sim.real.daemons import RUN_VARIABLE, Daemon
-from peerdisco_sim.real.descendants import end_marked, marked
+from peerdisco_sim.real.descendants import end_marked, find_marked
 from peerdisco_sim.real.namespaces import PREFIX, Host, Switch
 from peerdisco_sim.real.power import PowerDisk
 
@@ -67,12 +67,12 @@ class RealCluster:
         )  # fmt: skip
 
     def start(self, count: int) -> None:
-        """Start `count` daemons. They are one cluster once `wait_settled` returns."""
+        """Start `count` daemons. Call `wait_settled` to wait until they form one cluster."""
         for _ in range(count):
             self.add()
 
     def add(self, *options: str) -> Daemon:
-        """Start a daemon with these options on a new host; it joins through the running ones."""
+        """Start a daemon with extra command-line options, and let it join the cluster."""
         name = f"n{len(self.daemons) + 1}"
         host = self._switch.add() if self._switch is not None else None
         disk = None if self._abilities.no_power else PowerDisk(self._root, name)
@@ -90,9 +90,9 @@ class RealCluster:
         return daemon
 
     def rest(self, first: int = 0) -> Rest:
-        """A new client that knows all daemons; call this on the clients' host.
+        """Create a REST client that knows all daemons. Call this on the clients' host.
 
-        It prefers the daemon number `first`, modulo their number.
+        The client prefers the daemon at index `first`, modulo the number of daemons.
         """
         known = [daemon.http_address for daemon in self.daemons.values()]
         first %= len(known)
@@ -105,12 +105,12 @@ class RealCluster:
         return Rest(Session(target, retry_timeout_s=RETRY_FOR_S))
 
     def ask(self, daemon: Daemon, path: str, response_type: type[T]) -> T:
-        """The response of one daemon to a GET. Raises OSError when there is none."""
+        """Send a GET request to one daemon and decode the response. Raises OSError on failure."""
         token = self._grant if self._switch is not None else ""
         return daemon.ask(path, response_type, self._context(), token)
 
     def settled(self) -> str:
-        """Why the daemons do not yet agree that all are alive and store data; empty if they do."""
+        """Return "" if all daemons see each other alive and storing data, or else the reason."""
         for daemon in self.daemons.values():
             if not daemon.is_running:
                 return f"{daemon.name} is down:\n{daemon.tail()}"
@@ -142,7 +142,10 @@ class RealCluster:
         failure: str,
         explain: Callable[[], str] = lambda: "",
     ) -> None:
-        """Wait for a condition. Raises TimedOut, or PeerdiscoError when a first start failed."""
+        """Poll until `holds()` returns True, or raise TimedOut after `seconds`.
+
+        The error's message consists of `failure` and the result of `explain()`.
+        """
         deadline = time.monotonic() + seconds
         while not holds():
             if time.monotonic() > deadline:
@@ -150,8 +153,11 @@ class RealCluster:
             time.sleep(POLL_S)
 
     def processes(self, *marks: str) -> dict[int, str]:
-        """Processes of the daemons and their descendants; only those with `marks`, if given."""
-        return marked(f"{RUN_VARIABLE}={self._root}", *marks)
+        """Return the command lines of the daemons and their descendants, by process ID.
+
+        `marks` restricts the result to processes with these `NAME=value` environment entries.
+        """
+        return find_marked(f"{RUN_VARIABLE}={self._root}", *marks)
 
     def close(self) -> None:
         """Kill every daemon and remove its resources. Idempotent."""
@@ -161,7 +167,7 @@ class RealCluster:
 
     def _responds(self, daemon: Daemon) -> bool:
         if not daemon.is_running:
-            raise PeerdiscoError(f"{daemon.name} ended at its start:\n{daemon.tail()}")
+            raise PeerdiscoError(f"{daemon.name} exited during startup:\n{daemon.tail()}")
         with contextlib.suppress(OSError):
             self.ask(daemon, "/api/v1/members", MemberList)
             return True
@@ -179,7 +185,7 @@ class RealCluster:
 
 @contextlib.contextmanager
 def open_cluster(abilities: Abilities, switch: Switch | None = None) -> Iterator[RealCluster]:
-    """An empty cluster; everything that is added to it is removed at the end, as is `switch`."""
+    """Yield an empty cluster. On exit, remove its daemons, their files and the switch."""
     root = Path(tempfile.mkdtemp(prefix=f"{PREFIX}-"))
     with contextlib.ExitStack() as stack:
         stack.callback(shutil.rmtree, root, ignore_errors=True)

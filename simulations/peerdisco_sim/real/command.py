@@ -46,7 +46,7 @@ NODES_MAX = 30
     help="Size of the cluster.",
 )
 @click.option("--seed", type=int, default=1, show_default=True, help="The first seed.")
-@click.option("--loopback", is_flag=True, help="No namespaces, no mounts, even as root.")
+@click.option("--loopback", is_flag=True, help="Use no network namespaces or mounts, even as root.")
 @click.option("--json", "as_json", is_flag=True, help="End with one line of JSON.")
 def real(
     file: str | None, minutes: float, nodes: int, seed: int, loopback: bool, as_json: bool
@@ -84,7 +84,7 @@ def real(
 
 
 def summary(reports: list[RealReport], abilities: Abilities) -> str:
-    """One JSON object about all runs."""
+    """Return a JSON object with the totals of all runs."""
     kinds: collections.Counter[str] = collections.Counter()
     skipped: collections.Counter[str] = collections.Counter()
     depths: collections.Counter[int] = collections.Counter()
@@ -128,7 +128,7 @@ def _conclusion(reports: list[RealReport]) -> str:
 
 
 def _replay(file: str | None, schedule: Schedule, *, loopback: bool) -> str:
-    """The command that repeats only this run."""
+    """Return the shell command that repeats this run alone."""
     drawn = ["--seed", str(schedule.seed), "--nodes", str(schedule.nodes), "--minutes", "0.1"]
     words = ["peerdisco", "simulate", "real", *([file] if file else drawn)]
     return shlex.join([*words, "--loopback"] if loopback else words)
@@ -140,7 +140,9 @@ def _read(file: str) -> Schedule:
     except BadSchedule as error:
         raise click.ClickException(str(error)) from None
     if schedule.nodes > NODES_MAX:
-        raise click.ClickException(f"{file} has {schedule.nodes} nodes; here {NODES_MAX} can run")
+        raise click.ClickException(
+            f"{file} has {schedule.nodes} nodes, but at most {NODES_MAX} real daemons can run"
+        )
     return schedule
 
 

@@ -1,4 +1,4 @@
-"""One real daemon on one host, which can be started, killed, paused and powered off.
+"""Controls one real daemon, which can be started, killed, paused and powered off.
 
 The host is a network namespace with its own address, or this machine's loopback; the data
 directory is on a file system that can lose power, or an ordinary one.
@@ -45,10 +45,10 @@ TAIL_LINES = 12
 TRACEBACK_CHARACTERS_MAX = 300
 LOOPBACK = "127.0.0.1"
 RUN_VARIABLE = "PDSIM_PLAY"
-"""Set in the environment of each daemon and its descendants, with the run's directory."""
+"""The environment variable that marks a run's processes. Its value is the run's directory."""
 
 _MARGIN = re.compile(r"^ +[+|] ", re.MULTILINE)
-"""The prefix of each line about an exception group."""
+"""Matches the margin that Python prints before each line of an exception group's traceback."""
 _TRACEBACK = re.compile(r"(Exception Group )?Traceback \(most recent call last\):")
 
 
@@ -91,7 +91,7 @@ class Daemon:
 
     @property
     def is_running(self) -> bool:
-        """Whether the process exists, stopped or not."""
+        """Whether the daemon's process exists, even if it is paused."""
         return self._process is not None and self._process.poll() is None
 
     def prepare(self, secret: ClusterSecret) -> None:
@@ -105,7 +105,10 @@ class Daemon:
             asyncio.run(save())
 
     def start(self, token: str | None = None) -> None:
-        """Start the process; with a token it joins through the addresses in it."""
+        """Start the daemon's process.
+
+        With a join token, it joins the cluster that the token names.
+        """
         assert not self.is_running, f"{self.name} runs already"
         self.is_paused = False
         command = [
@@ -153,7 +156,10 @@ class Daemon:
         self._signal(signal.SIGCONT)
 
     def cut_power(self) -> None:
-        """Cut the network first, so that no connection is reset; then the process and the disk."""
+        """Simulate a power cut: unplug the network, kill the process, then shut down the disk.
+
+        The network goes first, so that peers see silence instead of connection resets.
+        """
         assert self.disk is not None
         if not self.is_powered:
             return
@@ -170,7 +176,7 @@ class Daemon:
         self.disk.unmount()
 
     def fail_disk(self) -> None:
-        """From now on the disk refuses every write and sync; what was not synced is gone."""
+        """Make the disk refuse all further writes and syncs, and discard its unsynced data."""
         assert self.disk is not None
         self.disk.cut()
         self.has_failed_disk = True
@@ -183,7 +189,8 @@ class Daemon:
         if not self.is_powered:
             assert self.disk is not None
             self.disk.mount()
-            self.is_powered, self.has_failed_disk = True, False
+            self.is_powered = True
+            self.has_failed_disk = False
             if self.host is not None:
                 self.host.plug()
         if not self.is_running:
@@ -215,7 +222,7 @@ class Daemon:
     def ask(
         self, path: str, response_type: type[T], context: ssl.SSLContext | None, token: str
     ) -> T:
-        """The response of this node to a GET, without retries. Raises OSError if there is none."""
+        """Send one GET request to this node and decode the response. Raises OSError on failure."""
         headers = {"Authorization": f"Bearer {token}"} if token else {}
         connection = Connection(self.http_address, context)
         try:
@@ -235,7 +242,10 @@ class Daemon:
         )
 
     def quiet_s(self) -> float:
-        """Seconds since the daemon's last log line, which dates its exit: it logs just before."""
+        """Return the seconds since the daemon's last log line.
+
+        A daemon logs just before it exits, so this also tells when it exited.
+        """
         return time.time() - self.log.stat().st_mtime
 
     def tail(self) -> str:
@@ -244,22 +254,24 @@ class Daemon:
         return ""
 
     def tracebacks(self) -> list[str]:
-        """Unhandled exceptions in the log, including those in groups, each with its origin."""
+        """List the unhandled exceptions in the log, each with the place where it was raised."""
         try:
             text = self.log.read_text(errors="replace")
         except OSError:
             return []
         lines = _MARGIN.sub("", text).splitlines()
-        found = []
+        exceptions = []
         for index, line in enumerate(lines):
             if not _TRACEBACK.match(line):
                 continue
-            rest = list(itertools.takewhile(_belongs, lines[index + 1 :]))
+            rest = list(itertools.takewhile(_is_traceback_body, lines[index + 1 :]))
             places = [part.strip() for part in rest if part.startswith("  File")]
             ours = [place for place in places if "peerdisco" in place]
             error = lines[index + 1 + len(rest) : index + 2 + len(rest)]
-            found.append(" | ".join([*error, *(ours or places)[-1:]])[:TRACEBACK_CHARACTERS_MAX])
-        return found
+            exceptions.append(
+                " | ".join([*error, *(ours or places)[-1:]])[:TRACEBACK_CHARACTERS_MAX]
+            )
+        return exceptions
 
     def _signal(self, number: signal.Signals) -> None:
         assert self._process is not None
@@ -271,6 +283,6 @@ def _environment() -> dict[str, str]:
     return {key: value for key, value in os.environ.items() if not key.startswith("PEERDISCO")}
 
 
-def _belongs(line: str) -> bool:
-    """Whether a line belongs to a traceback, but is not the error at its end."""
+def _is_traceback_body(line: str) -> bool:
+    """Return True if a line belongs to a traceback's body, and is not its final error line."""
     return not line or line[0] == " "

@@ -21,13 +21,13 @@ from peerdisco_sim.real.shell import call
 
 PACKET_BYTES_MAX = 9000
 PACKETS_MAX = 20_000
-"""Packets in transit; further ones are dropped."""
+"""The maximum number of packets in transit. Further packets are dropped."""
 PARENT_CHECK_S = 1.0
 _DEVICE = "tun0"
 _TUNSETIFF = 0x400454CA
 _BARE_IP_PACKETS = 0x1001
 _HOST_NUMBER = 19
-"""Where an IPv4 packet has the last byte of its destination."""
+"""The offset in an IPv4 packet of the last byte of the destination address."""
 
 
 class DelayingSwitch(Switch):
@@ -70,7 +70,7 @@ class DelayingSwitch(Switch):
 
 
 def _forward(devices: Sequence[int], delay_s: float, parent: int) -> None:
-    """Pass packets on until the parent process has ended."""
+    """Forward packets between the devices after `delay_s`, until the parent process exits."""
     with contextlib.suppress(PermissionError):
         os.nice(-10)  # busy hosts must not lengthen the delay
     transit: deque[tuple[float, bytes]] = deque()

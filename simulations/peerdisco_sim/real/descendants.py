@@ -1,8 +1,8 @@
-"""The descendants of a daemon, found through the parent ids in /proc (Linux).
+"""Finds and signals a daemon's descendants, using the parent IDs in Linux's /proc.
 
-No other process is ever sent a signal: none is found by its name, nor by a pid that may have been
-reused. How a daemon arranges its workers does not matter: depth 1 is what it started itself, and so
-on down to what a task started.
+No other process ever receives a signal, because processes are never selected by name or by a
+process ID that may have been reused. It does not matter how a daemon arranges its workers: its
+children have depth 1, and so on down to the processes that tasks start.
 """
 
 from __future__ import annotations
@@ -28,62 +28,67 @@ class Descendant:
 
 
 def descendants(root: int) -> list[Descendant]:
-    """All descendants of a process, nearest first; empty on systems without /proc."""
+    """List all descendants of a process, nearest first. Returns [] on systems without /proc."""
     children: dict[int, list[int]] = {}
-    for pid in _numbers():
+    for pid in _list_pids():
         parent = _parent_of(pid)
         if parent is not None:
             children.setdefault(parent, []).append(pid)
-    found: list[Descendant] = []
+    collected: list[Descendant] = []
     above = [root]
     while above:
-        depth = found[-1].depth + 1 if found else 1
+        depth = collected[-1].depth + 1 if collected else 1
         level = [
             Descendant(pid, parent, depth) for parent in above for pid in children.get(parent, ())
         ]
-        found += level
-        above = [one.pid for one in level]
-    return found
+        collected += level
+        above = [process.pid for process in level]
+    return collected
 
 
-def send(one: Descendant, number: signal.Signals) -> None:
-    """Send a signal, unless the process has ended or has lost its parent."""
-    with contextlib.suppress(ProcessLookupError), _held(one.pid) as deliver:
-        if _parent_of(one.pid) == one.parent:
+def send(process: Descendant, number: signal.Signals) -> None:
+    """Send a signal to a descendant, unless it has exited or now has a different parent."""
+    with contextlib.suppress(ProcessLookupError), _hold_process(process.pid) as deliver:
+        if _parent_of(process.pid) == process.parent:
             deliver(number)
 
 
-def runs(one: Descendant, module: str) -> bool:
-    """Whether a descendant was started as this Python module."""
+def runs(process: Descendant, module: str) -> bool:
+    """Return True if the descendant's command line names the given Python module."""
     with contextlib.suppress(OSError):
-        return module.encode() in (_PROCESSES / str(one.pid) / "cmdline").read_bytes().split(b"\0")
+        return module.encode() in (_PROCESSES / str(process.pid) / "cmdline").read_bytes().split(
+            b"\0"
+        )
     return False
 
 
-def marked(*marks: str) -> dict[int, str]:
-    """The command lines of the processes whose initial environment has all these `NAME=value`."""
+def find_marked(*marks: str) -> dict[int, str]:
+    """Return the command lines, by process ID, of the processes that carry all `marks`.
+
+    A mark is a `NAME=value` entry in the process's initial environment.
+    """
     wanted = {mark.encode() for mark in marks}
-    found = {}
-    for pid in _numbers():
+    commands = {}
+    for pid in _list_pids():
         with contextlib.suppress(OSError):  # the process has ended, or belongs to another user
             entry = _PROCESSES / str(pid)
             if wanted <= set((entry / "environ").read_bytes().split(b"\0")):
                 words = (entry / "cmdline").read_bytes().rstrip(b"\0").split(b"\0")
-                found[pid] = b" ".join(words).decode(errors="replace")
-    return found
+                commands[pid] = b" ".join(words).decode(errors="replace")
+    return commands
 
 
 def end_marked(*marks: str) -> None:
-    """Kill all that `marked` finds."""
-    for pid in marked(*marks):
-        with contextlib.suppress(ProcessLookupError), _held(pid) as deliver:
+    """Kill all processes whose initial environment contains all of these `NAME=value` entries."""
+    for pid in find_marked(*marks):
+        with contextlib.suppress(ProcessLookupError), _hold_process(pid) as deliver:
             # Recheck, since the pid may have been reused before it was held.
-            if pid in marked(*marks):
+            if pid in find_marked(*marks):
                 deliver(signal.SIGKILL)
 
 
 @contextlib.contextmanager
-def _held(pid: int) -> Iterator[Callable[[int], None]]:
+def _hold_process(pid: int) -> Iterator[Callable[[int], None]]:
     """Yield a function that signals the process that has this pid now, never a later one."""
     if not hasattr(
         os, "pidfd_open"
@@ -97,14 +102,14 @@ def _held(pid: int) -> Iterator[Callable[[int], None]]:
         os.close(handle)
 
 
-def _numbers() -> list[int]:
+def _list_pids() -> list[int]:
     if not _PROCESSES.is_dir():
         return []
     return sorted(int(entry.name) for entry in _PROCESSES.iterdir() if entry.name.isdecimal())
 
 
 def _parent_of(pid: int) -> int | None:
-    """The pid of a process's parent; None if the process has exited."""
+    """Return the ID of a process's parent, or None if the process has exited."""
     try:
         text = (_PROCESSES / str(pid) / "stat").read_text(errors="replace")
     except OSError:

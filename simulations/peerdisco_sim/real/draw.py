@@ -1,7 +1,7 @@
-"""Draws schedules for real daemons, with fewer faults than in the simulator, as time is real.
+"""Generates random schedules for real daemons, with fewer faults than simulated runs have.
 
-Each seed has a different mix, of kinds that apply to real processes. Concurrent faults always leave
-a majority: a cluster need not survive more.
+Each seed uses a different mix of the faults that apply to real processes. Concurrent faults always
+spare a majority of the nodes, because a cluster is not required to survive more.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ WORKER_WEIGHTS = {
     "mover_crash": 2,
     "mover_hang": 2,
 }
-"""Faults of one worker or mover. They take no node down, so they are drawn besides the others."""
+"""The relative frequencies of worker and mover faults. These stop no node, so they are extra."""
 TARGETS = {"any": 5, "coordinator": 4, "follower": 2, "worker": 2}
 LASTING = ("back_s", "for_s")
 

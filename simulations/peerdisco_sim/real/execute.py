@@ -33,7 +33,7 @@ END_S_MAX = 10.0
 """The maximum time by which a process may outlive its job or its daemon."""
 WATCH_S = 0.5
 WAIT_S, LOOK_AGAIN_S = 6.0, 0.3
-"""How long a fault waits for a victim, as in the simulator; its `wait_s` overrides this."""
+"""How long a fault waits for a target (unless it sets `wait_s`), and the polling interval."""
 
 Log = Callable[[str], None]
 
@@ -103,7 +103,7 @@ def execute_real(schedule: Schedule, abilities: Abilities, log: Log, replay: str
 
 
 def left_out(schedule: Schedule) -> list[str]:
-    """The parts of a schedule that only simulated clusters can run, by name."""
+    """Describe the parts of a schedule that real daemons ignore, each with the reason."""
     parts: dict[str, tuple[Collection[str], str]] = {
         "places": (["n1 and others"] if schedule.places else [], "all nodes are equal here"),
         "knobs": (schedule.knobs, "real daemons use the defaults"),
@@ -138,7 +138,7 @@ class _RealExecution:
         self._began = 0.0
 
     def run(self) -> None:
-        """Go from the start of the daemons to the final checks."""
+        """Start the daemons, inject the faults, repair the cluster and run the final checks."""
         self._cluster.start(self._schedule.nodes)
         self._cluster.wait_settled()
         self._log(f"{self._schedule.nodes} daemons are one cluster")
@@ -220,7 +220,7 @@ class _RealExecution:
         self._log(f"{self._now():6.1f} s  skipped {fault.kind} of {victim}: {reason}")
 
     def _watch(self, injector: RealInjector) -> None:
-        """Restart daemons that exited over a failed disk; any other exit is a violation."""
+        """Restart daemons that exited because of a disk fault, and report any other exit."""
         for name, daemon in self._cluster.daemons.items():
             if daemon.is_running or name in injector.expected_down:
                 continue
@@ -259,5 +259,5 @@ class _RealExecution:
         heapq.heappush(self._agenda, (when, next(self._serial), action))
 
     def _now(self) -> float:
-        """Seconds since the fault phase began."""
+        """Return the seconds since the fault phase began."""
         return time.monotonic() - self._began

@@ -1,6 +1,6 @@
-"""The faults of `run/faults.py`, with the same names and parameters, for real processes.
+"""Applies the faults of `run/faults.py` to real processes, with the same names and parameters.
 
-A kind that this machine or this harness cannot inject raises `Skipped` with the reason.
+A fault that this machine or this module cannot inject raises `Skipped` with the reason.
 """
 
 from __future__ import annotations
@@ -55,8 +55,11 @@ UNUSED: Mapping[str, tuple[str, ...]] = {
     "mover_crash": ("chance", "for_s"),
     "mover_hang": ("chance",),
 }
-"""Parameters that change nothing here: packets are only lost, one worker is hit, once, a disk that
-fails refuses everything, and the last good copy is never corrupted."""
+"""The fault parameters that have no effect on real daemons.
+
+Packets can only be lost, a worker fault hits one worker once, a failed disk refuses everything, and
+the last good copy of a blob is never corrupted.
+"""
 
 TASK_DEPTH_MAX = 3
 """The deepest level of a daemon's own descendants; deeper ones were started by tasks."""
@@ -65,7 +68,7 @@ SUPERVISOR_S = 1.0
 
 GOOD_ELSEWHERE_MIN = 2
 SETTLED_S = 5.0
-"""The age from which a blob's file counts as a copy; a younger one may lack its index row."""
+"""The minimum age at which a blob's file counts as a copy. A newer file may lack its index row."""
 
 
 class RealInjector:
@@ -117,16 +120,16 @@ class RealInjector:
         return hit or ", ".join(names)
 
     def left_out(self, fault: Fault) -> str:
-        """The names of an injected fault's parameters that were ignored."""
+        """Return the comma-separated names of the fault's parameters that were ignored."""
         asked = {**FAULTS[fault.kind].params, **fault.params}
         names = (*UNUSED.get(fault.kind, ()), "after_s")
         return ", ".join(name for name in names if asked.get(name))
 
     def may_end(self, name: str, quiet_s: float = 0.0) -> bool:
-        """Whether a daemon may exit by itself, because its disk rejects writes or just did.
+        """Return True if a daemon may exit by itself, because its disk fails or recently failed.
 
-        `quiet_s` is the time since its last log line, so that a late check uses the time of the
-        exit.
+        `quiet_s` is the time since the daemon's last log line. It lets a late check use the time at
+        which the daemon really exited.
         """
         return time.monotonic() - quiet_s < self._refuses_until.get(name, 0.0)
 
@@ -136,7 +139,7 @@ class RealInjector:
         self._later(SUPERVISOR_S, lambda: self._start(daemon))
 
     def heal(self) -> None:
-        """Undo everything, and start what is down."""
+        """Revert all faults, and restart the daemons that are down."""
         for worker in self._hanging:
             send(worker, signal.SIGCONT)
         for daemon in self._cluster.daemons.values():
@@ -192,22 +195,24 @@ class RealInjector:
     # -- network -----------------------------------------------------------------------------
 
     def _partition(self, daemons: list[Daemon], params: Params) -> None:
-        inside, outside = self._hosts(daemons), self._hosts(self._others(daemons))
+        inside = self._hosts(daemons)
+        outside = self._hosts(self._others(daemons))
         if params["clients"] and self._cluster.client_host is not None:
             outside.append(self._cluster.client_host)
         self._cut(inside, outside, params)
         self._cut(outside, inside, params)
 
     def _one_way(self, daemons: list[Daemon], params: Params) -> None:
-        inside, outside = self._hosts(daemons), self._hosts(self._others(daemons))
+        inside = self._hosts(daemons)
+        outside = self._hosts(self._others(daemons))
         sources, receivers = (inside, outside) if params["mute"] else (outside, inside)
         self._cut(sources, receivers, params)
 
     def _cut_link(self, daemons: list[Daemon], params: Params) -> None:
-        one = self._hosts(daemons[:1])
+        victim = self._hosts(daemons[:1])
         other = self._hosts([self._draws.choice(self._others(daemons[:1]))])
-        self._cut(one, other, params)
-        self._cut(other, one, params)
+        self._cut(victim, other, params)
+        self._cut(other, victim, params)
 
     def _swizzle(self, daemons: list[Daemon], params: Params) -> None:
         """Isolate the victims one after the other; each returns after a random time."""
@@ -239,7 +244,10 @@ class RealInjector:
             self._later(float(params["for_s"]), partial(receiver.unblock, addresses))
 
     def _lose(self, receivers: list[Host], source: str, params: Params) -> None:
-        """Loss only: delay, duplicates and reordering would need `tc netem`."""
+        """Make the receivers drop a fraction of the packets from `source`, or from all if it is "".
+
+        Delays, duplicates and reordering are not supported, because they would need `tc netem`.
+        """
         if not float(params["loss"]):
             raise Skipped("packets can only be lost here, and the loss is 0")
         for receiver in receivers:
@@ -270,7 +278,7 @@ class RealInjector:
             self._later(float(params["for_s"]), lambda daemon=daemon: self._empty_disk(daemon))  # type: ignore[misc]  # mypy does not infer defaults of lambdas
 
     def _empty_disk(self, daemon: Daemon) -> None:
-        """Free the space; the grace period for disk errors counts from now, even if late."""
+        """Free the space that a fault has filled, and restart the grace period for disk errors."""
         assert daemon.disk is not None
         daemon.disk.empty()
         if daemon.name in self._full:
@@ -278,7 +286,10 @@ class RealInjector:
             self._excuse(daemon, {"for_s": 0.0})
 
     def _fail_disk(self, daemons: list[Daemon], params: Params) -> None:
-        """The daemon should notice and exit; otherwise it is killed when its disk is restored."""
+        """Make the daemons' disks fail.
+
+        A daemon that does not exit is killed when its disk returns.
+        """
         if self._abilities.no_power:
             raise Skipped(self._abilities.no_power)
         for daemon in self._with_disks(daemons):
@@ -291,17 +302,17 @@ class RealInjector:
         self._refuses_until[daemon.name] = max(until, self._refuses_until.get(daemon.name, 0.0))
 
     def _with_disks(self, daemons: list[Daemon]) -> list[Daemon]:
-        found = [each for each in daemons if each.is_powered and not each.has_failed_disk]
-        if not found:
+        usable = [daemon for daemon in daemons if daemon.is_powered and not daemon.has_failed_disk]
+        if not usable:
             raise NotNow("without power, or without a disk")
-        return found
+        return usable
 
     def _corrupt(self, daemons: list[Daemon], params: Params) -> None:
         readable = self._with_disks(list(self._cluster.daemons.values()))
         corrupted = 0
         for daemon in daemons:
             if daemon in readable:
-                others = [each.data for each in readable if each is not daemon]
+                others = [holder.data for holder in readable if holder is not daemon]
                 corrupted += self._corruption.corrupt(daemon.data, others, int(params["files"]))
         if not corrupted:
             raise NotNow("no file here has enough good copies elsewhere")
@@ -340,20 +351,22 @@ class RealInjector:
     def _choose_process(
         self, daemons: list[Daemon], *, is_mover: bool = False
     ) -> tuple[Descendant, str]:
-        """A random mover or other descendant of the daemons, and its description.
+        """Pick a random mover or worker process of the daemons, and return it with a description.
 
         All depths are equally likely, however many processes each has.
         """
-        found = [
-            (one, daemon.name)
+        candidates = [
+            (process, daemon.name)
             for daemon in daemons
-            for one in daemon.descendants()
-            if runs(one, MOVER) == is_mover
+            for process in daemon.descendants()
+            if runs(process, MOVER) == is_mover
         ]
-        if not found:
+        if not candidates:
             raise NotNow(f"no {'mover' if is_mover else 'worker'} runs")
-        depth = self._draws.choice(sorted({one.depth for one, _ in found}))
-        chosen, name = self._draws.choice([each for each in found if each[0].depth == depth])
+        depth = self._draws.choice(sorted({process.depth for process, _ in candidates}))
+        chosen, name = self._draws.choice(
+            [candidate for candidate in candidates if candidate[0].depth == depth]
+        )
         return chosen, f"{name}, at depth {depth}"
 
 
@@ -382,10 +395,10 @@ KINDS: Mapping[str, Callable[[RealInjector, list[Daemon], Params], str | None]] 
 
 
 class Corruption:
-    """Silent corruption on real disks: flips one bit in the file of a blob.
+    """Silently corrupts blobs on real disks by flipping one bit of their files.
 
-    A blob is corrupted at most once, and only while two other machines have had good copies for a
-    while: replication could not repair more.
+    A blob is corrupted at most once, and only if two other machines have had good copies for a
+    while. Replication could not repair more damage than that.
     """
 
     def __init__(self, draws: random.Random) -> None:
@@ -417,7 +430,7 @@ class Corruption:
 
 
 def is_good(disk: Path, blob: str) -> bool:
-    """Whether a data directory has an intact file of the blob, and has had it for a while."""
+    """Return True if a data directory has an intact file of the blob that is `SETTLED_S` old."""
     path = disk / file_path(blob)
     chunker = Chunker()
     try:

@@ -1,4 +1,4 @@
-"""Hosts that are network namespaces on one switch, and the packet filter that partitions them.
+"""Creates hosts as network namespaces on one switch, and partitions them with packet filters.
 
     switch namespace: bridge -- port1 port2 ...
     host namespace i: eth0, 10.99.0.i
@@ -61,7 +61,7 @@ class Host:
         call(*inside, "link", "set", "lo", "up")
 
     def enter(self) -> list[str]:
-        """The prefix that runs a command on this host."""
+        """Return the command prefix that runs a program in this host's namespace."""
         return ["nsenter", f"--net={_DIRECTORY / self.namespace}"]
 
     def block(self, sources: list[str]) -> None:
@@ -71,7 +71,7 @@ class Host:
         self._filter()
 
     def unblock(self, sources: list[str]) -> None:
-        """Undo one `block`."""
+        """Undo one call of `block` for these addresses."""
         for source in sources:
             left = self._blocked.pop(source, 0) - 1
             if left > 0:
@@ -104,12 +104,12 @@ class Host:
     def kill_all(self) -> None:
         """Kill every process on this host, and wait until none is left."""
         deadline = time.monotonic() + _GONE_S_MAX
-        while found := self.processes():
-            for pid in found:
+        while pids := self.processes():
+            for pid in pids:
                 with contextlib.suppress(ProcessLookupError):
                     os.kill(pid, signal.SIGKILL)
             if time.monotonic() > deadline:
-                raise ToolFailed(f"processes {found} in {self.namespace} do not end")
+                raise ToolFailed(f"processes {pids} in {self.namespace} do not end")
             time.sleep(0.02)
 
     def _filter(self) -> None:
@@ -136,7 +136,7 @@ class Host:
 
 
 class Switch:
-    """A switch and the hosts on it; `close` removes all of it.
+    """A virtual switch and its hosts. `close` removes all of them.
 
     Args:
         run: The prefix of the namespaces' names; unique to one run.
@@ -177,9 +177,10 @@ class Switch:
 
 
 def run_inside(host: Host | None, function: Callable[[], T]) -> T:
-    """Call a function in a thread whose sockets are on the host; directly if it is None.
+    """Call a function in a thread that is inside the host's network namespace.
 
-    Threads that it starts are on that host too.
+    Threads that the function starts are in that namespace too. If `host` is None, the function is
+    called directly.
     """
     if host is None:
         return function()

@@ -19,7 +19,7 @@ def call(*command: str, text: str = "") -> str:
     if program is None:
         raise ToolFailed(f"{command[0]} is not installed")
     try:
-        done = subprocess.run(  # noqa: S603 - the system's tools, with arguments of our own
+        process = subprocess.run(  # noqa: S603 - the system's tools, with arguments of our own
             [program, *command[1:]],
             input=text,
             capture_output=True,
@@ -29,10 +29,10 @@ def call(*command: str, text: str = "") -> str:
         )
     except subprocess.TimeoutExpired:
         raise ToolFailed(f"{' '.join(command)} did not end in {TOOL_TIMEOUT_S:.0f} s") from None
-    if done.returncode:
-        words = (done.stderr or done.stdout).strip().splitlines()[:1]
-        raise ToolFailed(f"{' '.join(command)}: {words[0] if words else done.returncode}")
-    return done.stdout
+    if process.returncode:
+        words = (process.stderr or process.stdout).strip().splitlines()[:1]
+        raise ToolFailed(f"{' '.join(command)}: {words[0] if words else process.returncode}")
+    return process.stdout
 
 
 def attempt(commands: Sequence[Sequence[str]]) -> list[str]:

@@ -15,15 +15,15 @@ from peerdisco_sim.real.cluster import RealCluster
 
 NEW_S = 15.0
 ASKED_MAX = 3
-"""The number of nodes to query about a job: the fault phase cannot wait for all to time out."""
+"""The maximum number of nodes to ask about a job, so that timeouts do not stall the faults."""
 
 
 class Skipped(Exception):
-    """This fault cannot be injected here or now; the message says why."""
+    """Raised when a fault cannot be injected on this machine or at this time."""
 
 
 class NotNow(Skipped):
-    """No node matches the target at the moment; a little later one may."""
+    """Raised when no node matches a fault's target yet, so that the fault is retried later."""
 
 
 class RealTargetResolver:
@@ -43,14 +43,17 @@ class RealTargetResolver:
             "all": lambda _: self._names,
             "half": lambda _: self._sample(self._names, max(1, len(self._names) // 2)),
             "minority": lambda _: self._minority(),
-            "coordinator": lambda _: self._one([self._job().coordinator]),
+            "coordinator": lambda _: self._pick_one([self._job().coordinator]),
             "follower": lambda _: self._followers(),
-            "worker": lambda _: self._one([run.node for run in self._job().attempts]),
+            "worker": lambda _: self._pick_one([run.node for run in self._job().attempts]),
             "joined": lambda _: self._joined(),
         }
 
     def find(self, target: str) -> list[str]:
-        """Return a target's node names. Raises NotNow for none, Skipped if REST cannot tell."""
+        """Return the names of the nodes that match a target.
+
+        Raises NotNow if none matches, and Skipped if the REST API does not reveal the answer.
+        """
         named = target.split(",")
         if all(name in self._cluster.daemons for name in named):
             return named
@@ -58,10 +61,10 @@ class RealTargetResolver:
         selector = self._selectors.get(kind)
         if selector is None:
             raise Skipped(f"{target!r} is not visible from outside")
-        found = [name for name in selector(argument) if name in self._cluster.daemons]
-        if not found:
+        victims = [name for name in selector(argument) if name in self._cluster.daemons]
+        if not victims:
             raise NotNow(f"no node matches {target!r} at the moment")
-        return found
+        return victims
 
     @property
     def _names(self) -> list[str]:
@@ -77,14 +80,14 @@ class RealTargetResolver:
 
     def _followers(self) -> list[str]:
         job = self._job()
-        return self._one([name for name in job.voters if name != job.coordinator])
+        return self._pick_one([name for name in job.voters if name != job.coordinator])
 
     def _joined(self) -> list[str]:
         newest = list(self._cluster.daemons.values())[-1]
         return [newest.name] if time.monotonic() - newest.born < NEW_S else []
 
     def _job(self) -> JobView:
-        """The running job, as the first daemon that responds sees it."""
+        """Return the running job's status from the first daemon that responds. Raises NotNow."""
         job = self._running_job()
         if not job:
             raise NotNow("no job is running")
@@ -97,7 +100,7 @@ class RealTargetResolver:
                 continue
         raise NotNow("no daemon responds")
 
-    def _one(self, names: list[str]) -> list[str]:
+    def _pick_one(self, names: list[str]) -> list[str]:
         known = [name for name in names if name]
         return [self._draws.choice(known)] if known else []
 

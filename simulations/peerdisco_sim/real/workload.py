@@ -1,7 +1,7 @@
-"""Clients of a real cluster: they append to tags, put blobs, count words, and read all of it again.
+"""The clients of a real cluster, which append to tags, upload blobs and count words.
 
-They use the client library as programs do. All acknowledged data is recorded, and read and compared
-at the end; every job's counts must be exact.
+They use the client library like ordinary programs. All acknowledged data is recorded, then read
+back and compared at the end. Every job's counts must be exact.
 """
 
 from __future__ import annotations
@@ -37,13 +37,17 @@ from peerdisco_sim.rules.list_append import Append, Read, judge
 
 APPENDERS = 3
 COUNTERS = 2
-"""Clients that count words. The first alternates between Python functions and a worker in another
-language. The second has tasks that leave processes behind, and every other job of it is
-nondeterministic."""
+"""The number of clients that run word counts.
+
+The first client alternates between Python functions and a worker in another language. The second
+client's tasks leave processes behind, and half of its jobs are nondeterministic.
+"""
 TAGS = 2
 APPENDS_PER_TAG = 60
 PAUSE_S = 0.05
-LINES, WORDS_PER_LINE, VOCABULARY = 20_000, 8, 500
+LINES = 20_000
+WORDS_PER_LINE = 8
+VOCABULARY = 500
 CHUNK_BYTES = 64 * 1024
 PARTITIONS = 3
 WAIT_STEP_S = 5.0
@@ -52,12 +56,12 @@ BLOB_BYTES, BLOBS_MAX = 200_000, 400
 """The test blobs' size and number; they are too large for the index, so each copy is a file."""
 BLOB_PAUSE_S = 0.2
 PROCESSES_LOST_MAX = 3
-"""How many processes a job may lose: a task that loses one more fails, as if it crashed them."""
+"""How many processes a job may lose. A task that loses more fails as if it had crashed them."""
 TASK = "PDSIM_TASK=1"
-"""Set in the environment of processes that tasks start."""
+"""The environment entry that marks the processes that tasks start."""
 NAP_S = 0.3
 FINISH_S_MAX = 120.0
-"""How long a job and a last read may take once everything is healed."""
+"""The time limit for a job or a final read after all faults have been reverted."""
 
 Fail = Callable[[str, str], None]
 
@@ -189,7 +193,7 @@ class Clients:
         return next(reversed(list(self._running)), "")
 
     def may_lose_process(self) -> bool:
-        """Whether every running job can survive the loss of another process; counts the loss."""
+        """Return True, and count the loss, if all running jobs can lose another process."""
         with self._lock:
             if any(lost >= PROCESSES_LOST_MAX for lost in self._running.values()):
                 return False
@@ -202,7 +206,7 @@ class Clients:
             thread.start()
 
     def stop(self) -> None:
-        """Let all clients finish what they began."""
+        """Tell all clients to stop, and wait for their current operations."""
         self._stopping.set()
         for thread in self._threads:
             thread.join(FINISH_S_MAX)
@@ -324,7 +328,7 @@ class Clients:
                 self._running.pop(job.name)
 
     def _follow(self, job: Job, text: str, read: Callable[[ResultUrls], Counter[str]]) -> None:
-        """Wait for a job and check its result. Only after the fault phase is there a deadline."""
+        """Wait for a job and check its result. The time limit starts when the fault phase ends."""
         deadline: float | None = None
         while True:
             if self._stopping.is_set() and deadline is None:
@@ -369,7 +373,7 @@ class Clients:
 
 
 def _read(rest: Rest, name: str) -> tuple[tuple[str, ...], ...]:
-    """The tag's entries; none before the first append."""
+    """Return a tag's entries, or () if the tag does not exist yet."""
     try:
         return rest.tag(name).urls
     except NotFound:
@@ -432,6 +436,6 @@ def submit_foreign(rest: Rest, tag: str) -> Job:
 
 
 def foreign_counts(urls: ResultUrls) -> Counter[str]:
-    """The counts in the results of `submit_foreign`."""
+    """Read the word counts from the results of a `submit_foreign` job."""
     lines = (line.split() for line in result_iterator(urls, reader=records_or_lines))
     return Counter({word: int(number) for word, number in lines})

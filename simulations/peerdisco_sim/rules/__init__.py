@@ -1,1 +1,1 @@
-"""The rules, as pure functions of observed events."""
+"""The rules that checkers apply to observed events. `simulations/RULES.md` lists them all."""

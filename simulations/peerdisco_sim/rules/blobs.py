@@ -16,7 +16,7 @@ from peerdisco_dht.blobs.pins import SEGMENT_OWNER, TAG_OWNER
 from peerdisco_sim.rules.raft import Fail
 
 NO_JOBS = (TAG_OWNER, SEGMENT_OWNER)
-"""Owners that are not jobs: their blobs live only while a tag names them or a lease runs."""
+"""Blob owners that are not jobs. Their blobs live only while a tag or a lease keeps them."""
 
 
 class BlobRules:
@@ -42,19 +42,19 @@ class BlobRules:
         self._named: dict[str, dict[str, int]] = {}
         self._changed: dict[str, None] = {}
         self._late: dict[str, dict[str, None]] = {}
-        """The blobs that each archived job has stored since, and that its archive does not name."""
+        """For each archived job, the blobs that it stored later and did not archive."""
 
     def begun(self, blob: str) -> None:
-        """A client is storing a blob with this content (B3).
+        """Record that a client has begun to upload a blob, so the blob is not a phantom (B3).
 
-        Its lease counts from the first put; renewals by later puts are not checked.
+        The blob's lease counts from the first upload. Renewals by later uploads are not checked.
         """
         self._begun.setdefault(blob, self._now())
 
     def acked(
         self, node: str, blob: str, owner: str, holders: Sequence[str], *, enough: bool
     ) -> None:
-        """A put was acknowledged while these machines had durable copies (B1, B9)."""
+        """Record an acknowledged upload, and check that it has `enough` durable copies (B1)."""
         is_new = owner not in self.acknowledged.get(blob, {}) or (blob, owner) in self._released
         self.acknowledged.setdefault(blob, {})[owner] = None
         self._released.pop((blob, owner), None)
@@ -70,27 +70,28 @@ class BlobRules:
         self._released[blob, owner] = None
 
     def ended(self, owners: Sequence[str]) -> None:
-        """Note that owners have given up all their blobs, also those still being put."""
+        """Record that these owners have released all their blobs, including unfinished uploads."""
         self._ended.update(dict.fromkeys(owners))
 
     def archived(self, owner: str, blobs: Collection[str]) -> None:
-        """A job's archive names the blobs that it needs; the others may be deleted."""
-        self._late[owner] = {one: None for one in self._late.get(owner, {}) if one not in blobs}
+        """Record that a job's archive lists `blobs`, so that its other blobs may be deleted."""
+        self._late[owner] = {late: None for late in self._late.get(owner, {}) if late not in blobs}
         for blob, owners in self.acknowledged.items():
-            is_named = blob in blobs or any(blob in each for each in self._named.values())
+            is_named = blob in blobs or any(blob in tagged for tagged in self._named.values())
             if owner in owners and not is_named:
                 self._released[blob, owner] = None
 
     def given_up(self, blob: str) -> None:
-        """The schedule destroys the last copy: the blob may be gone until it is put again."""
+        """Excuse the loss of a blob, because the schedule destroys its last copy on purpose."""
         self.acknowledged.pop(blob, None)
 
     def must_live(self, blob: str, ignoring: Collection[str] = ()) -> bool:
-        """Whether a blob must still exist, since an owner has put it and not deleted it.
+        """Return True if a blob must still exist, because an owner has not released it.
 
-        A blob without a job must be named before its lease expires.
+        A blob that no job owns must exist only while its lease lasts or a tag references it. The
+        owners in `ignoring` are not considered.
         """
-        is_named = any(blob in each for each in self._named.values())
+        is_named = any(blob in tagged for tagged in self._named.values())
         owners = [
             owner
             for owner in self.acknowledged.get(blob, {})
@@ -109,28 +110,32 @@ class BlobRules:
         self._lease_s -= abs(by_s)
 
     def dropped(self, node: str, blob: str, missed: Collection[str] = ()) -> None:
-        """A blob store deletes its copy since no pin is left (B6).
+        """Check that a node does not delete its copy of a blob that is still needed (B6).
 
-        A put needs only a quorum, so this replica may have `missed` those of other owners of equal
-        bytes. Their pins hold copies elsewhere, from which repair must restore this one (B1).
+        An upload needs only a quorum, so this replica may have missed the uploads of the same bytes
+        by the owners in `missed`. Their pins keep copies elsewhere, from which repair must restore
+        this copy (B1).
         """
         if self.must_live(blob, ignoring=missed):
             self._fail("B6 needed blob dropped", f"{blob[:15]} still has an owner", node)
 
     def named(self, tag: str, blobs: Sequence[str], generation: int) -> None:
-        """Note that a tag names blobs; collections up to `generation` may have missed that."""
+        """Record that a tag references blobs.
+
+        Collections up to `generation` may have missed that.
+        """
         if tag not in self._changed:
             known = self._named.setdefault(tag, {})
             for blob in blobs:
                 known.setdefault(blob, generation)
 
     def changed(self, tag: str) -> None:
-        """A tag is changed other than by an append: its entries are unknown from now on."""
+        """Stop tracking a tag's entries, because a change other than an append was made."""
         self._changed[tag] = None
         self._named.pop(tag, None)
 
     def marked_for_deletion(self, node: str, blob: str, generation: int) -> None:
-        """A garbage collection puts a copy into the trash (B6)."""
+        """Check that garbage collection does not trash a blob that a tag references (B6)."""
         for tag, blobs in self._named.items():
             if blobs.get(blob, generation) < generation:
                 detail = f"{blob[:15]}, which {tag} names, by collection {generation}"
@@ -142,7 +147,10 @@ class BlobRules:
             self._fail("B1 blob lost", f"no node has an intact copy of {blob[:15]}", "")
 
     def on_disk(self, node: str, blob: str, *, intact: bool, corrupt: bool) -> None:
-        """Check a copy that an index lists (B3, B4); `corrupt` if a fault has damaged it."""
+        """Check that a copy in a node's index was uploaded (B3) and is complete (B4).
+
+        `corrupt` says that a fault has damaged the copy, which excuses wrong bytes.
+        """
         if blob not in self._begun:
             self._fail("B3 phantom", f"no client stored {blob[:15]}", node)
         if not intact and not corrupt:

@@ -1,4 +1,4 @@
-"""The rules for calls with limits, as the server that gets them would judge. Pure.
+"""The rules for rate limits, call caps and memoization, as the called server sees them. Pure.
 
     J17  in any T seconds a job begins at most `rate * (T + 1) + 1` calls
     J18  a job makes at most `max_calls`, and is stopped only when these are made or lost
@@ -19,14 +19,14 @@ from dataclasses import dataclass, field
 from peerdisco.spec.call_limits import LEASE_S, CallLimits
 
 BURST_S, UNSTORED_S = 1.0, 2.0
-"""The promises to users."""
+"""The documented limits: the seconds of burst above the rate, and of results not yet stored."""
 DRIFT = 1.001
-"""No clock is faster or slower than the world's by this factor."""
+"""An upper bound on the factor by which a node's clock runs faster or slower than the world's."""
 
 
 @dataclass(slots=True, eq=False)
 class Job:
-    """The calls of one job.
+    """The limits and the calls of one job.
 
     Attributes:
         has_lost: Whether it has lost an attempt or a coordinator, or was ended amid its work.
@@ -45,14 +45,14 @@ class Job:
 
     @property
     def is_spent(self) -> bool:
-        """Whether its `max_calls` may be used up."""
+        """Whether the job's `max_calls` may be used up, counting calls that may have been lost."""
         most = self.limits.max_calls
         return bool(most) and (self.has_lost or self.limits.spent + self.made >= most)
 
 
 @dataclass(slots=True, eq=False)
 class Attempt:
-    """A task that makes calls.
+    """One attempt of a task that makes calls.
 
     Attributes:
         heard_at: When it made the last request that was granted.
@@ -81,14 +81,14 @@ class Attempt:
             self.stored.append((until, now))
 
     def stored_at(self, ended: float) -> float:
-        """When a result had to be stored at the latest; infinity if it never had to."""
+        """Return the deadline for storing the result of a call that `ended` then, or infinity."""
         place = bisect_right(self.stored, (ended, -math.inf))
         return self.stored[place][1] if place < len(self.stored) else math.inf
 
 
 @dataclass(slots=True, eq=False)
 class Call:
-    """One call of the function."""
+    """One call of the user's function, with its start and end times."""
 
     attempt: Attempt
     argument: str
@@ -108,7 +108,7 @@ class CallRules:
         self._remembered: dict[tuple[str, str], list[Call]] = {}
 
     def began(self, attempt: Attempt, argument: str, now: float) -> Call:
-        """Note a new call, and check the limits."""
+        """Record a new call, and check the job's rate limit, call cap and concurrency limit."""
         job, limits, call = attempt.job, attempt.job.limits, Call(attempt, argument, now)
         job.made += 1
         job.in_flight[call] = None
@@ -123,17 +123,18 @@ class CallRules:
         if limits.max_calls and limits.spent + job.made > limits.max_calls:
             self._wrong("J18 cap exceeded", call, f"{limits.spent} + {job.made} calls")
         if 0 < limits.concurrency < len(job.in_flight):
-            known = [one for one in job.in_flight if _is_known(one, now)]
+            known = [other for other in job.in_flight if _is_known(other, now)]
             if len(known) > limits.concurrency:
                 self._wrong("J20 too many at once", call, f"{len(known)} of {limits.concurrency}")
         return call
 
     def ended(self, call: Call, now: float, *, has_value: bool) -> None:
-        call.ended, call.has_value = now, has_value
+        call.ended = now
+        call.has_value = has_value
         call.attempt.job.in_flight.pop(call, None)
 
     def job_ended(self, job: Job, *, is_capped: bool) -> None:
-        """Check a job, once it is known whether it `has_lost` something."""
+        """Check the call cap and concurrency of a finished job, once `job.has_lost` is known."""
         limits = job.limits
         if is_capped and not job.is_spent:
             detail = f"{job.name}: after {limits.spent} + {job.made} of {limits.max_calls} calls"
@@ -143,12 +144,17 @@ class CallRules:
             self._fail("J20 too many at once", detail, "")
 
     def check_bill(self, job: Job) -> int:
-        """Check the calls of an ended job that repeat others, and return how many there are."""
+        """Check that a finished job repeated no memoized call needlessly.
+
+        Return the number of repeats.
+        """
         repeats = 0
         for calls in self._remembered.values():
             for number, call in enumerate(calls):
-                paid = [one for one in calls[:number] if one.has_value]
-                for first in paid if call.attempt.job is job else ():
+                if call.attempt.job is not job:
+                    continue
+                paid = [earlier for earlier in calls[:number] if earlier.has_value]
+                for first in paid:
                     # A claim from before the result was stored is good for one more lease.
                     due = first.attempt.stored_at(first.ended) + LEASE_S * DRIFT
                     if call.began > due or not first.attempt.job.has_lost:
@@ -165,5 +171,5 @@ class CallRules:
 
 
 def _is_known(call: Call, now: float) -> bool:
-    """Whether every coordinator since a call's start must have known of it."""
+    """Return True if every coordinator since the call's start must have known about the call."""
     return call.began >= call.attempt.back_at and not call.attempt.is_out_of_reach(now)

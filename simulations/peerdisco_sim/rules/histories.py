@@ -1,7 +1,7 @@
-"""The operations of clients on one register, and their results, for the checkers.
+"""Records the operations of clients on a tag or job, and their results, for the checkers.
 
-A client calls `began` with a request and `ended` with its outcome; without the latter it is
-unknown. Times are the world's.
+A client calls `began` with a request, and `ended` with its outcome. If `ended` is never called, the
+outcome is unknown. All times are virtual.
 """
 
 from __future__ import annotations
@@ -30,12 +30,12 @@ class AppendHistory:
 
 @dataclass(slots=True)
 class CallHistory:
-    """Requests of clients, and the responses."""
+    """The requests that clients sent about one tag or job, and the responses."""
 
     operations: list[Operation] = field(default_factory=list)
 
     def began(self, process: str, call: float, action: Hashable) -> int:
-        """Record a request; returns its number, for `ended`."""
+        """Record a request, and return the number to pass to `ended` or `failed`."""
         self.operations.append(Operation(call, NEVER, action, None, process))
         return len(self.operations) - 1
 
@@ -49,8 +49,8 @@ class CallHistory:
         self.operations[number] = Operation(known.call, NEVER, NOTHING, None, known.process)
 
     def known(self) -> list[Operation]:
-        """All operations except those without an effect."""
-        return [each for each in self.operations if each.action is not NOTHING]
+        """Return all operations except those that certainly had no effect."""
+        return [operation for operation in self.operations if operation.action is not NOTHING]
 
 
 class TagHistory(CallHistory):

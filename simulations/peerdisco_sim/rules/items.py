@@ -33,7 +33,10 @@ class ItemRules:
         self._items_max = 0
 
     def offered(self, count: int) -> None:
-        """Note that `count` more items are sent: the job may have them before it says so."""
+        """Record that `count` more items are being sent.
+
+        The job may add them before it responds.
+        """
         self._offered = self.taken + count
 
     def acknowledged(self) -> None:
@@ -41,7 +44,7 @@ class ItemRules:
         self.taken = self._offered
 
     def refused(self) -> None:
-        """Note that the job has refused the offered items for good."""
+        """Record that the job has permanently refused the offered items."""
         self._offered = self.taken
         self._check_count(self._items_max)
 
@@ -74,7 +77,7 @@ class ItemRules:
             self._fail("J12 no result", f"{len(missing)} items, such as {missing[0]}")
 
     def ran(self, runs: Sequence[int], *, may_repeat: bool) -> None:
-        """Check how often each item was begun; refused items must never run (J14)."""
+        """Check that no refused item ran, and that no item ran twice unless `may_repeat` (J14)."""
         for number, times in enumerate(runs):
             if times and number >= self.taken:
                 self._fail("J14 refused item ran", f"item {number}")

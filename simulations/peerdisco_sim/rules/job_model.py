@@ -1,8 +1,8 @@
-"""The sequential specification of one job: the model for R7. Pure.
+"""The sequential model of one job, for the linearizability check (R7). Pure.
 
-A job is submitted once, ends once, by itself or because it is killed, and may be purged then.
-Its own end is not a client's operation. The checker adds it as one that lasts from the submission
-until the end is committed and the results are stored.
+A job is submitted once. It ends once, by itself or because it is killed, and may then be purged.
+Ending by itself is not a client's operation, so the checker adds an operation for it. That
+operation lasts from the submission until the end is committed and the results are stored.
 """
 
 from __future__ import annotations
@@ -12,40 +12,47 @@ from dataclasses import dataclass
 
 from peerdisco_sim.rules.linearizability import Operation
 
-ABSENT, ACTIVE, READY, DEAD, PURGED = "absent", "active", "ready", "dead", "purged"
+ABSENT = "absent"
+ACTIVE = "active"
+READY = "ready"
+DEAD = "dead"
+PURGED = "purged"
 UNKNOWN = "unknown"
 """The response for a job that does not exist."""
 
 
 @dataclass(frozen=True, slots=True)
 class Submit:
-    """Submit the job; repeating it changes nothing."""
+    """The operation that submits the job. Repeating it changes nothing."""
 
 
 @dataclass(frozen=True, slots=True)
 class Finish:
-    """The job ended in this phase by itself, without being killed."""
+    """The operation by which the job ends in `phase` by itself, without being killed."""
 
     phase: str
 
 
 @dataclass(frozen=True, slots=True)
 class Kill:
-    """Kill the job; one that has ended is unchanged."""
+    """The operation that kills the job. It does not change a job that has already ended."""
 
 
 @dataclass(frozen=True, slots=True)
 class Purge:
-    """Delete the job if it has ended; a client's purge is modelled as `Kill`, then `Purge`."""
+    """The operation that deletes a finished job.
+
+    A client's purge is a `Kill` and then a `Purge`.
+    """
 
 
 @dataclass(frozen=True, slots=True)
 class GetStatus:
-    """Read the job's state, which may be UNKNOWN."""
+    """The operation that reads the job's state, which may be `UNKNOWN`."""
 
 
 class JobModel:
-    """A `linearizability.Model` whose states are the constants above."""
+    """A `linearizability.Model` of a job that is absent, active, ready, dead or purged."""
 
     def initial(self) -> Hashable:
         return ABSENT

@@ -24,7 +24,7 @@ from peerdisco_sim.rules.raft import Fail
 
 COPIES_MAX = SchedulerConfig().copies_max
 ATTEMPTS_MAX = 64 + STARVED_MAX
-"""The most attempts of a task: the retry budgets in `coordination/state/`, plus some backups."""
+"""The maximum attempts per task: the retry budgets in `coordination/state/`, plus some backups."""
 
 LATE_START_S_MAX = 45.0
 """The maximum delay after a job's end until an earlier assignment reaches its node."""
@@ -57,7 +57,10 @@ class _Job:
     reported: tuple[int, str] = (-1, "")
 
     def may_run_ahead(self, attempt: int, node: str) -> bool:
-        """Whether the first assignments are uncommitted, and no other node has run any of them."""
+        """Return True if `node` may start one of a new job's first attempts before it is committed.
+
+        Only one node may do so, and only while none of those attempts is committed.
+        """
         is_early = attempt <= AHEAD_MAX < next(iter(self.assigned), AHEAD_MAX + 1)
         return is_early and all(node == other for _, other in self.ahead.values())
 
@@ -82,16 +85,16 @@ class JobRules:
         """How many of the assigned attempts were backups."""
 
     def job(self, name: str) -> _Job:
-        """The record of a job, created on first use."""
-        found = self.jobs.get(name)
-        if found is None:
-            found = self.jobs[name] = _Job()
-        return found
+        """Return the record of a job, created on first use."""
+        job = self.jobs.get(name)
+        if job is None:
+            job = self.jobs[name] = _Job()
+        return job
 
     # -- log entries, each once, in order ------------------------------------------------------
 
     def is_new(self, name: str, index: int) -> bool:
-        """Whether this entry of the job's log is applied for the first time."""
+        """Return True if this log entry of the job is applied for the first time on any node."""
         job = self.job(name)
         if index <= job.index:
             return False
@@ -101,17 +104,19 @@ class JobRules:
     def submitted(
         self, name: str, *, exact: bool, temporary: bool = False, backups: bool = True
     ) -> None:
-        """Note a job's submission; with `exact`, its functions read all of their input.
+        """Record a job's submission.
 
-        A job whose results are temporary is ready before its last entry.
+        `exact` says that the job's functions read all of their input. A job with `temporary`
+        results becomes ready before its last log entry.
         """
-        self.job(name).exact, self.job(name).temporary = exact, temporary
+        self.job(name).exact = exact
+        self.job(name).temporary = temporary
         self.job(name).copies_max = COPIES_MAX if backups else 1
 
     def assigned(
         self, name: str, attempt: int, key: TaskKey, node: str, now: float, *, backup: bool
     ) -> None:
-        """A node was given an attempt (J7, J8)."""
+        """Record an assignment, and check the limits on attempts (J7) and backups (J8)."""
         job = self.job(name)
         if job.ended or job.is_withheld:
             return
@@ -136,19 +141,22 @@ class JobRules:
             self._fail("J7 retry storm", detail, node)
 
     def retired(self, name: str, attempt: int) -> None:
-        """An attempt has failed, or was lost."""
+        """Record that an attempt has failed or was lost."""
         job = self.job(name)
         if attempt in job.assigned:
             job.running.get(job.assigned[attempt][0], {}).pop(attempt, None)
 
     def is_running(self, name: str, attempt: int) -> bool:
-        """Whether an attempt was assigned and is not retired."""
+        """Return True if an attempt was assigned and has not ended or been abandoned."""
         job = self.job(name)
-        found = job.assigned.get(attempt)
-        return found is not None and attempt in job.running.get(found[0], {})
+        assignment = job.assigned.get(attempt)
+        return assignment is not None and attempt in job.running.get(assignment[0], {})
 
     def finished(self, name: str, attempt: int) -> None:
-        """An attempt has succeeded: all copies of its task are retired (J2)."""
+        """Record that an attempt succeeded, which ends all attempts of its task.
+
+        Also check that the job does not mix outputs of different releases (J2).
+        """
         job = self.job(name)
         release = job.releases.get(attempt, job.release)
         if job.release not in (0, release):
@@ -161,16 +169,17 @@ class JobRules:
     def restarted(self, name: str) -> None:
         """Note that a job starts again, so that its earlier attempts no longer count."""
         job = self.job(name)
-        job.running, job.release = {}, 0
+        job.running = {}
+        job.release = 0
 
     def changed(self, name: str, stage: int) -> None:
-        """A task's outputs differ from earlier ones: attempts of later stages may be stopped."""
+        """Stop counting the attempts of stages after `stage`, whose outputs have changed."""
         running = self.job(name).running
         for key in [key for key in running if key[0] > stage]:
             del running[key]
 
     def node_lost(self, name: str, node: str) -> None:
-        """All attempts on a node were lost."""
+        """Record that all of a job's attempts on a node were lost."""
         for attempt, (_, where) in self.job(name).assigned.items():
             if where == node:
                 self.retired(name, attempt)
@@ -178,30 +187,37 @@ class JobRules:
     def ended(
         self, name: str, phase: str, cause: str, now: float, results: Sequence[str] = ()
     ) -> None:
-        """Note a job's end (J3); later ends are ignored, as the product does.
+        """Record a job's end, and check that a failure has a cause (J3).
 
-        `results` are the blobs among its results.
+        `results` lists the blobs among the job's results. Later ends are ignored, as in the daemon.
         """
         job = self.job(name)
         if job.ended:
             return
-        job.ended, job.ended_at, job.results = phase, now, results
+        job.ended = phase
+        job.ended_at = now
+        job.results = results
         if phase == "dead" and not cause:
             self._fail("J3 died without a cause", name, "")
 
     def withheld(self, name: str) -> None:
-        """The job's end as ready is retracted; no client may have seen it (J4)."""
+        """Record that a job's success is retracted, and check that no client has seen it (J4)."""
         job = self.job(name)
         if job.reported[1]:
             self._fail("J4 end not final", f"{name}: {job.reported[1]}, then withheld", "")
-        job.ended, job.is_withheld = "", True
+        job.ended = ""
+        job.is_withheld = True
 
     # -- what nodes do -------------------------------------------------------------------------
 
     def runs(
         self, name: str, attempt: int, key: TaskKey, node: str, now: float, *, busy: int, slots: int
     ) -> None:
-        """Check that a node may start an attempt, its `busy`-th at once (F1, J2, J6, J7)."""
+        """Check that a node may start an attempt, which brings it to `busy` occupied slots.
+
+        The attempt must be assigned to the node (F1), must not have run before (J2), must not start
+        long after the job's end (J6), and must fit in the node's slots (J7).
+        """
         job = self.job(name)
         if job.may_run_ahead(attempt, node):
             job.ahead[attempt] = (key, node)
@@ -222,39 +238,42 @@ class JobRules:
         self.job(name).releases[attempt] = release
 
     def read(self, name: str, attempt: int, node: str, records: int, written: int) -> None:
-        """An attempt succeeded after reading `records` of the `written` ones (J2)."""
+        """Check that a successful attempt read as many records as its producers wrote (J2)."""
         if self.job(name).exact and records != written:
             detail = f"{name}: attempt {attempt} read {records} of {written} records"
             self._fail("J2 records lost or duplicated", detail, node)
 
     def stored(self, owner: str, blob: str) -> None:
-        """A put was acknowledged; the owner may be a job (J9)."""
+        """Record an acknowledged upload, so that its owner may be reported as ready (J9)."""
         self._stored[owner, blob] = None
 
     # -- responses to clients ------------------------------------------------------------------
 
     def acknowledged(self, name: str) -> None:
-        """A submission was acknowledged (J5)."""
+        """Record that a submission was acknowledged, so the job must not be lost (J5)."""
         self.job(name).acknowledged = True
 
     def killed(self, name: str, node: str) -> None:
-        """A kill was acknowledged: the end is committed (J6)."""
+        """Check that the job's end was committed before its kill was acknowledged (J6)."""
         if name in self.jobs and not self.jobs[name].ended:
             self._fail("J6 kill not committed", name, node)
 
     def purged(self, name: str) -> None:
-        """A client purges the job; the outcome is not known yet."""
+        """Record that a client has asked to purge the job, so the job may disappear."""
         self.job(name).purged = True
 
     def called_ready(self, name: str, where: str, node: str) -> None:
-        """A response says that the job is ready (J9)."""
+        """Check that the results of a job that is reported as ready have been stored (J9)."""
         job = self.job(name)
         for blob in job.results:
             if (name, blob) not in self._stored:
                 self._fail("J9 ready before stored", f"{name} in {where}: {blob[:15]}", node)
 
     def asked(self, name: str) -> SeenStatus:
-        """A client requests the job's status; pass the result to `reported`."""
+        """Return the newest status that any client has seen.
+
+        Pass it to `reported` with the reply.
+        """
         return SeenStatus(*self.job(name).reported)
 
     def reported(self, name: str, before: SeenStatus, version: int, phase: str, node: str) -> None:

@@ -1,4 +1,7 @@
-"""The one exception to J6: the segments of a job that another may still resume. Pure."""
+"""Tracks the segments that finished jobs may keep so that they can be resumed. Pure.
+
+This is the only exception to the rule that a finished job leaves no files (J6).
+"""
 
 from __future__ import annotations
 
@@ -7,7 +10,7 @@ from peerdisco.node.coordination.state.log_events import JobEnded, JobPhase, Job
 
 
 class KeptSegments:
-    """Which ended jobs may have segments, by their logs and not by what nodes decide."""
+    """Derives from the jobs' logs which finished jobs may still have segments on disk."""
 
     def __init__(self) -> None:
         self._specs: dict[str, JobSpec] = {}
@@ -28,12 +31,12 @@ class KeptSegments:
         self._purged[job] = None
 
     def jobs(self, wall: float) -> set[str]:
-        """The jobs that can be resumed at a wall time, and the ones that they have resumed."""
-        found: set[str] = set()
+        """Return the jobs that are resumable at the time `wall`, and the jobs that they resumed."""
+        resumable: set[str] = set()
         for job, until in self._until.items():
             name = job if wall < until and job not in self._purged else ""
-            while name in self._specs and name not in found:
-                found.add(name)
+            while name in self._specs and name not in resumable:
+                resumable.add(name)
                 reuse = self._specs[name].reuse
                 name = reuse.resumes if reuse is not None else ""
-        return found
+        return resumable

@@ -1,4 +1,4 @@
-"""What the only writer of a tag may see while it creates and deletes the tag again and again. Pure.
+"""The rules for a tag that its only writer repeatedly creates and deletes. Pure.
 
 Its values are unique, and each of its deletes is conditional on a version. So a request with an
 unknown outcome may be carried out at any later time, and the rules still hold.
@@ -13,33 +13,37 @@ from collections.abc import Callable, Sequence
 
 
 class Lifetimes:
-    """Follows one tag's name. `fail` gets the rule and the details."""
+    """Checks the successive lifetimes of one tag. `fail` receives the rule and the details."""
 
     def __init__(self, name: str, fail: Callable[[str, str], None]) -> None:
-        self._name, self._report = name, fail
+        self._name = name
+        self._report = fail
         self._live: dict[str, int] = {}
         """The values that the tag has, each with the first version that was seen with it."""
         self._gone: dict[str, None] = {}
         self._highest = self._deletable = self._ended = 0
 
     def appended(self, value: str, version: int) -> None:
-        """An append was acknowledged with this version."""
+        """Record an acknowledged append, and check that its version number is new (T4)."""
         if version <= self._highest:
             self._fail("T4 version recurs", f"an append made {version} after {self._highest}")
         self._highest = self._live[value] = version
 
     def deleting(self, version: int) -> None:
-        """A delete of this version is about to be sent."""
+        """Record that a request to delete this version is about to be sent."""
         self._deletable = max(self._deletable, version)
 
     def deleted(self) -> None:
-        """That delete was acknowledged."""
+        """Record that the last delete request was acknowledged."""
         self.read((), 0)
         self._ended = self._deletable
 
     def read(self, values: Sequence[str], version: int) -> None:
-        """The tag was read; version 0 says that there is none."""
-        for value in [one for one in self._live if one not in values]:
+        """Check a read for lost or revived values (T3) and reused versions (T4).
+
+        Version 0 means that the tag does not exist.
+        """
+        for value in [live for live in self._live if live not in values]:
             if (seen := self._live.pop(value)) > self._deletable:
                 self._fail("T3 value lost", value)
             self._gone[value], self._ended = None, max(self._ended, seen)

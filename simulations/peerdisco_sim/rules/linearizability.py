@@ -9,6 +9,9 @@ those.
 
 An operation with an unknown outcome returns at infinity: it may take effect at any time after
 its call, or so late that it is never seen.
+
+For example, a write of 1 lasts from t=0 to t=5, and a read from t=1 to t=2 returns 1. The order
+(write, read) explains both. If a later read from t=3 to t=4 returns the old value, no order does.
 """
 
 from __future__ import annotations
@@ -52,10 +55,10 @@ class Model(Protocol):
     """A sequential specification of the operations."""
 
     def initial(self) -> Hashable:
-        """The state before all operations."""
+        """Return the state before any operation."""
 
     def step(self, state: Hashable, operation: Operation) -> Hashable | None:
-        """The state after the operation, or None when it cannot have had that result there.
+        """Return the state after the operation, or None if its result is impossible in `state`.
 
         An operation with an unknown outcome must be possible in every state.
         """
@@ -71,7 +74,7 @@ class Linearizability(enum.StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Decision:
-    """The result of a search.
+    """The result of a linearizability search.
 
     Attributes:
         states: The number of visited pairs of lifted operations and state.
@@ -116,14 +119,18 @@ class _Node:
 
 
 def decide(history: Sequence[Operation], model: Model, *, states_max: int = STATES_MAX) -> Decision:
-    """Whether one order of all operations explains every result."""
-    head = _linked(history)
+    """Search for a sequential order of the operations that explains all of their results.
+
+    The verdict is `UNDECIDED` if the search visits more than `states_max` states.
+    """
+    head = _link_events(history)
     state = model.initial()
     lifted = 0
     seen: dict[tuple[int, Hashable], None] = {(0, state): None}
     path: list[tuple[_Node, Hashable]] = []
     node = head.after
-    furthest, stuck = -1, None
+    furthest = -1
+    stuck = None
     while head.after is not None:
         if node is not None and node.is_call:
             following = model.step(state, history[node.number])
@@ -133,7 +140,8 @@ def decide(history: Sequence[Operation], model: Model, *, states_max: int = STAT
                     return Decision(Linearizability.UNDECIDED, len(seen))
                 seen[key] = None
                 path.append((node, state))
-                state, lifted = following, key[0]
+                state = following
+                lifted = key[0]
                 node.lift()
                 node = head.after
             else:
@@ -141,7 +149,8 @@ def decide(history: Sequence[Operation], model: Model, *, states_max: int = STAT
             continue
         # The return of an operation that is not lifted yet: no later call may precede it.
         if node is not None and len(path) > furthest:
-            furthest, stuck = len(path), history[node.number]
+            furthest = len(path)
+            stuck = history[node.number]
         if not path:
             return Decision(Linearizability.VIOLATION, len(seen), stuck)
         node, state = path.pop()
@@ -151,18 +160,23 @@ def decide(history: Sequence[Operation], model: Model, *, states_max: int = STAT
     return Decision(Linearizability.LINEARIZABLE, len(seen))
 
 
-def _linked(history: Sequence[Operation]) -> _Node:
-    """Calls and returns in time order; at equal times calls come first, which is more lenient."""
+def _link_events(history: Sequence[Operation]) -> _Node:
+    """Build a linked list of calls and returns in time order, and return its head.
+
+    At equal times, calls come first, which allows more orders.
+    """
     events: list[tuple[float, int, int, _Node]] = []
     for number, operation in enumerate(history):
         assert operation.call <= operation.end, "an operation ended before it began"
-        call, end = _Node(number, is_call=True), _Node(number, is_call=False)
+        call = _Node(number, is_call=True)
+        end = _Node(number, is_call=False)
         call.partner = end
         events.append((operation.call, 0, number, call))
         events.append((operation.end, 1, number, end))
     events.sort(key=lambda event: event[:3])
     head = last = _Node(-1, is_call=False)
     for *_, node in events:
-        last.after, node.before = node, last
+        last.after = node
+        node.before = last
         last = node
     return head

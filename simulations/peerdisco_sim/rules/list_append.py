@@ -3,6 +3,9 @@
 Since every value is appended once, the final list gives the order in which all appends took effect,
 and the values of a read give its position in that order. A history is therefore linearizable if and
 only if the positions agree with real time. Values are in order of age, oldest first.
+
+For example, if the final list is `[a, b]`, a read that returned `[a]` lies between the two appends.
+If that read began after the append of `b` was acknowledged, the history is not linearizable.
 """
 
 from __future__ import annotations
@@ -16,7 +19,7 @@ from peerdisco_sim.rules.linearizability import NEVER
 
 @dataclass(frozen=True, slots=True)
 class Append:
-    """An append of values that belong together.
+    """An append of one or more values, which must take effect atomically.
 
     Attributes:
         call: When the append was sent.
@@ -33,7 +36,7 @@ class Append:
 
 @dataclass(frozen=True, slots=True)
 class Read:
-    """A read that returned these values."""
+    """A read of the list, with its start and end times and the values that it returned."""
 
     call: float
     end: float
@@ -42,7 +45,7 @@ class Read:
 
 
 def judge(appends: Sequence[Append], reads: Sequence[Read], final: Sequence[str]) -> list[str]:
-    """The anomalies of a history, most informative first; empty if it is linearizable.
+    """List a history's anomalies, most informative first. Returns [] if it is linearizable.
 
     `appends` are all attempted appends, `reads` those that got a response, and `final` is the list
     after the last operation.
@@ -69,14 +72,16 @@ def judge(appends: Sequence[Append], reads: Sequence[Read], final: Sequence[str]
     if reordered:
         wrong.append(f"a read saw another order: {_difference(reordered[0], final)}")
     return (
-        wrong or _torn(appends, reads, final, places) or _against_real_time(appends, reads, places)
+        wrong
+        or _find_torn_appends(appends, reads, final, places)
+        or _find_time_conflicts(appends, reads, places)
     )
 
 
-def _torn(
+def _find_torn_appends(
     appends: Sequence[Append], reads: Sequence[Read], final: Sequence[str], places: dict[str, int]
 ) -> list[str]:
-    """Appends of several values that were not atomic."""
+    """Describe an append of several values that was not atomic, or return []."""
     inside: dict[int, Append] = {}
     for append in appends:
         there = [value for value in append.values if value in places]
@@ -92,10 +97,10 @@ def _torn(
     return []
 
 
-def _against_real_time(
+def _find_time_conflicts(
     appends: Sequence[Append], reads: Sequence[Read], places: dict[str, int]
 ) -> list[str]:
-    """Pairs of operations whose positions contradict real time.
+    """Describe a pair of operations whose order in the list contradicts real time, or return [].
 
     An append after n values has position 2n + 1, and a read of n values has position 2n. An
     operation that ended before another began must not have a later position.
@@ -104,7 +109,7 @@ def _against_real_time(
         (a.call, a.end, 2 * places[a.values[0]] + 1, a) for a in appends if a.values[0] in places
     ]
     operations += [(r.call, r.end, 2 * len(r.values), r) for r in reads]
-    operations.sort(key=lambda each: (each[0], each[1], each[2]))
+    operations.sort(key=lambda entry: (entry[0], entry[1], entry[2]))
     running: list[tuple[float, int, int]] = []
     latest = -1
     last: Append | Read | None = None
@@ -112,7 +117,8 @@ def _against_real_time(
         while running and running[0][0] < call:
             _, ended, index = heapq.heappop(running)
             if ended > latest:
-                latest, last = ended, operations[index][3]
+                latest = ended
+                last = operations[index][3]
         if place < latest and last is not None:
             return [f"{_describe(operation)} came after {_describe(last)} ended, but is before it"]
         heapq.heappush(running, (end, place, number))

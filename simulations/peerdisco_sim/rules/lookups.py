@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 
 HOPS_MORE = 2
 DATAGRAMS_BASE, DATAGRAMS_PER_NODE = 16, 6
-"""Datagrams that a node may send during one lookup, including its responses to others."""
+"""The limit on a node's datagrams during one lookup, including its responses to other nodes."""
 
 
 @dataclass(slots=True)
@@ -25,32 +25,32 @@ class Trail:
     hops: dict[bytes, int] = field(default_factory=dict)
 
     def begun(self, seeds: Sequence[bytes]) -> None:
-        """The lookup starts with these contacts."""
+        """Record the contacts with which the lookup starts."""
         self.hops = dict.fromkeys(seeds, 1)
 
     def reported(self, by: bytes, keys: Sequence[bytes]) -> None:
-        """A contact returned further contacts."""
+        """Record that the contact `by` has returned further contacts."""
         if by in self.hops:
             for key in keys:
                 self.hops.setdefault(key, self.hops[by] + 1)
 
 
 def hops_max(nodes: int) -> int:
-    """The maximum number of hops of a lookup in a network of this size."""
+    """Return the maximum number of hops of a lookup in a network of this size."""
     return math.ceil(math.log2(max(nodes, 1))) + HOPS_MORE
 
 
-def wrong_with(
+def describe_lookup_error(
     key: bytes, live: Sequence[bytes], found: Sequence[bytes], trail: Trail, datagrams: int
 ) -> str:
-    """What is wrong with a lookup of `key`; empty if it is correct.
+    """Describe what is wrong with a lookup of `key`, or return "" if it is correct.
 
     `live` are the other nodes of the core, and `found` those of them that the lookup returned,
     nearest first. `datagrams` is the number that the node sent meanwhile.
     """
     nearest = min(live, key=lambda node: distance(node, key))
     if list(found[:1]) != [nearest]:
-        return f"{nearest.hex()[:8]} is nearest, found {[each.hex()[:8] for each in found]}"
+        return f"{nearest.hex()[:8]} is nearest, found {[contact.hex()[:8] for contact in found]}"
     nodes = len(live) + 1
     if (hops := trail.hops.get(nearest, 1)) > hops_max(nodes):
         return f"{hops} hops among {nodes} nodes"
@@ -60,5 +60,5 @@ def wrong_with(
 
 
 def distance(node: bytes, key: bytes) -> int:
-    """Kademlia's XOR metric."""
+    """Return the Kademlia XOR distance between a node and a key."""
     return int.from_bytes(node, "big") ^ int.from_bytes(key, "big")

@@ -19,7 +19,7 @@ Life = tuple[int, int]
 
 
 class Belief(enum.IntEnum):
-    """The state of a member in a view; a test checks that it matches the product's."""
+    """The state of a member in a node's view. A test checks that it matches `MemberState`."""
 
     ALIVE = 1
     SUSPECT = 2
@@ -35,7 +35,7 @@ class MembershipRules:
         self._own: dict[str, Life] = {}
 
     def born(self, node: str, generation: int) -> None:
-        """A node has started with this generation (M4)."""
+        """Record a node's start, and check that its generation exceeds all earlier ones (M4)."""
         before = self._own.get(node)
         if before is not None and (generation, 0) <= before:
             detail = f"{node[:8]} starts as {generation} after it was {before}"
@@ -50,7 +50,7 @@ class MembershipRules:
         self._own[node] = max(life, before)
 
     def met(self, observer: str, subject: str, life: Life) -> None:
-        """A view has a new member (M7, M4)."""
+        """Check that a newly seen member is in the cluster (M7) and has valid numbers (M4)."""
         if subject not in self._own:
             self._fail("M7 unknown node", f"{subject[:8]} is not a node of this cluster", observer)
             return
@@ -59,11 +59,12 @@ class MembershipRules:
     def believed(
         self, observer: str, subject: str, before: tuple[Belief, Life], after: tuple[Belief, Life]
     ) -> None:
-        """A view changed the state of a member (M4, M5)."""
+        """Check that a change in a view neither lowers numbers (M4) nor revives the dead (M5)."""
         if after[1] < before[1]:
             detail = f"{subject[:8]} from {before} to {after}"
             self._fail("M4 numbers went back", detail, observer)
-        was_gone, is_present = before[0] >= Belief.DEAD, after[0] <= Belief.SUSPECT
+        was_gone = before[0] >= Belief.DEAD
+        is_present = after[0] <= Belief.SUSPECT
         if was_gone and is_present and after[1] <= before[1]:
             detail = f"{subject[:8]} is {after[0].name} {after[1]} after {before[0].name}"
             self._fail("M5 resurrection", detail, observer)
@@ -77,7 +78,7 @@ class MembershipRules:
 
 
 class RetransmitRules:
-    """Checks one queue of gossip updates (M6)."""
+    """Checks that each update in one gossip queue is sent a bounded number of times (M6)."""
 
     def __init__(self, fail: Fail, node: str) -> None:
         self._fail = fail
@@ -86,7 +87,7 @@ class RetransmitRules:
         self._sends_max = 0
 
     def put(self, rumour: bytes) -> None:
-        """An update was queued, possibly again."""
+        """Record that an update was queued, which resets its count of transmissions."""
         self._sent[rumour] = 0
 
     def took(self, rumours: list[bytes], sends_max: int) -> None:

@@ -20,15 +20,15 @@ Fail = Callable[[str, str, str], None]
 """Reports a violation, given the rule, the detail and the node."""
 
 COMPLETE_LAST = 256
-"""The number of most recent committed entries that a new leader's log is compared with."""
+"""How many of the latest committed entries are compared with a new leader's log."""
 
 TERMS_MAX = 100
-"""With more terms than this without a commit, a member is starting elections without end."""
+"""The maximum number of terms without a commit. More terms mean that elections never end."""
 
 
 @dataclass(frozen=True, slots=True)
 class LogEntry:
-    """An entry as the rules see it."""
+    """A Raft log entry, reduced to the fields that the rules compare."""
 
     term: int
     kind: int
@@ -37,27 +37,27 @@ class LogEntry:
 
 @dataclass(frozen=True, slots=True)
 class Members:
-    """A configuration: voters, and while it is joint those that are being replaced."""
+    """A Raft configuration: the voters, and the outgoing voters during a joint consensus."""
 
     voters: tuple[str, ...]
     outgoing: tuple[str, ...] = ()
 
     def reached(self, nodes: Collection[str]) -> bool:
-        """Whether these nodes are a quorum."""
+        """Return True if `nodes` form a quorum of this configuration."""
         sides = [side for side in (self.voters, self.outgoing) if side]
         return bool(sides) and all(
             2 * sum(node in nodes for node in side) > len(side) for side in sides
         )
 
     def reached_without(self, nodes: Collection[str]) -> bool:
-        """Whether there is a quorum that none of these nodes belongs to."""
+        """Return True if a quorum exists that contains none of `nodes`."""
         all_nodes = (*self.voters, *self.outgoing)
         return self.reached([node for node in all_nodes if node not in nodes])
 
 
 @dataclass(slots=True)
 class _Group:
-    """The state of one group.
+    """What the rules have observed of one Raft group.
 
     Voters of a new group vote in term 1 for the node that founds it, even if that node then fails
     before it is a candidate.
@@ -88,20 +88,20 @@ class RaftRules:
         self.commits = 0
 
     def group(self, name: str) -> _Group:
-        """The record of a group, created on first use."""
-        found = self._groups.get(name)
-        if found is None:
-            found = self._groups[name] = _Group()
-        return found
+        """Return the record of a group, created on first use."""
+        group = self._groups.get(name)
+        if group is None:
+            group = self._groups[name] = _Group()
+        return group
 
     def top(self, name: str) -> int:
-        """The highest index that any member has applied."""
+        """Return the highest index that any member has applied."""
         return self.group(name).top
 
     # -- members -----------------------------------------------------------------------------
 
     def recovered(self, group: str, node: str, term: int, commit: int) -> None:
-        """A member was opened, after a restart or for the first time (R5)."""
+        """Check that a reopened member remembers every term in which it sent messages (R5)."""
         sent_term = self.group(group).sent_term.get(node, 0)
         if term < sent_term:
             detail = (
@@ -113,9 +113,9 @@ class RaftRules:
         self.group(group).left.pop(node, None)
 
     def forgotten(self, group: str, node: str, last: int = 0) -> None:
-        """A member dissolved the group: if it returns, it is a new member.
+        """Record that a node has deleted its state of the group, and would return as a new member.
 
-        It may have acknowledged every entry up to `last`.
+        The node may have acknowledged every entry up to index `last`.
         """
         self.group(group).left[node] = last
         self.group(group).sent_term.pop(node, None)
@@ -133,7 +133,7 @@ class RaftRules:
     # -- elections ---------------------------------------------------------------------------
 
     def campaigned(self, group: str, node: str, term: int) -> None:
-        """A member is a candidate or the leader in this term (R10)."""
+        """Record a term's candidate or leader, and check that elections end eventually (R10)."""
         known = self.group(group)
         known.campaigned[term] = None
         if term > known.settled + TERMS_MAX:
@@ -141,7 +141,10 @@ class RaftRules:
             self._fail("R10 elections without end", detail, node)
 
     def sent(self, group: str, node: str, term: int) -> None:
-        """The node sent a message with this term (not a pre-vote, which is not binding)."""
+        """Record the term of a sent message, and check that the term has had a candidate (R5).
+
+        Pre-votes are not binding, and must not be passed to this method.
+        """
         known = self.group(group)
         if term > known.sent_term.get(node, 0):
             known.sent_term[node] = term
@@ -153,7 +156,7 @@ class RaftRules:
                 )
 
     def voted(self, group: str, node: str, term: int, candidate: str) -> None:
-        """The node granted a vote, or voted for itself (R5)."""
+        """Record a vote, and check that the node votes for one candidate per term (R5)."""
         other = self.group(group).votes.setdefault((node, term), candidate)
         if other != candidate:
             detail = f"{group}: in term {term} for {other} and for {candidate}"
@@ -162,7 +165,11 @@ class RaftRules:
     def led(
         self, group: str, node: str, term: int, last: int, term_of: Callable[[int], int | None]
     ) -> None:
-        """A member began to lead (R1, R3, R9); `term_of` returns the terms of its log."""
+        """Check a new leader. `term_of` returns the term of an entry in its log.
+
+        It must be the term's only leader (R1), have all committed entries (R3), and be elected by
+        votes that overlap every quorum (R9).
+        """
         known = self.group(group)
         self.leaders += 1
         other = known.leaders.setdefault(term, node)
@@ -176,7 +183,8 @@ class RaftRules:
             detail = f"{group}: leads term {term} with {last} of {known.top} committed entries"
             self._fail("R3 committed entry lost", detail, node)
         for index in range(max(1, known.top - COMPLETE_LAST + 1), known.top + 1):
-            mine, item = term_of(index), known.applied.get(index)
+            mine = term_of(index)
+            item = known.applied.get(index)
             if mine is not None and item is not None and mine != item.term:
                 detail = f"{group}: entry {index} is of term {mine}, but {item.term} was committed"
                 self._fail("R3 committed entry lost", detail, node)
@@ -202,7 +210,10 @@ class RaftRules:
     def wrote(
         self, group: str, node: str, index: int, item: LogEntry, previous_term: int | None
     ) -> None:
-        """A member put an entry into its log (R2); `previous_term` is None if compacted."""
+        """Check that a new log entry matches all others with its index and term (R2).
+
+        `previous_term` is the term of the preceding entry, or None if that entry was compacted.
+        """
         entries = self.group(group).entries
         key = (index, item.term)
         known = entries.get(key)
@@ -219,7 +230,10 @@ class RaftRules:
             self._fail("R2 log matching", detail, node)
 
     def applied(self, group: str, node: str, index: int, item: LogEntry) -> bool:
-        """A member applied an entry (R4); True when it is the first of all to do so."""
+        """Check that all members apply the same entry at an index (R4).
+
+        Returns True if this member is the first to apply the entry.
+        """
         known = self.group(group)
         first = known.applied.setdefault(index, item)
         if first != item:
@@ -237,13 +251,13 @@ class RaftRules:
     def committed(
         self, group: str, node: str, index: int, members: Sequence[Members], holders: Sequence[str]
     ) -> None:
-        """An entry was committed while it was durable on the holders (R3).
+        """Check that a committed entry is durable on a quorum (R3). `holders` have it on disk.
 
         `members` are the configurations under which it may have been counted. Voters that have
         dissolved a finished job's group count as holders, since others may still begin a term.
         """
-        left = [each for each, last in self.group(group).left.items() if index <= last]
-        if not any(one.reached([*holders, *left]) for one in members):
+        left = [voter for voter, last in self.group(group).left.items() if index <= last]
+        if not any(configuration.reached([*holders, *left]) for configuration in members):
             detail = f"{group}: entry {index} is durable on {list(holders)} only, of {members[0]}"
             self._fail("R3 committed before durable", detail, node)
 
@@ -252,7 +266,7 @@ class RaftRules:
         self.group(group).members = members
 
     def snapshotted(self, group: str, node: str, index: int, term: int, state: object) -> None:
-        """A member compacted its log into a snapshot, or installed one (R4)."""
+        """Check that a snapshot matches the log and all other snapshots at its index (R4)."""
         known = self.group(group)
         item = known.applied.get(index)
         if item is not None and item.term != term:

@@ -33,11 +33,14 @@ class AcceptorRules:
         self._epochs[node] = max(self._epochs.get(node, 0), epoch)
 
     def promise(self, node: str, register: str, ballot: Ballot) -> None:
-        """Note that a node granted a Prepare (T1)."""
+        """Check that a node grants a Prepare only if it has promised no higher ballot (T1)."""
         self._require(node, register, ballot, "promised")
 
     def accept(self, node: str, register: str, ballot: Ballot, upcoming: Ballot) -> None:
-        """Note that a node granted an Accept, which promises the upcoming ballot too (T1)."""
+        """Record that a node granted an Accept, and check that it promised no higher ballot (T1).
+
+        An Accept also promises the `upcoming` ballot.
+        """
         self.accepted += 1
         self._require(node, register, ballot, "accepted")
         self._require(node, register, max(ballot, upcoming), "promised")
@@ -48,7 +51,7 @@ class AcceptorRules:
 
     def forget_all(self, node: str) -> None:
         """Note that a node has removed all its rows."""
-        self._promised = {key: one for key, one in self._promised.items() if key[0] != node}
+        self._promised = {key: ballot for key, ballot in self._promised.items() if key[0] != node}
 
     def _require(self, node: str, register: str, ballot: Ballot, what: str) -> None:
         before = self._promised.get((node, register), (0, ""))

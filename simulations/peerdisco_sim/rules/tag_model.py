@@ -1,4 +1,4 @@
-"""The operations on one tag and their results: the model for `linearizability.decide`.
+"""The sequential model of one tag, for `linearizability.decide`.
 
 A state is the list of entries with the tag's version, and the list that an undelete would bring
 back. Lists are interned as chains, so that a state is three small numbers and equal lists are equal
@@ -18,7 +18,7 @@ Values = tuple[str, ...]
 
 @dataclass(frozen=True, slots=True)
 class AddEntry:
-    """Put a value before all others; `unique` leaves it out when it is there already."""
+    """The operation that adds a value to the tag. With `unique`, an existing value is skipped."""
 
     value: str
     unique: bool = False
@@ -26,7 +26,7 @@ class AddEntry:
 
 @dataclass(frozen=True, slots=True)
 class Replace:
-    """Replace all values, if the version is the expected one."""
+    """The operation that replaces all values, if `if_version` is None or the current version."""
 
     values: Values
     if_version: int | None = None
@@ -34,22 +34,22 @@ class Replace:
 
 @dataclass(frozen=True, slots=True)
 class Delete:
-    """Delete the tag."""
+    """The operation that deletes the tag."""
 
 
 @dataclass(frozen=True, slots=True)
 class Undelete:
-    """Restore the deleted tag, unless the tag exists or none was deleted."""
+    """The operation that restores a deleted tag. It is refused if there is nothing to restore."""
 
 
 @dataclass(frozen=True, slots=True)
 class Get:
-    """Read the tag; the result is a `Seen`."""
+    """The operation that reads the tag. Its result is a `Seen`."""
 
 
 @dataclass(frozen=True, slots=True)
 class Seen:
-    """What a read saw; values are None when there was no such tag."""
+    """The result of a read. `values` is None if the tag did not exist."""
 
     values: Values | None
     version: int = 0
@@ -57,7 +57,7 @@ class Seen:
 
 @dataclass(frozen=True, slots=True)
 class Done:
-    """A write was applied, or refused because its condition did not hold.
+    """The result of a write, which was either applied or refused because its condition failed.
 
     Attributes:
         version: The version that it created; 0 if its client does not know.
@@ -67,7 +67,8 @@ class Done:
     version: int = 0
 
 
-_ABSENT, _EMPTY = 0, 1
+_ABSENT = 0
+_EMPTY = 1
 
 
 class TagModel:
@@ -83,7 +84,8 @@ class TagModel:
     def step(self, state: Hashable, operation: Operation) -> Hashable | None:
         assert isinstance(state, tuple)
         here, version, deleted = state
-        action, result = operation.action, operation.result
+        action = operation.action
+        result = operation.result
         match action:
             case Get():
                 assert isinstance(result, Seen)
@@ -128,15 +130,15 @@ class TagModel:
 
     def _child(self, here: int, value: str) -> int:
         key = (here, value)
-        found = self._children.get(key)
-        if found is None:
-            found = self._children[key] = len(self._children) + 2
-            self._members[found] = self._members[here] | {value}
-        return found
+        child = self._children.get(key)
+        if child is None:
+            child = self._children[key] = len(self._children) + 2
+            self._members[child] = self._members[here] | {value}
+        return child
 
 
 def _unless_contradicted(state: tuple[int, int, int], result: object) -> Hashable | None:
-    """The state that a write leaves, unless its client got another version."""
+    """Return the state after a write, or None if the client was told a different version."""
     is_wrong = isinstance(result, Done) and result.version not in (0, state[1])
     return None if is_wrong else state
 

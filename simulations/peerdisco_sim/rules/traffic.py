@@ -25,7 +25,7 @@ class RateLimit:
         """The highest rate seen in a whole window, per second."""
 
     def add(self, who: str, now: float, amount: float = 1.0) -> None:
-        """Count `amount` events of one node."""
+        """Count `amount` events for the node `who`, and check them against the limit."""
         window = int(now / WINDOW_S)
         if self._window.get(who) != window:
             self._window[who], self._count[who] = window, 0.0
@@ -38,7 +38,7 @@ class RateLimit:
 
 
 class CopyLimit:
-    """B8: one node sends another the same blob at most twice, and once more for each put of it."""
+    """Checks that a node sends a blob to a peer at most twice, plus once per upload (B8)."""
 
     def __init__(self, fail: Fail, times: int = 2) -> None:
         self._fail = fail
@@ -47,7 +47,7 @@ class CopyLimit:
         self._puts: dict[tuple[str, str], int] = {}
 
     def put(self, node: str, blob: str) -> None:
-        """A client stores this blob through the node."""
+        """Record that a client uploads this blob through the node, which allows one more copy."""
         self._puts[node, blob] = self._puts.get((node, blob), 0) + 1
 
     def lost(self, node: str, blob: str) -> None:
@@ -61,7 +61,7 @@ class CopyLimit:
             del self._copied[key]
 
     def copied(self, source: str, target: str, blob: str) -> None:
-        """A copy's bytes arrived and were kept."""
+        """Record that `target` has stored a copy from `source`, and check the number of copies."""
         key = (source, target, blob)
         count = self._copied[key] = self._copied.get(key, 0) + 1
         if count > self._times + self._puts.get((source, blob), 0):

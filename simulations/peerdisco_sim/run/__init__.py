@@ -1,1 +1,1 @@
-"""One run of a cluster: its schedule, faults and clients."""
+"""The parts of one simulated run: its schedule, daemons, faults and clients."""

@@ -1,7 +1,8 @@
-"""The arena: a cluster of real daemons with its clients, workloads, checkers and recorded events.
+"""Defines the arena, which holds a run's simulated cluster, clients and recorded events.
 
-Workloads and checkers use it; it depends on neither them nor faults. `campaign/execute.py` puts the
-parts together and runs a schedule. The protocols of checkers and workloads are at the end.
+Workloads and checkers use the arena, but the arena does not depend on them or on faults.
+`campaign/execute.py` combines these parts and runs a schedule. The `Checker` and `Workload`
+protocols are at the end of this module.
 """
 
 from __future__ import annotations
@@ -40,7 +41,7 @@ class Phase(enum.StrEnum):
 
 
 class Arena:
-    """One run.
+    """The state of one simulated run, which workloads, checkers and faults share.
 
     Attributes:
         ready: The product's nodes by name; prefer `node(name)`, which omits those that are down.
@@ -90,12 +91,12 @@ class Arena:
         return self._seeds(name), self.ready, knobs, self.place(name)
 
     def place(self, name: str) -> Place:
-        """The zone and capacity of a node; the schedule has those of the first nodes."""
+        """Return a node's zone and resources from the schedule, or the defaults if it has none."""
         places = {f"n{number}": place for number, place in enumerate(self.schedule.places, 1)}
         return places.get(name, Place())
 
     def on_ended(self, callback: Callable[[str], None]) -> None:
-        """Call back with the name of each node whose process exits by itself."""
+        """Register a callback that receives the name of each node whose process exits by itself."""
         self._supervisors.append(callback)
 
     def _seeds(self, name: str) -> tuple[Address, ...]:
@@ -103,7 +104,7 @@ class Arena:
         return tuple((self.cluster.node(other).ip, PEER_PORT) for other in others[:SEEDS_MAX])
 
     def node(self, name: str) -> Node | None:
-        """The product's node of that name when its process is up and ready, else None."""
+        """Return the daemon's `Node` object on the named machine, or None if it is not ready."""
         return self.ready.of(self.cluster.node(name))
 
     @property
@@ -117,43 +118,44 @@ class Arena:
         return [name for name in self.cluster.names if not self.place(name).ephemeral]
 
     def observe(self, callback: Callable[[str, Node], None]) -> None:
-        """Call back with name and node at each boot, after the node is built and before it runs.
+        """Register a callback that receives the name and the `Node` whenever a daemon starts.
 
-        Checkers install their hooks here, in `begin`.
+        The callback runs after the node is constructed and before it runs. Checkers register in
+        their `begin` method, and install their hooks in the callback.
         """
         self._observers.append(callback)
 
     def name_of(self, node_id: str) -> str:
-        """The name of a node's machine; a prefix of the id if it is unknown."""
+        """Return the name of a node's machine, or a prefix of the node ID if it is unknown."""
         return self.ready.names.get(node_id, node_id[:8])
 
     def id_of(self, name: str) -> str:
-        """The newest node id of a machine, which changes with a lost disk; empty if it has none."""
+        """Return a machine's newest node ID, or "". The ID changes when the disk is lost."""
         ids = [node_id for node_id, known in self.ready.names.items() if known == name]
         return ids[-1] if ids else ""
 
     # -- clients -----------------------------------------------------------------------------
 
     def client(self, name: str) -> Client:
-        """The REST client of a client machine, created on first use."""
+        """Return the REST client of the named client machine, creating both on first use."""
         if name not in self._clients:
             self._clients[name] = Client(self, self.machine(name))
         return self._clients[name]
 
     def machine(self, name: str) -> SimNode:
-        """A machine for clients, created on first use. Faults do not affect it."""
-        found = self.world.nodes.get(name)
-        if found is None:
-            found = SimNode(self.world, name)
-            found.boot(_idle)
-        return found
+        """Return the named client machine, creating it on first use. It never crashes."""
+        machine = self.world.nodes.get(name)
+        if machine is None:
+            machine = SimNode(self.world, name)
+            machine.boot(_idle)
+        return machine
 
     def spawn(
         self, coroutine_function: Callable[[], Coroutine[Any, Any, object]], on: str
     ) -> asyncio.Task[Any]:
-        """Run a workload's process on a client machine; survives all crashes of nodes.
+        """Run a coroutine on the client machine named `on`, where node crashes do not affect it.
 
-        An unhandled exception in it is a violation.
+        An unhandled exception in the coroutine is a violation.
         """
         task: asyncio.Task[Any] = self.machine(on).spawn(coroutine_function())
         task.add_done_callback(functools.partial(self._spawned_ended, on))
@@ -162,7 +164,7 @@ class Arena:
     # -- violations --------------------------------------------------------------------------
 
     def fail(self, invariant: str, detail: str, node: str = "") -> None:
-        """Record a violation and end the run; never raises."""
+        """Record a violation of a rule, and stop the run. This method never raises."""
         self.world.fail(invariant, detail, node)
 
     def _note_failure(self, failure: Failure) -> None:
@@ -183,7 +185,9 @@ class Arena:
 
     def _note_ended(self, name: str, reason: str) -> None:
         self.recorder.note("down", reason, name)
-        for supervisor in () if self.world.closing else self._supervisors:
+        if self.world.closing:
+            return
+        for supervisor in self._supervisors:
             supervisor(name)
 
     def _spawned_ended(self, machine: str, task: asyncio.Task[Any]) -> None:
@@ -209,11 +213,11 @@ class Checker(Protocol):
         """Install hooks before the first boot. A hook costs O(1) and calls `arena.fail`."""
 
     def at_rest(self) -> None:
-        """Run the final checks; called once, when the core has settled."""
+        """Run the final checks. This is called once, after the repaired nodes have settled."""
 
 
 class Workload(Protocol):
-    """Requests to the cluster, with known results.
+    """A simulated user that sends requests to the cluster and knows their correct results.
 
     Attributes:
         name: The key in `workloads.WORKLOADS`.
@@ -224,7 +228,7 @@ class Workload(Protocol):
     operations: int
 
     async def run(self, arena: Arena) -> None:
-        """Work on a client machine until done, or until `arena.stopping`."""
+        """Send requests until the work is done or `arena.stopping` is set."""
 
     def verify(self) -> None:
         """Compare the results with the expected ones, after the cluster has settled."""

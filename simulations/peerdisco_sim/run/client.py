@@ -1,8 +1,8 @@
-"""A REST client of the cluster; it runs on a separate machine.
+"""The REST client that workloads use, which runs on its own simulated machine.
 
-It reaches each node's loopback listener as through an SSH tunnel. Checkers need to distinguish the
-outcomes: a response, a refusal (nothing changed), `Unavailable` (certainly nothing happened) and
-`Unknown` (it may have happened or not).
+It reaches each node's loopback listener as if through an SSH tunnel. Checkers need to distinguish
+four outcomes: a response, `Refused` (nothing changed), `Unavailable` (certainly nothing happened)
+and `Unknown` (the request may or may not have taken effect).
 """
 
 from __future__ import annotations
@@ -28,14 +28,15 @@ T = TypeVar("T")
 RESPONSE_TIMEOUT_S = 15.0
 CONNECT_TIMEOUT_S = 2.0
 RETRY_FOR_S = 60.0
-PAUSE_MIN_S, PAUSE_MAX_S = 0.05, 1.0
+PAUSE_MIN_S = 0.05
+PAUSE_MAX_S = 1.0
 _BIG_BYTES = 1 << 20
 _READS = ("GET", "HEAD")
 _HEADERS = {"Host": f"127.0.0.1:{HTTP_PORT}", "X-Peerdisco": "simulation"}
 
 
 class ClientError(Exception):
-    """A request without a successful response."""
+    """The base class of errors for requests that received no successful response."""
 
 
 class Refused(ClientError):
@@ -48,7 +49,7 @@ class Refused(ClientError):
 
 
 class Unavailable(ClientError):
-    """No node accepted the request, so it had no effect; for reads also: none responded."""
+    """No node accepted the request, so it had no effect. Also raised if a read got no response."""
 
 
 class Unknown(ClientError):
@@ -85,10 +86,10 @@ class Client:
         headers: Mapping[str, str] | None = None,
         timeout_s: float = RESPONSE_TIMEOUT_S,
     ) -> Response:
-        """One request to one node, once. Raises Refused, Unavailable or Unknown.
+        """Send a request to one node, without retries. Raises Refused, Unavailable or Unknown.
 
-        `path` begins with a slash; `timeout_s` bounds the whole exchange. 503 is Unknown for
-        writes: the node gave up after it had begun.
+        `path` begins with a slash, and `timeout_s` limits the whole exchange. For a write, status
+        503 raises Unknown, because the node may have given up after it had begun.
         """
         address = self._arena.cluster.node(node).ip
         url = f"http://{address}:{HTTP_PORT}{path}"
@@ -129,11 +130,12 @@ class Client:
         retry_for_s: float = RETRY_FOR_S,
         repeatable: bool | None = None,
     ) -> Response:
-        """One request to any node, and to the next one if that fails.
+        """Send a request to any node, and try the other nodes if that fails.
 
-        After an unknown outcome it retries only when `repeatable` (default: for reads); otherwise
-        it raises Unknown at once. Raises Refused as soon as a node refuses, and Unavailable (or
-        Unknown, if one attempt was) after `retry_for_s`.
+        After an unknown outcome, the request is retried only if it is `repeatable`, which by
+        default only reads are. Otherwise Unknown is raised immediately. Refused is raised as soon
+        as a node refuses. After `retry_for_s`, this raises Unknown if any attempt had an unknown
+        outcome, and otherwise Unavailable.
         """
         repeatable = method in _READS if repeatable is None else repeatable
         deadline = asyncio.get_running_loop().time() + retry_for_s
@@ -171,7 +173,10 @@ class Client:
         retry_for_s: float = RETRY_FOR_S,
         repeatable: bool | None = None,
     ) -> T:
-        """Like `request`, for a JSON response; `value` is sent as JSON, `body` as it is."""
+        """Send a request like `request`, and decode the JSON response as `response_type`.
+
+        If `value` is given, it is sent as JSON. Otherwise `body` is sent unchanged.
+        """
         headers = {} if value is None else {"Content-Type": "application/json"}
         response = await self.request(
             method,
@@ -185,18 +190,18 @@ class Client:
         return msgspec.json.decode(response.body, type=response_type)
 
     def avoid(self) -> None:
-        """Begin with another node next time: the last one has outdated information."""
+        """Stop preferring the node that responded last, for example because its data is stale."""
         self._preferred = ""
 
     def abandon(self) -> None:
-        """Drop the session without a warning that it was not closed: the run is over."""
+        """Discard the HTTP session at the end of a run, without aiohttp's "unclosed" warning."""
         session, self._session = self._session, None
         if session is not None and session._connector is not None:
             session._connector._closed = True
             session._connector = None
 
     def _order(self) -> list[str]:
-        """The node that responded last, then the others in random order."""
+        """List the nodes to try: the one that responded last, then the others in random order."""
         names = self._arena.cluster.names
         others = [name for name in names if name != self._preferred]
         self._draws.shuffle(others)
@@ -219,5 +224,5 @@ def _no_response(method: str, reason: str) -> ClientError:
 
 
 def _body(data: bytes) -> bytes | io.BytesIO | None:
-    """The body for aiohttp, which warns about large ones unless they are files."""
+    """Prepare a request body for aiohttp, which warns about large bodies unless they are files."""
     return io.BytesIO(data) if len(data) > _BIG_BYTES else data or None

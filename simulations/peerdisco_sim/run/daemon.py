@@ -1,4 +1,4 @@
-"""The real daemon as the program of simulated nodes."""
+"""Runs the real daemon as the main program of simulated machines."""
 
 from __future__ import annotations
 
@@ -23,9 +23,10 @@ from peerdisco_sim.world.node import SimNode
 from peerdisco_sim.world.processes import computing
 
 SECRET = ClusterSecret(bytes(range(32)))
-PEER_PORT, HTTP_PORT = 8990, 8989
+PEER_PORT = 8990
+HTTP_PORT = 8989
 UDP_PORTS = (UdpLibrary.AIOUDP, UdpLibrary.ASYNCIO)
-"""The UDP libraries that machines alternate between, so both meet faults and must interoperate."""
+"""The UDP libraries that machines alternate between, so that both are tested together."""
 
 _SERVICE = partial(Service, foreign=SimForeignTask, clock=lambda: computing().spent_s)
 
@@ -36,15 +37,15 @@ Observer = Callable[[str, Node], None]
 
 
 def _ignore(name: str, node: Node) -> None:
-    """The default observer."""
+    """Do nothing. This is the default observer of nodes."""
 
 
 def _nothing(name: str, reason: str) -> None:
-    """The default callback for a process that exits."""
+    """Do nothing. This is the default callback for a process that exits."""
 
 
 class ReadyNodes:
-    """The product's nodes in the world's machines.
+    """Tracks the daemon's `Node` object on each simulated machine.
 
     Args:
         observe: Called with each node when it is wired, before it runs.
@@ -71,18 +72,18 @@ class ReadyNodes:
         self._boots: dict[str, int] = {}
 
     def of(self, sim: SimNode) -> Node | None:
-        """The node of the process that runs there, when it is ready."""
+        """Return the `Node` that is running on a machine, or None if it is not ready."""
         if not sim.is_running or self._boots.get(sim.name) != sim.boot_number:
             return None
         return self.nodes.get(sim.name)
 
     def wired(self, sim: SimNode, node: Node) -> None:
-        """A node was constructed, and has not started yet."""
+        """Record that a node has been constructed but not started, and notify the observer."""
         self.names[node.identity.node_id] = sim.name
         self.observe(sim.name, node)
 
     def add(self, sim: SimNode, node: Node) -> None:
-        """A node has become ready."""
+        """Record that a node has become ready."""
         self.nodes[sim.name] = node
         self._boots[sim.name] = sim.boot_number
         self.note(sim.name, node)
@@ -95,10 +96,10 @@ async def daemon(
     settings: Mapping[str, Value] | None = None,
     place: Place | None = None,
 ) -> None:
-    """Run a node of the cluster, whose secret every machine has.
+    """Run the daemon on a simulated machine, which already has the cluster's secret.
 
-    Like the real program, it exits when the node refuses to run or its disk fails. A supervisor
-    restarts it.
+    Like the real program, the daemon exits when the node refuses to run or its disk fails. The
+    injector then restarts it, as a supervisor would.
     """
     ready.nodes.pop(sim.name, None)
     try:
@@ -115,7 +116,7 @@ async def daemon(
 
 def _is_about_disk(error: Exception) -> bool:
     if isinstance(error, ExceptionGroup):
-        return all(_is_about_disk(each) for each in error.exceptions)
+        return all(_is_about_disk(inner) for inner in error.exceptions)
     return isinstance(error, DISK_ERRORS)
 
 

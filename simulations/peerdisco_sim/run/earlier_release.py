@@ -54,9 +54,11 @@ class _NoRetention:
 
 
 def imitate_unversioned(storage: Any) -> None:
-    """Patch the `Storage` of a node that stands for the earlier release."""
-    proposer, collector = storage.tags._router._proposer, storage.collector
-    kind_of, call = proposer._kind_of, collector._call
+    """Patch a node's `Storage` to handle tag versions as release 0.5.0 does."""
+    proposer = storage.tags._router._proposer
+    collector = storage.collector
+    kind_of = proposer._kind_of
+    call = collector._call
 
     async def call_unaware(node: str, method: object, request: Any) -> object:
         if method is not BEGIN:
@@ -73,7 +75,7 @@ def imitate_unversioned(storage: Any) -> None:
 
 
 def recognise_unversioned(storage: Any, is_unversioned: Callable[[str], bool]) -> None:
-    """Let the `Storage` of a current node receive what nodes of the earlier release would send."""
+    """Patch a current node's `Storage` to see the responses that release 0.5.0 would send."""
     call = storage.collector._call
 
     async def call_aware(node: str, method: object, request: object) -> object:

@@ -1,4 +1,4 @@
-"""Whether faults explain the failure of a job, or of a read of its results. Pure."""
+"""Decides whether injected faults explain a failed job or a failed read of its results. Pure."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from peerdisco_sim.run.arena import Phase
 from peerdisco_sim.world.recorder import TimedEvent
 
 LINGER_S = 10.0
-"""How long a fault may still affect a job after its end, as by a lost copy or leaked memory."""
+"""The seconds for which a fault may still affect jobs after it ends, as by leaked memory."""
 
 ENDS_WORKERS = ("worker_crash", "worker_kill", "worker_hang", "worker_leak")
 DISKS = ("disk_error", "disk_full", "disk_low")
@@ -29,17 +29,19 @@ SPARE_DATA = (*ENDS_WORKERS, "worker_lie", "worker_slow", "clock_jump", "mover_c
 
 
 def is_excused(error: ErrorView, events: Iterable[TimedEvent], since: float) -> bool:
-    """Whether a fault since the job's submission at `since` can have caused its error.
+    """Return True if a fault can have caused the error of a job that was submitted at `since`.
 
-    A worker fault explains only errors on its own node. A disk fault affects other nodes too.
+    A worker fault explains only errors on its own node. A disk fault can affect other nodes too.
     """
     kinds = (*EXCUSES.get(error.kind, ()), *(DELAYS if "time limit" in error.message else ()))
     for event in events:
         if event.kind != "fault":
             continue
-        kind, for_s = str(event.data["kind"]), float(event.data.get("for_s", 0.0))
+        kind = str(event.data["kind"])
+        for_s = float(event.data.get("for_s", 0.0))
         if kind == "permanent":  # its detail reads like "disk_error stays"
-            kind, for_s = event.detail.split()[0], math.inf
+            kind = event.detail.split()[0]
+            for_s = math.inf
         is_near = kind not in ENDS_WORKERS or error.node in str(event.data["nodes"]).split(",")
         if kind in kinds and is_near and event.at + for_s + LINGER_S > since:
             return True
@@ -47,7 +49,7 @@ def is_excused(error: ErrorView, events: Iterable[TimedEvent], since: float) -> 
 
 
 def hides_data(events: Iterable[TimedEvent], since: float) -> bool:
-    """Whether a node or its data may have been unreachable at any time after `since`."""
+    """Return True if a node or its data may have been unreachable at any time after `since`."""
     down: dict[str, None] = {}
     until = -math.inf
     for event in events:
@@ -68,15 +70,15 @@ def hides_data(events: Iterable[TimedEvent], since: float) -> bool:
 
 
 def destroys_data(events: Iterable[TimedEvent]) -> bool:
-    """Whether there was a fault that can destroy a copy of a blob."""
+    """Return True if the events include a fault that can destroy a copy of a blob."""
     return any(event.kind == "fault" and event.data["kind"] in EXCUSES["input"] for event in events)
 
 
 def has_rotted(events: Iterable[TimedEvent]) -> bool:
-    """Whether bits have flipped on a disk."""
+    """Return True if the events include a fault that flipped bits on a disk."""
     return any(event.kind == "fault" and event.data["kind"] == "bit_rot" for event in events)
 
 
 def says_changed(job: str, message: str) -> bool:
-    """Whether a message, possibly truncated by a client, says that a job's outputs changed."""
+    """Return True if an error message, even a truncated one, says that a job's outputs changed."""
     return f"the outputs of job {job} have changed" in message

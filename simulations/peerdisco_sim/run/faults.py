@@ -1,9 +1,9 @@
-"""The kinds of faults: one table from kind to its effect and its end.
+"""Defines every kind of fault, in the table `FAULTS`.
 
-The vocabulary is that of `schedule.Fault`; `real/` applies the same to real processes. A kind gets
-the names of its victims and its parameters, and returns how to undo it, or None when it ends by
-itself. It raises `NothingToDo` if it has no effect, such as killing a dead process. `injector.py`
-decides when it fires and when it is undone.
+A `schedule.Fault` names one of these kinds, and `real/` applies the same kinds to real processes.
+Each fault function receives the names of its victims and its parameters. It returns a function that
+reverts the fault, or None if the fault ends by itself. It raises `NothingToDo` if it would have no
+effect, such as killing a dead process. `injector.py` decides when a fault is applied and reverted.
 """
 
 from __future__ import annotations
@@ -34,11 +34,11 @@ Undo = Callable[[], None]
 Params = Mapping[str, Any]
 Inflict = Callable[["Injector", list[str], Params], Undo | None]
 NEVER = -1.0
-"""A `back_s` with which the machine stays down, until the recovery phase at least."""
+"""The value of `back_s` that keeps a machine down at least until the recovery phase."""
 
 
 class NothingToDo(Exception):
-    """The fault would have no effect: the victim is already down, stores nothing, ..."""
+    """Raised when a fault would have no effect, for example because its victim is already down."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -85,7 +85,7 @@ def _crash_at_step(injector: Injector, names: list[str], params: Params) -> None
 
 
 def _end_if_up(injector: Injector, name: str, end: Callable[[str], None], back_s: float) -> None:
-    """The step may have been the last one of a process that exits by itself."""
+    """Crash a machine, unless its process has already exited by itself."""
     if injector.cluster.node(name).is_running:
         injector.take_down([name], end, back_s)
 
@@ -107,14 +107,14 @@ class _Countdown:
 
 
 def _stop(injector: Injector, names: list[str], params: Params) -> None:
-    """SIGTERM: the daemon leaves the cluster and exits."""
+    """Stop the daemons as SIGTERM does, so that they leave the cluster and exit."""
     for name in _running(injector, names):
         injector.hold(name, float(params["back_s"]))
         injector.cluster.node(name).stop()
 
 
 def _pause(injector: Injector, names: list[str], params: Params) -> Undo:
-    """SIGSTOP, a long garbage collection, or the migration of a virtual machine."""
+    """Freeze the processes, like SIGSTOP, a long garbage collection or a VM migration."""
     nodes = [injector.cluster.node(name) for name in _running(injector, names)]
     for node in nodes:
         node.pause(float(params["for_s"]))
@@ -146,9 +146,11 @@ def _jump_clock(injector: Injector, names: list[str], params: Params) -> None:
 
 
 def _reclaim(injector: Injector, _: list[str], params: Params) -> None:
-    """All ephemeral machines vanish with their disks; new ones take their names."""
+    """Destroy all ephemeral machines and their disks. New machines later take over their names."""
     place = injector.arena.place
-    for name in _running(injector, [one for one in injector.cluster.names if place(one).ephemeral]):
+    for name in _running(
+        injector, [machine for machine in injector.cluster.names if place(machine).ephemeral]
+    ):
         injector.take_down([name], injector.cluster.cut_power, float(params["back_s"]))
         injector.cluster.node(name).devices.clear()
 
@@ -169,13 +171,13 @@ def _partition(injector: Injector, names: list[str], params: Params) -> Undo:
 
 
 def _one_way(injector: Injector, names: list[str], params: Params) -> Undo:
-    """Everything that the victims send is lost (`mute`), or everything that they receive."""
+    """Drop all packets that the victims send if `mute` is set, or else all that they receive."""
     others = _others(injector, names, clients=False)
     return _cut(injector, [(names, others) if params["mute"] else (others, names)])
 
 
 def _cut_link(injector: Injector, names: list[str], _: Params) -> Undo:
-    """One victim and one other node cannot reach each other; all others reach both."""
+    """Cut the link between the first victim and one random other node, in both directions."""
     name = names[0]
     other = injector.draws.choice(_others(injector, [name], clients=False))
     return _cut(injector, [([name], [other]), ([other], [name])])
@@ -249,12 +251,12 @@ def _bad_link(injector: Injector, names: list[str], params: Params) -> Undo:
 
 
 def _disk_error(injector: Injector, names: list[str], params: Params) -> Undo:
-    """Every read, write or sync fails with EIO."""
+    """Make every read, write or sync fail with EIO, depending on the parameter `what`."""
     return _disk(injector, names, {f"{params['what']}_error": errno.EIO})
 
 
 def _fill_disk(injector: Injector, names: list[str], params: Params) -> Undo:
-    """Other programs' files fill the disk until only `free_share` of it is free."""
+    """Fill the disks with other programs' files until only the fraction `free_share` is free."""
     taken = []
     for files in (disk_of(injector.cluster.node(name)).files for name in names):
         kept = int(float(params["free_share"]) * files.capacity_bytes)
@@ -274,7 +276,7 @@ def _disk_slow(injector: Injector, names: list[str], params: Params) -> Undo:
 
 
 def _corrupt(injector: Injector, names: list[str], params: Params) -> None:
-    """Flip bits in outputs of tasks, and in blobs; in the last good copy only with `last_copy`."""
+    """Flip bits in task outputs and blobs. A blob's last good copy is spared unless `last_copy`."""
     corrupted = 0
     for name in names:
         disk = disk_of(injector.cluster.node(name))
@@ -297,10 +299,10 @@ def _corrupt(injector: Injector, names: list[str], params: Params) -> None:
 
 
 def _lose_disk(injector: Injector, names: list[str], params: Params) -> None:
-    """The machine comes back with an empty disk, and is a new node with the old name.
+    """Erase a machine's disk, so that it returns as a new node with the old name.
 
-    At most one in a run, and not while its disk has the only good copy of anything, unless
-    `last_copy` says so: losing more than replication protects against tests nothing.
+    This happens at most once in a run. Unless `last_copy` is set, it does not happen while the disk
+    has the only good copy of a blob, because replication cannot protect against that.
     """
     name = names[0]
     if injector.disks_lost or len(injector.arena.permanent) < 3:
@@ -321,7 +323,7 @@ def _lose_disk(injector: Injector, names: list[str], params: Params) -> None:
 
 
 def _worker_kill(injector: Injector, names: list[str], _: Params) -> None:
-    """The kernel kills a running worker for lack of memory."""
+    """Kill one running worker, as the kernel's out-of-memory killer would."""
     for name in names:
         running = list(_processes(injector.cluster.node(name)).running.values())
         if running:
@@ -492,7 +494,8 @@ def _others(injector: Injector, names: list[str], *, clients: bool) -> list[str]
 
 
 def _cut(injector: Injector, directions: list[tuple[list[str], list[str]]]) -> Undo:
-    network, node = injector.world.network, injector.cluster.node
+    network = injector.world.network
+    node = injector.cluster.node
     generation = injector.healings
     for sources, targets in directions:
         network.cut(map(node, sources), map(node, targets))
@@ -520,14 +523,14 @@ def _disk(injector: Injector, names: list[str], changes: dict[str, Any]) -> Undo
 
 def _workers(injector: Injector, names: list[str], changes: dict[str, float]) -> Undo:
     processes = [_processes(injector.cluster.node(name)) for name in names]
-    return _set([each.faults for each in processes], changes, WorkerFaults())
+    return _set([table.faults for table in processes], changes, WorkerFaults())
 
 
 def _set(faults: Sequence[object], changes: Mapping[str, Any], defaults: object) -> Undo:
     def assign(values: Mapping[str, Any]) -> None:
-        for each in faults:
+        for target in faults:
             for key, value in values.items():
-                setattr(each, key, value)
+                setattr(target, key, value)
 
     assign(changes)
     return functools.partial(assign, {key: getattr(defaults, key) for key in changes})

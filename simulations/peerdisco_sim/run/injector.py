@@ -1,4 +1,4 @@
-"""Injects a schedule's faults into an arena, and heals it.
+"""Injects a schedule's faults into a simulated cluster, and later repairs the cluster.
 
 A fault fires at its time, or a little later when its selector finds no node yet; it is undone
 `for_s` after. Machines that went down come back after `back_s`, and a daemon that exits is
@@ -27,7 +27,7 @@ from peerdisco_sim.world.machine import disk_of
 from peerdisco_sim.world.processes import SimProcesses, WorkerFaults
 
 POLL_S_MIN, POLL_S_MAX, POLL_GROWTH = 0.02, 0.1, 1.05
-"""The polling interval of a selector; it grows, since there may never be a target."""
+"""The interval at which a selector is polled. It grows, because there may never be a target."""
 
 WAIT_S = 6.0
 """How long a selector waits for a victim; a fault's `wait_s` overrides this."""
@@ -77,7 +77,7 @@ class Injector:
         self._active: list[ActiveFault] = []
         self._held: dict[str, int] = {}
         self._holds = 0
-        arena.on_ended(self._ended)
+        arena.on_ended(self._on_daemon_exit)
 
     # -- the schedule ------------------------------------------------------------------------
 
@@ -93,14 +93,14 @@ class Injector:
             self.missed[fault.kind] += 1
             draws = self.world.stream("faults", *name, equals[name])
             equals[name] += 1
-            self.world.after(fault.at, functools.partial(self._due, fault, draws))
+            self.world.after(fault.at, functools.partial(self._on_due, fault, draws))
 
-    def _due(self, fault: Fault, draws: Stream) -> None:
+    def _on_due(self, fault: Fault, draws: Stream) -> None:
         targets = TargetResolver(self.arena, draws)
         deadline = self.world.now + float(fault.params.get("wait_s", WAIT_S))
-        self._look(fault, targets, targets.terms(), deadline, POLL_S_MIN)
+        self._poll_target(fault, targets, targets.terms(), deadline, POLL_S_MIN)
 
-    def _look(
+    def _poll_target(
         self, fault: Fault, targets: TargetResolver, armed: Terms, deadline: float, poll_s: float
     ) -> None:
         """Fire a fault if its target exists; otherwise poll again until the deadline."""
@@ -115,7 +115,9 @@ class Injector:
                 self._fire(fault, names, targets.draws)
         elif self.world.now < deadline:
             next_s = min(poll_s * POLL_GROWTH, POLL_S_MAX)
-            self.world.after(poll_s, lambda: self._look(fault, targets, armed, deadline, next_s))
+            self.world.after(
+                poll_s, lambda: self._poll_target(fault, targets, armed, deadline, next_s)
+            )
 
     def _fire(self, fault: Fault, names: list[str], draws: Stream) -> None:
         self.draws = draws
@@ -148,11 +150,11 @@ class Injector:
             self.arena.recorder.note("fault ended", f"{active.fault.kind} {named}".strip())
 
     def later(self, seconds: float, callback: Callable[[], None]) -> None:
-        """Call back, unless the fault phase is over by then."""
+        """Call `callback` after `seconds`, unless the fault phase has ended by then."""
         self.world.after(seconds, lambda: None if self._is_over else callback())
 
     def soon(self, callback: Callable[[], None]) -> None:
-        """Call back at this instant, outside of every node."""
+        """Call `callback` at the current virtual time, outside any node's event loop."""
         self.world.after(0.0, callback)
 
     # -- machines ----------------------------------------------------------------------------
@@ -171,7 +173,7 @@ class Injector:
             self.hold(name, back_s)
 
     def hold(self, name: str, back_s: float) -> None:
-        """Keep a machine down for `back_s`, even against the supervisor."""
+        """Keep a machine down for `back_s` and then restart it. A negative value keeps it down."""
         self._holds = hold = self._holds + 1
         self._held[name] = hold
         if back_s >= 0:
@@ -186,8 +188,8 @@ class Injector:
         del self._held[name]
         self.arena.boot(name)
 
-    def _ended(self, name: str) -> None:
-        """The supervisor: restart a daemon that exited by itself, unless it is held down."""
+    def _on_daemon_exit(self, name: str) -> None:
+        """Restart a daemon that exited by itself, as a supervisor would, unless it is held down."""
 
         def start() -> None:
             if name not in self._held and not self.cluster.node(name).is_running:
@@ -196,7 +198,7 @@ class Injector:
         self.world.after(SUPERVISOR_S, start)
 
     def lose(self, name: str, *, permanently: bool) -> None:
-        """Lose a machine with its disk; it is replaced in the recovery phase, or never."""
+        """Destroy a machine and its disk. Unless `permanently`, it is replaced during recovery."""
         self.disks_lost.append(name)
         if permanently:
             self.gone.append(name)
@@ -217,10 +219,11 @@ class Injector:
     # -- recovery ----------------------------------------------------------------------------
 
     def choose_core(self) -> tuple[str, ...]:
-        """The machines to heal: all but one, preferably one that is broken already.
+        """Choose the machines to repair: all but one, preferably one that is already broken.
 
-        All are healed after a lost disk or in a small cluster, since three copies allow no more. A
-        machine with the only good copy of a blob is always healed.
+        All machines are repaired after a lost disk or in a small cluster, because three copies
+        cannot tolerate a further loss. A machine with the only good copy of a blob is always
+        repaired.
         """
         names = [name for name in self.cluster.names if name not in self.gone]
         draws = self.world.stream("core")
@@ -243,7 +246,7 @@ class Injector:
         return any(is_last_copy(self.arena, name, blob) for blob in blobs)
 
     def recover(self, core: Sequence[str]) -> None:
-        """Heal the core; the faults of all others stay."""
+        """Repair the machines in `core`, and leave all other machines permanently broken."""
         self._is_over = True
         self.healings += 1
         self.world.network.heal()
@@ -253,7 +256,7 @@ class Injector:
             if name in core:
                 self._heal(name)
             else:
-                self._break(name, [each for each in active if name in each.names])
+                self._break(name, [fault for fault in active if name in fault.names])
 
     def _heal(self, name: str) -> None:
         node = self.cluster.node(name)
@@ -275,7 +278,7 @@ class Injector:
         """Make a machine's current fault permanent, or give it a new permanent one."""
         draws = self.world.stream("core", name)
         node = self.cluster.node(name)
-        kept = [each.fault for each in active if FAULTS[each.fault.kind].keeps]
+        kept = [ongoing.fault for ongoing in active if FAULTS[ongoing.fault.kind].keeps]
         if not node.is_running:
             detail = "stays down"
             self.hold(name, -1.0)
@@ -296,14 +299,14 @@ def check_fault(fault: Fault) -> None:
     """Raise BadSchedule for an invalid kind, parameter, target or time."""
     kind = FAULTS.get(fault.kind)
     if kind is None:
-        raise BadSchedule(f"unknown kind of fault {fault.kind!r}: {', '.join(FAULTS)}")
+        raise BadSchedule(f"unknown kind of fault {fault.kind!r}; choose from {', '.join(FAULTS)}")
     check_params(fault.kind, fault.params, {**kind.params, **_COMMON})
     for name, choices in kind.choices.items():
         if fault.params.get(name, choices[0]) not in choices:
-            raise BadSchedule(f"{name} of {fault.kind} is one of {', '.join(choices)}")
+            raise BadSchedule(f"{name} of {fault.kind} must be one of {', '.join(choices)}")
     if kind.needs_target and not fault.target:
         raise BadSchedule(f"{fault.kind} needs a target")
     if fault.target:
         check_target(fault.target)
     if fault.at < 0:
-        raise BadSchedule(f"a fault at {fault.at} s: times count from the fault phase's beginning")
+        raise BadSchedule(f"a fault at {fault.at} s is before the beginning of the fault phase")

@@ -1,4 +1,4 @@
-"""V3: while a zone that the status can spare is cut off, the other nodes serve everything."""
+"""Checks that the cluster stays available without a zone that `status` says it can lose (V3)."""
 
 from __future__ import annotations
 
@@ -15,17 +15,18 @@ from peerdisco_sim.run.stored import blob_rows, corrupt_copies, last_copies
 RULE = "V3 unavailable without a zone"
 TAGS = 6
 SERVED_S_MAX = 40.0
-"""The time to notice the outage, and to write and read all `TAGS`."""
+"""The time limit for noticing the outage, and for writing and reading all test tags."""
 STEP_S = 0.5
 
 
 def check_outage(arena: Arena, zone: Sequence[str]) -> None:
-    """Cut these machines off, until another node has written and read some tags."""
-    world, machine = arena.world, arena.cluster.node
+    """Cut off the machines in `zone`, and check that another node can write and read tags."""
+    world = arena.world
+    machine = arena.cluster.node
     others = [name for name in arena.up if name not in zone]
     node = arena.node(others[0])
     assert node is not None
-    if what := _needed(arena, node, zone):
+    if what := _find_dependency(arena, node, zone):
         arena.fail(RULE, f"{what} needs {', '.join(zone)}")
         return
     named = ",".join(zone)
@@ -35,7 +36,7 @@ def check_outage(arena: Arena, zone: Sequence[str]) -> None:
     for sources, targets in ((zone, others), (others, zone)):
         world.network.cut(map(machine, sources), map(machine, targets))
     tags = [f"sim:outage:{number}" for number in range(TAGS)]
-    task = machine(others[0]).spawn(each(tags, lambda tag: _use(node, tag)))
+    task = machine(others[0]).spawn(each(tags, lambda tag: _write_and_read_tag(node, tag)))
     until = world.now + SERVED_S_MAX
     while not task.done() and not world.failures:
         if world.now >= until:
@@ -44,14 +45,14 @@ def check_outage(arena: Arena, zone: Sequence[str]) -> None:
     world.network.heal()
 
 
-def _needed(arena: Arena, node: Node, zone: Sequence[str]) -> str:
-    """Name a register, a Raft group or a blob that depends on these machines, if there is one."""
+def _find_dependency(arena: Arena, node: Node, zone: Sequence[str]) -> str:
+    """Name a partition, Raft group or blob that depends on the machines in `zone`, or return ""."""
     left = {arena.id_of(name) for name in arena.up if name not in zone}
     for partition in range(PARTITIONS):
         if not quorum.is_reached(left, node.storage._layouts.quorum_sets(partition)):
             return f"partition {partition}"
-    for one in filter(None, map(arena.node, arena.up)):
-        for group in filter(None, map(one.groups.get, one.groups.names())):
+    for member in filter(None, map(arena.node, arena.up)):
+        for group in filter(None, map(member.groups.get, member.groups.names())):
             if group.is_leader and not quorum.is_reached(left, (group.voters,)):
                 return f"group {group.name}"
     damaged = corrupt_copies(arena)
@@ -65,7 +66,7 @@ def _needed(arena: Arena, node: Node, zone: Sequence[str]) -> str:
     return ""
 
 
-async def _use(node: Node, tag: str) -> None:
+async def _write_and_read_tag(node: Node, tag: str) -> None:
     while True:
         try:
             await node.storage.tags.append(tag, [["raw://outage"]])

@@ -1,4 +1,4 @@
-"""A schedule: everything that happens to a cluster, as data.
+"""Defines schedules, which describe as data everything that happens in a simulated run.
 
 One JSON file holds the size of the cluster, its workloads, and its faults with their times.
 Schedules are written by hand or by `campaign/swarm.py`, and reduced by `campaign/shrink.py`.
@@ -24,11 +24,11 @@ NODES_MAX = 10_000
 FAULTS_MAX = 100_000
 DURATION_S_MAX = 7 * 86400.0
 Value = float | int | str | bool
-TYPE_NAMES = {int: "a number", float: "a number", str: "a word", bool: "true or false"}
+TYPE_NAMES = {int: "a number", float: "a number", str: "a string", bool: "true or false"}
 SIGNED = frozenset(("back_s", "by_s"))
-"""Parameters that may be negative, meaning "never" and "backwards"; all others are at least 0."""
+"""The parameters that may be negative: `back_s` for "never", and `by_s` for "backwards"."""
 SHARES = frozenset(("loss", "duplicate", "reorder", "chance", "free_share"))
-"""Parameters that are at most 1."""
+"""The parameters that are fractions or probabilities, and so cannot exceed 1."""
 
 
 class BadSchedule(ValueError):
@@ -36,7 +36,7 @@ class BadSchedule(ValueError):
 
 
 class Fault(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True):
-    """One fault.
+    """One fault in a schedule.
 
     Attributes:
         at: Seconds after the fault phase began.
@@ -135,13 +135,16 @@ def check_params(owner: str, params: Mapping[str, Value], defaults: Mapping[str,
     """Raise BadSchedule for invalid values, and for parameters that `defaults` lacks."""
     for name, value in params.items():
         if name not in defaults:
-            raise BadSchedule(f"{owner} has no parameter {name!r}: {', '.join(defaults)}")
+            raise BadSchedule(
+                f"{owner} has no parameter {name!r}; choose from {', '.join(defaults)}"
+            )
         expected = TYPE_NAMES[type(defaults[name])]
         if TYPE_NAMES[type(value)] != expected:
-            raise BadSchedule(f"{name} of {owner} is {expected}, not {value!r}")
+            raise BadSchedule(f"{name} of {owner} must be {expected}, not {value!r}")
         if isinstance(value, str | bool):
             continue
-        least, most = -math.inf if name in SIGNED else 0, 1 if name in SHARES else math.inf
+        least = -math.inf if name in SIGNED else 0
+        most = 1 if name in SHARES else math.inf
         if not (least <= value <= most and math.isfinite(value)):
             raise BadSchedule(f"{name} of {owner} cannot be {value}")
 
@@ -153,19 +156,21 @@ def decode_schedule(data: bytes) -> Schedule:
     except msgspec.MsgspecError as error:
         raise BadSchedule(f"this is not a schedule: {error}") from None
     if schedule.format != FORMAT:
-        raise BadSchedule(f"format {schedule.format} is not known here; this is {FORMAT}")
+        raise BadSchedule(f"format {schedule.format} is not supported; expected {FORMAT}")
     if not 1 <= schedule.nodes <= NODES_MAX:
         raise BadSchedule(f"nodes must be between 1 and {NODES_MAX}, not {schedule.nodes}")
     if not 0 < schedule.duration_s <= DURATION_S_MAX:
         raise BadSchedule(
-            f"a fault phase takes up to {DURATION_S_MAX:g} s, not {schedule.duration_s}"
+            f"duration_s must be above 0 and at most {DURATION_S_MAX:g}, not {schedule.duration_s}"
         )
     if len(schedule.faults) > FAULTS_MAX:
-        raise BadSchedule(f"more than {FAULTS_MAX} faults")
+        raise BadSchedule(f"a schedule can have at most {FAULTS_MAX} faults")
     if sum(not place.stores for place in schedule.places[: schedule.nodes]) == schedule.nodes:
-        raise BadSchedule("no place stores data")
-    if any(one.ephemeral and (one.stores or not n) for n, one in enumerate(schedule.places)):
-        raise BadSchedule("an ephemeral place cannot store data, nor be the first")
+        raise BadSchedule("no place stores data; at least one node needs `stores: true`")
+    if any(
+        listed.ephemeral and (listed.stores or not n) for n, listed in enumerate(schedule.places)
+    ):
+        raise BadSchedule("an ephemeral node needs `stores: false`, and cannot be the first node")
     return schedule
 
 

@@ -1,10 +1,10 @@
-"""Which of the product's settings the swarm varies, and within which ranges ("buggify").
+"""Defines which of peerdisco's settings random schedules vary, and within which ranges.
 
-Every number in a component's configuration can be overridden (`with_overrides`). The table
-here lists those whose value must never affect safety, each with the range in which the cluster must
-still make progress. A seed overrides some of them, preferring the ends of a range, which reach rare
-branches. All nodes of a cluster get the same values, as from one settings file. Schedules store
-them under `knobs`, FoundationDB's term.
+Every number in a component's configuration can be overridden (`with_overrides`). The table here
+lists the settings that must never affect safety, each with the range in which the cluster must
+still make progress. A seed overrides some of them, and prefers the ends of a range, which reach
+rare branches. All nodes of a cluster receive the same values. Schedules store them under `knobs`,
+the term that FoundationDB uses for its similar "buggify" technique.
 """
 
 from __future__ import annotations
@@ -25,13 +25,13 @@ _AT_AN_END = 0.5
 
 @dataclass(frozen=True, slots=True)
 class Range:
-    """The bounds of a setting; floats for seconds and shares, otherwise ints."""
+    """The bounds of a setting: floats for seconds and fractions, and otherwise integers."""
 
     least: float
     most: float
 
     def draw(self, draws: Stream) -> float | int:
-        """One of the bounds, or a log-uniform value between them."""
+        """Return one of the bounds at random, or a log-uniform value between them."""
         if draws.random() < _AT_AN_END:
             return draws.choice((self.least, self.most))
         assert self.least > 0
@@ -113,7 +113,7 @@ GUARANTEES = (
 """Settings that change the guarantees; a schedule may set them with workloads that expect it."""
 
 EXPLICIT_ONLY = ("coordination.job.retries", "notifications.check_interval_s")
-"""Settings that no seed sets, but a schedule may. Jobs may fail under other values of the first."""
+"""Settings that only hand-written schedules set. Changing the retries may make jobs fail."""
 
 
 SIMULATOR_DEFAULTS: Mapping[str, Value] = {
@@ -123,13 +123,15 @@ SIMULATOR_DEFAULTS: Mapping[str, Value] = {
     "coordination.sizes.disk_bytes_min": 1,
     "movers.bytes_min": 512,
 }
-"""The simulator's own defaults. Periodic tasks must run several times in a run of a minute or
-two, and even the small outputs of its jobs must make way on a full disk, and meet movers.
+"""The settings whose defaults differ in the simulator.
+
+Periodic tasks must run several times in a run of a minute or two. Even the small outputs of
+simulated jobs must be evicted from a full disk, and be transferred by movers.
 """
 
 
 def lookup_of(values: Mapping[str, Value]) -> SettingLookup:
-    """A lookup that prefers these values, then the simulator's defaults, then the product's."""
+    """Return a settings lookup that tries `values`, the simulator's defaults, then the daemon's."""
     values = {**SIMULATOR_DEFAULTS, **values}
 
     def lookup(name: str, default: T) -> T:
@@ -141,7 +143,7 @@ def lookup_of(values: Mapping[str, Value]) -> SettingLookup:
 
 
 def draw_settings(draws: Stream, share: float) -> dict[str, Value]:
-    """Values for about this share of all settings."""
+    """Choose random values for roughly the fraction `share` of the settings in `RANGES`."""
     chosen: dict[str, Value] = {}
     for name, allowed in RANGES.items():
         if draws.random() < share:

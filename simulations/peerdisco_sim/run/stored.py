@@ -1,8 +1,8 @@
-"""The copies of a blob on the disks of the world's machines, as a power cut now would leave them.
+"""Reads from the simulated disks which copies of a blob would survive a power cut.
 
 Checkers read the disks instead of asking nodes, which could be wrong about their copies. Faults
-that corrupt or destroy data read them too, so that no run destroys the last copy of a blob without
-recording it: otherwise "no acknowledged blob is lost" could not be checked.
+that corrupt or destroy data read the disks too, so that no run destroys the last copy of a blob
+without recording it. Otherwise the rule that no acknowledged blob is lost could not be checked.
 """
 
 from __future__ import annotations
@@ -32,13 +32,13 @@ BLOBS = "dht/blobs"
 
 
 def index_of(machine: SimNode) -> StoreFile | None:
-    """The machine's index store, if it was ever opened."""
+    """Return the machine's index store, or None if it was never opened."""
     store = machine.devices.get(INDEX)
     return store if isinstance(store, StoreFile) else None
 
 
 def blob_rows(machine: SimNode) -> list[tuple[str, BlobRow]]:
-    """All blobs in the machine's index, including released ones."""
+    """Return all blobs in the machine's index, including released ones."""
     store = index_of(machine)
     if store is None:
         return []
@@ -47,7 +47,7 @@ def blob_rows(machine: SimNode) -> list[tuple[str, BlobRow]]:
 
 
 def durable_copy(machine: SimNode, blob: str) -> bytes | None:
-    """The bytes that the machine would find after a power cut; None when there is no copy."""
+    """Return the blob's bytes as the machine would find them after a power cut, or None."""
     store = index_of(machine)
     data = None if store is None else store.get(ROWS + blob.encode())
     if store is None or data is None:
@@ -58,30 +58,30 @@ def durable_copy(machine: SimNode, blob: str) -> bytes | None:
     disk = machine.devices.get("disk")
     if where is Where.NOWHERE or not isinstance(disk, SimDisk):
         return None
-    found = disk.files._durable.find(file_path(blob))
-    return bytes(found.durable) if isinstance(found, Inode) else None
+    inode = disk.files._durable.find(file_path(blob))
+    return bytes(inode.durable) if isinstance(inode, Inode) else None
 
 
 def is_in_trash(machine: SimNode, blob: str) -> bool:
-    """Whether the machine's copy is marked for deletion."""
+    """Return True if the machine's copy of the blob is marked for deletion."""
     row = _row(machine, blob)
     return row is not None and row.trashed is not None
 
 
 def is_cache(machine: SimNode, blob: str) -> bool:
-    """Whether the machine may delete its copy at any time."""
+    """Return True if the machine's copy of the blob is a cache, which it may delete at any time."""
     row = _row(machine, blob)
     return row is not None and row.role is Role.CACHE
 
 
 def owners_of(machine: SimNode, blob: str) -> list[str]:
-    """The owners whose pins hold the machine's copy."""
+    """List the owners that have pinned the machine's copy of the blob."""
     row = _row(machine, blob)
     return [] if row is None else [owner_of(pin) for pin in row.pins.live]
 
 
 def lacks_claim(machine: SimNode, blob: str, owner: str) -> bool:
-    """Whether the machine is a replica of the blob that does not know of this owner."""
+    """Return True if the machine is a replica of the blob but has no pin of `owner`."""
     row = _row(machine, blob)
     if row is None or row.role is not Role.REPLICA:
         return False
@@ -95,32 +95,32 @@ def _row(machine: SimNode, blob: str) -> BlobRow | None:
 
 
 def layout_of(machine: SimNode) -> Layout:
-    """The layout that the machine's node would start with."""
+    """Return the layout that is stored on the machine's disk."""
     store = index_of(machine)
     row = None if store is None else store.get(LAYOUT_ROW)
     return Layout() if row is None else decode_layout(row)
 
 
 def newest_generation(machine: SimNode) -> int:
-    """The newest garbage collection that has begun on the machine."""
+    """Return the number of the newest garbage collection that has begun on the machine."""
     store = index_of(machine)
     row = None if store is None else store.get(GENERATION_ROW)
     return 0 if row is None else int(row)
 
 
 def has_intact(machine: SimNode, blob: str) -> bool:
-    """Whether the machine has a durable copy with the right bytes."""
+    """Return True if the machine has a durable copy of the blob with the correct bytes."""
     data = durable_copy(machine, blob)
     return data is not None and chunk_list_of(data).id == blob
 
 
 def blobs_in_files(cluster: Cluster, name: str) -> list[str]:
-    """Blobs that a machine stores in files; small ones are in its index."""
+    """List the blobs that a machine stores as files. Small blobs are in its index instead."""
     return [path.rpartition("/")[2] for path in disk_of(cluster.node(name)).files.paths(BLOBS)]
 
 
 def last_copies(arena: Arena, name: str, also: Sequence[str] = ()) -> list[str]:
-    """A machine's blobs, even small ones, that would be lost with its disk and those of `also`."""
+    """List the blobs that would be lost with the disks of `name` and the machines in `also`."""
     return [
         blob
         for blob, row in blob_rows(arena.cluster.node(name))
@@ -130,17 +130,17 @@ def last_copies(arena: Arena, name: str, also: Sequence[str] = ()) -> list[str]:
 
 
 def is_last_copy(arena: Arena, name: str, blob: str, also: Sequence[str] = ()) -> bool:
-    """Whether no other machine has a good and durable copy that it will keep."""
-    leaving = [*also, *_leaving(arena)]
+    """Return True if no machine except `name` and `also` will keep an intact, durable copy."""
+    leaving = [*also, *_list_leaving(arena)]
     others = [arena.cluster.node(n) for n in arena.cluster.names if n not in (name, *leaving)]
     return not any(
-        has_intact(each, blob) and not is_in_trash(each, blob) and not is_cache(each, blob)
-        for each in others
+        has_intact(machine, blob) and not is_in_trash(machine, blob) and not is_cache(machine, blob)
+        for machine in others
     )
 
 
 def corrupt_copies(arena: Arena) -> dict[str, None]:
-    """Blobs of which a machine has a corrupt copy that it may not have found yet."""
+    """Return the blobs that have a corrupt copy on some machine, which may not have noticed yet."""
     machines = map(arena.cluster.node, arena.cluster.names)
     return {
         blob: None
@@ -150,9 +150,9 @@ def corrupt_copies(arena: Arena) -> dict[str, None]:
     }
 
 
-def _leaving(arena: Arena) -> list[str]:
+def _list_leaving(arena: Arena) -> list[str]:
     """List the machines that will delete their copies, by the newest layout on any disk."""
     names = arena.cluster.names
-    newest = max((layout_of(arena.cluster.node(n)) for n in names), key=lambda each: each.epoch)
+    newest = max((layout_of(arena.cluster.node(n)) for n in names), key=lambda layout: layout.epoch)
     entries = {name: newest.node(arena.id_of(name)) for name in names}
     return [name for name, entry in entries.items() if entry and entry.state is not NodeState.UP]

@@ -38,7 +38,7 @@ JOB_PREFIX = "job/"
 LAYOUT_GROUP = "layout"
 ROWS_MAX = 1000
 NEW_S = 15.0
-"""For how long after its boot a node counts as just joined."""
+"""The seconds after its first start during which a node counts as newly joined."""
 
 Terms = dict[str, int]
 
@@ -51,15 +51,15 @@ class TargetResolver:
         self.draws = draws
 
     def terms(self) -> Terms:
-        """The newest term in which each group has a leader; the baseline for `leader:new`."""
+        """Return each Raft group's newest term with a leader, as a baseline for `leader:new`."""
         terms: Terms = {}
         for _, node in self._nodes():
-            for group in self._led(node, ""):
+            for group in self._list_led_groups(node, ""):
                 terms[group] = max(terms.get(group, 0), node.groups.get(group).term)  # type: ignore[union-attr]  # it is there
         return terms
 
     def find(self, target: str, armed: Terms) -> list[str]:
-        """The names of the victims, in order; empty if no node currently matches.
+        """Return the names of the nodes that currently match `target`, which may be none.
 
         `armed` is the result of `terms()` at the time when the fault was due.
         """
@@ -74,64 +74,76 @@ class TargetResolver:
     # -- selectors ---------------------------------------------------------------------------
 
     def any(self, argument: str) -> list[str]:
-        """The given number of running nodes; one by default."""
+        """Select as many random running nodes as the argument says, or one by default."""
         return self._sample(self._arena.cluster.running, int(argument or "1"))
 
     def all(self, _: str) -> list[str]:
         return self._arena.cluster.names
 
     def half(self, _: str) -> list[str]:
-        """Half of all nodes, rounded down."""
+        """Select a random half of all nodes, rounded down."""
         names = self._arena.cluster.names
         return self._sample(names, max(1, len(names) // 2))
 
     def minority(self, _: str) -> list[str]:
-        """Fewer than half of all nodes."""
+        """Select a random minority of the nodes, but at least one node."""
         names = self._arena.cluster.names
         return self._sample(names, self.draws.randint(1, max(1, (len(names) - 1) // 2)))
 
     def coordinator(self, argument: str) -> list[str]:
-        """A node that leads a job's group."""
-        jobs = [one.job for one in self._after_decisions()] if argument else [""]
+        """Select a node that coordinates a job."""
+        jobs = [assignment.job for assignment in self._after_decisions()] if argument else [""]
         if argument == "committing":
-            jobs = self._committing()
+            jobs = self._list_committing_jobs()
         led = (
-            (name, self._led(node, JOB_PREFIX + job))
+            (name, self._list_led_groups(node, JOB_PREFIX + job))
             for name, node in self._nodes()
             for job in jobs
         )
-        return self._one([name for name, groups in led if groups])
+        return self._pick_one([name for name, groups in led if groups])
 
     def leader(self, argument: str) -> list[str]:
-        """A node that leads any group, or the layout's group if the argument is `layout`."""
+        """Select the leader of any Raft group, or of the layout if the argument is `layout`."""
         prefix = LAYOUT_GROUP if argument == LAYOUT_GROUP else ""
-        return self._one([name for name, node in self._nodes() if self._led(node, prefix)])
+        return self._pick_one(
+            [name for name, node in self._nodes() if self._list_led_groups(node, prefix)]
+        )
 
     def follower(self, _: str) -> list[str]:
-        """A node that votes in a job's group and does not lead it."""
-        found = []
+        """Select a node that is a member of a job's Raft group but not its leader."""
+        followers = []
         for name, node in self._nodes():
             groups = [node.groups.get(job) for job in node.groups.names() if _is_job(job)]
             if any(group is not None and not group.is_leader for group in groups):
-                found.append(name)
-        return self._one(found)
+                followers.append(name)
+        return self._pick_one(followers)
 
     def worker(self, _: str) -> list[str]:
-        """A node that runs an attempt."""
-        return self._one([name for name, node in self._nodes() if node.runner.running()])
+        """Select a node that is running a task."""
+        return self._pick_one([name for name, node in self._nodes() if node.runner.running()])
 
     def source(self, argument: str) -> list[str]:
-        """A node that runs no attempt, and holds outputs that a running one was given."""
+        """Select an idle node that holds the inputs of a running task.
+
+        With an argument, select a node whose outputs contributed to a running task's decision.
+        """
         if argument:
-            return self._one(self._contributors())
+            return self._pick_one(self._contributors())
         running = {name: node.runner.running() for name, node in self._nodes()}
-        inputs = (one for some in running.values() for of in some for one in of.assignment.inputs)
-        urls = (url for one in inputs for url in one.urls if url.startswith(SEGMENT))
+        inputs = (
+            given
+            for attempts in running.values()
+            for attempt in attempts
+            for given in attempt.assignment.inputs
+        )
+        urls = (url for given in inputs for url in given.urls if url.startswith(SEGMENT))
         holders = [self._arena.name_of(split_segment_url(url)[0]) for url in urls]
-        return self._one([name for name, some in running.items() if name in holders and not some])
+        return self._pick_one(
+            [name for name, attempts in running.items() if name in holders and not attempts]
+        )
 
     def holder(self, _argument: str) -> list[str]:
-        """All nodes that hold the blob with the fewest copies."""
+        """Select all nodes that hold the blob with the fewest copies."""
         holders: dict[str, list[str]] = {}
         for name, node in self._nodes():
             for blob, _size in node.storage.blobs.list_local(limit=ROWS_MAX):
@@ -141,24 +153,26 @@ class TargetResolver:
         return holders[self.draws.choice(blobs)] if blobs else []
 
     def writer(self, _: str) -> list[str]:
-        """A node that a client is writing to."""
-        return self._one([name for name, writes in self._arena.writing.items() if writes])
+        """Select a node that is handling a client's write."""
+        return self._pick_one([name for name, writes in self._arena.writing.items() if writes])
 
     def joined(self, _: str) -> list[str]:
-        """A node whose machine is new."""
+        """Select a node that has recently joined the cluster."""
         now = self._arena.world.now
         born = self._arena.born
-        return self._one([name for name, at in born.items() if now - NEW_S < at and at > 0])
+        return self._pick_one([name for name, at in born.items() if now - NEW_S < at and at > 0])
 
     # -- helpers -----------------------------------------------------------------------------
 
     def _after_decisions(self) -> list[Assignment]:
-        running = (one.assignment for _, node in self._nodes() for one in node.runner.running())
-        return [one for one in running if any(given.count for given in one.contributed)]
+        running = (
+            attempt.assignment for _, node in self._nodes() for attempt in node.runner.running()
+        )
+        return [attempt for attempt in running if any(given.count for given in attempt.contributed)]
 
-    def _committing(self) -> list[str]:
+    def _list_committing_jobs(self) -> list[str]:
         hosted = (node.coordination.groups._hosted for _, node in self._nodes())
-        states = {job: one.replica.state for some in hosted for job, one in some.items()}
+        states = {job: group.replica.state for groups in hosted for job, group in groups.items()}
         return [
             job
             for job, state in states.items()
@@ -168,20 +182,20 @@ class TargetResolver:
     def _contributors(self) -> list[str]:
         return [
             name
-            for one in self._after_decisions()
+            for assignment in self._after_decisions()
             for name, node in self._nodes()
-            if any(stage < one.stage for stage in node.runner._kept.get(one.job, ()))
+            if any(stage < assignment.stage for stage in node.runner._kept.get(assignment.job, ()))
         ]
 
     def _newly_elected(self, armed: Terms) -> list[str]:
-        found = []
+        leaders = []
         for name, node in self._nodes():
-            for job in self._led(node, ""):
+            for job in self._list_led_groups(node, ""):
                 group = node.groups.get(job)
                 if group is not None and group.term > armed.get(job, 0):
-                    found.append(name)
+                    leaders.append(name)
                     break
-        return self._one(found)
+        return self._pick_one(leaders)
 
     def _nodes(self) -> list[tuple[str, Node]]:
         find = self._arena.node
@@ -189,7 +203,7 @@ class TargetResolver:
         return [(name, node) for name in names if (node := find(name)) is not None]
 
     @staticmethod
-    def _led(node: Node, prefix: str) -> list[str]:
+    def _list_led_groups(node: Node, prefix: str) -> list[str]:
         groups = node.groups
         return [
             name
@@ -199,7 +213,7 @@ class TargetResolver:
             and group.is_leader
         ]
 
-    def _one(self, names: list[str]) -> list[str]:
+    def _pick_one(self, names: list[str]) -> list[str]:
         return [self.draws.choice(names)] if names else []
 
     def _sample(self, names: list[str], number: int) -> list[str]:

@@ -1,10 +1,10 @@
-"""Tests the status of the cluster: as many machines as it says it can lose are destroyed at once.
+"""Tests the reported fault tolerance by destroying as many machines as `status` says is safe.
 
-This begins at a random moment of the fault phase. After that phase all machines are healed, and the
-cluster has `WITHHELD_S_MAX` to report that it can lose as many machines as it has spare replicas;
-if no machine was lost before, one is now. Checkers and workloads find out whether data was lost, as
-after any lost disk. If the healed cluster says that it can lose a zone, one is cut off first
-(`outage.py`).
+This begins at a random time in the fault phase. After that phase, all machines are repaired, and
+the cluster has `WITHHELD_S_MAX` to report that it can lose as many machines as it has spare
+replicas (V2). If no machine was destroyed earlier, that happens now. Checkers and workloads then
+find out whether data was lost (V1), as after any lost disk. If the repaired cluster says that it
+can lose a zone, one zone is cut off first (`outage.py`).
 """
 
 from __future__ import annotations
@@ -29,10 +29,10 @@ if TYPE_CHECKING:
 
 LOOK_S = 0.5
 AGREED_S = 5.0
-"""The time that the nodes have, after a loss, to notice it and to agree."""
+"""The seconds that the nodes have to notice the loss of a machine and to agree on it."""
 WITHHELD_S_MAX = 60.0
 REPORT_S = 5.0
-"""The time for a node's finding to reach the status of all."""
+"""The seconds until a problem that one node has found appears in every node's status."""
 GONE_SHARE = 0.5
 """The probability that a lost machine is not replaced."""
 
@@ -50,7 +50,7 @@ class Trust:
         self._stored_at: dict[tuple[str, str], float] = {}
         """When each copy was written, by machine and blob."""
         self._window_s = 0.0
-        """For so long after a put, no status need show that its third copy is missing."""
+        """How long after an upload the status may overlook a missing third copy."""
         if self._arena.schedule.trusting:
             self._arena.observe(self._observe)
 
@@ -65,11 +65,15 @@ class Trust:
     def begin(self) -> None:
         """Poll the status from a random moment until the end of the fault phase."""
         duration_s = self._arena.schedule.duration_s
-        self._injector.later(self._draws.uniform(0.0, duration_s), self._look)
+        self._injector.later(self._draws.uniform(0.0, duration_s), self._poll_status)
 
     def settle(self) -> None:
-        """Heal all nodes, and wait for a verdict; if no machine was lost so far, lose one."""
-        injector, world = self._injector, self._world
+        """Repair all nodes, and wait until they report their full fault tolerance.
+
+        Then test the loss of a zone if that is allowed, and of machines if none was destroyed yet.
+        """
+        injector = self._injector
+        world = self._world
         injector.recover([name for name in injector.cluster.names if name not in injector.gone])
         self._await_verdict()
         if not world.failures and self._cut_off_zone():
@@ -89,15 +93,16 @@ class Trust:
         nodes = self._nodes()
         if not all(status_of(node)[1].can_lose_zone for _, node in nodes):
             return False
-        layout, zones = nodes[0][1].storage.layout, dict[str, list[str]]()
-        for one in layout.placement.candidates():
-            zones.setdefault(one.zone or one.id, []).append(self._arena.name_of(one.id))
+        layout = nodes[0][1].storage.layout
+        zones = dict[str, list[str]]()
+        for entry in layout.placement.candidates():
+            zones.setdefault(entry.zone or entry.id, []).append(self._arena.name_of(entry.id))
         check_outage(self._arena, max(zones.values(), key=len))
         self.marks["zone.lost"] += 1
         return True
 
     def withheld(self) -> str:
-        """Why a node does not report yet that a loss is safe; empty when all nodes do."""
+        """Explain why a node does not yet report the expected fault tolerance, or return ""."""
         names = self._injector.cluster.names
         down = [n for n in names if n not in self._injector.gone and self._arena.node(n) is None]
         if down:
@@ -106,7 +111,11 @@ class Trust:
         living = [node.identity.node_id for _, node in nodes]
         for name, node in nodes:
             facts, verdict = status_of(node)
-            if facts.stuck or facts.awaited or verdict.can_lose < allowed(node, living):
+            if (
+                facts.stuck
+                or facts.awaited
+                or verdict.can_lose < count_tolerated_losses(node, living)
+            ):
                 return f"{name} reports: {verdict.headline}. {verdict.detail}"
         return ""
 
@@ -115,7 +124,7 @@ class Trust:
         return [(n, node) for n in self._injector.cluster.names if (node := find(n)) is not None]
 
     def _promised(self) -> int:
-        """How many machines can be lost, according to all nodes."""
+        """Return the lowest number of machines that any node says the cluster can lose."""
         counts = []
         for _, node in self._nodes():
             counts.append(status_of(node)[1].can_lose)
@@ -123,20 +132,24 @@ class Trust:
                 break
         return min(counts, default=0)
 
-    def _look(self) -> None:
+    def _poll_status(self) -> None:
         if self._world.now - self._lost_at >= AGREED_S:
             count = self._promised()
             # The first loss is saved for the full promise: afterwards the cluster may be too small.
-            if self.marks or all(count >= _planned(node) for _, node in self._nodes()):
+            if self.marks or all(count >= _planned_tolerance(node) for _, node in self._nodes()):
                 self._lose(count)
-        self._injector.later(LOOK_S, self._look)
+        self._injector.later(LOOK_S, self._poll_status)
 
     def _lose(self, count: int) -> None:
-        """Destroy machines. Of several, prefer those that alone have a blob which is promised."""
+        """Destroy up to `count` machines at once.
+
+        If several are destroyed, prefer a set that holds all copies of a blob that must survive.
+        """
         count = min(count, 1) if self._has_unnoticed_loss() else count
         if not count:
             return
-        arena, damaged = self._arena, corrupt_copies(self._arena)
+        arena = self._arena
+        damaged = corrupt_copies(self._arena)
         doomed = {names: self._only_on(names) for names in combinations(arena.up, count)}
         # No status shows corruption that is not found yet, or a third copy that is under way.
         able = [
@@ -147,7 +160,8 @@ class Trust:
         if not able:
             return
         fatal = [names for names in able if count > 1 and self._is_fatal(names, doomed[names])]
-        names, self._lost_at = self._draws.choice(fatal or able), self._world.now
+        names = self._draws.choice(fatal or able)
+        self._lost_at = self._world.now
         for blob, is_promised in doomed[names].items():
             if not is_promised:
                 self._injector.give_up(names[0], blob)
@@ -157,7 +171,7 @@ class Trust:
         self.marks["machine.lost_two"] += count > 1
 
     def _has_unnoticed_loss(self) -> bool:
-        """Whether a fault has just destroyed a disk, so that no status counts it yet."""
+        """Return True if a disk was destroyed too recently for the status to reflect it."""
         recent = takewhile(
             lambda event: event.at > self._world.now - AGREED_S,
             reversed(self._arena.recorder.events),
@@ -165,42 +179,47 @@ class Trust:
         return any(event.data.get("kind") == "disk_loss" for event in recent)
 
     def _only_on(self, names: Sequence[str]) -> dict[str, bool]:
-        """The blobs that only these machines have; False for those that asked for so few copies."""
-        found: dict[str, bool] = {}
+        """Map each blob that only these machines hold to whether it must survive their loss.
+
+        A blob need not survive if its replication factor is at most the number of machines.
+        """
+        must_survive: dict[str, bool] = {}
         for name in names:
             rows = dict(blob_rows(self._arena.cluster.node(name)))
             for blob in last_copies(self._arena, name, names):
-                found[blob] = found.get(blob, True) and not 0 < rows[blob].replicas <= len(names)
-        return found
+                must_survive[blob] = must_survive.get(blob, True) and not 0 < rows[
+                    blob
+                ].replicas <= len(names)
+        return must_survive
 
     def _is_fatal(self, names: Sequence[str], blobs: dict[str, bool]) -> bool:
-        """Whether not even a cache would be left of a promised blob."""
+        """Return True if losing these machines destroys all copies of a protected blob."""
         cluster = self._arena.cluster
         others = [cluster.node(name) for name in cluster.names if name not in names]
         promised = (blob for blob, is_promised in blobs.items() if is_promised)
-        return any(not any(has_intact(one, blob) for one in others) for blob in promised)
+        return any(not any(has_intact(machine, blob) for machine in others) for blob in promised)
 
     def _is_new(self, blob: str, names: Sequence[str]) -> bool:
-        """Whether two of these machines have got the copies that acknowledge a put just now."""
+        """Return True if two of these machines hold a blob too new to have a third copy."""
         times = [self._stored_at[name, blob] for name in names if (name, blob) in self._stored_at]
         return len(times) > 1 and max(times) > self._world.now - self._window_s
 
 
-def _planned(node: Node) -> int:
-    """How many nodes the cluster will be able to lose, once its registers are resized."""
+def _planned_tolerance(node: Node) -> int:
+    """Return how many nodes the cluster will be able to lose once its registers are resized."""
     layout = node.storage.layout
     wanted = register_replicas_wanted(layout) if supports(node._wire, Feature.REGISTER_SETS) else 0
     return replace(layout.placement, register_replicas=wanted).failures_tolerated
 
 
 def status_of(node: Node) -> tuple[ClusterFacts, Verdict]:
-    """The response of a node to a status request."""
+    """Return a node's cluster status, and the verdict on fault tolerance that follows from it."""
     facts = node.api.cluster.status()
     return facts, judge(facts, node.api.cluster.members())
 
 
-def allowed(node: Node, living: Sequence[str]) -> int:
-    """How many more nodes may be lost when all replicas are in place."""
+def count_tolerated_losses(node: Node, living: Sequence[str]) -> int:
+    """Return how many more nodes the cluster can lose once all replicas are in place."""
     layout = node.storage.layout
-    lost = sum(one.id not in living for one in layout.placement.candidates())
+    lost = sum(entry.id not in living for entry in layout.placement.candidates())
     return max(0, layout.failures_tolerated - lost)

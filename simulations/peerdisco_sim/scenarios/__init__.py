@@ -18,7 +18,7 @@ SCRIPTS: Mapping[str, Callable[[Arena], int]] = {
     "rebuild": rebuild.run,
     "swim": swim.run,
 }
-"""By the name in a schedule; each returns how many operations it has checked."""
+"""The script functions by name. Each returns the number of operations that it has checked."""
 
 SCENARIOS: Mapping[str, Schedule] = {
     path.stem: read_schedule(path) for path in sorted(Path(__file__).parent.glob("*.json"))

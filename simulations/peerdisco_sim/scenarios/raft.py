@@ -1,4 +1,4 @@
-"""Raft alone, under all faults at once; then a recovery phase, in which it has to work.
+"""Tests Raft alone under many concurrent faults, and then checks that it recovers.
 
 Two groups of three voters on four nodes, each with the real driver, links, datagrams and a store.
 Clients append to replicated ledgers, repeat appends with an unknown outcome, and read. Machines
@@ -38,7 +38,7 @@ FAULT_PHASE_S = 2.0
 RECOVERY_S = 20.0
 REQUEST_TIMEOUT_S = 2.5
 CLIENTS = {"one": 2, "two": 1}
-"""Groups, and how many clients use each."""
+"""The number of clients for each Raft group."""
 
 GROUPS = tuple(CLIENTS)
 CONFIG = RaftConfig(
@@ -51,7 +51,7 @@ CONFIG = RaftConfig(
 
 
 class RaftRun:
-    """One seeded run."""
+    """One run of the Raft scenario, with its nodes, clients and faults."""
 
     def __init__(self, arena: Arena) -> None:
         self.world = arena.world
@@ -73,7 +73,7 @@ class RaftRun:
 
     @staticmethod
     def _draw_config(draws: Stream) -> RaftConfig:
-        """Some runs get batches of one, frequent snapshots or delayed commit notices."""
+        """Choose random Raft settings, such as tiny batches, frequent snapshots or late notices."""
         return replace(
             CONFIG,
             append_entries_max=draws.choice([1, 3, 4096]),
@@ -114,7 +114,8 @@ class RaftRun:
 
     async def _client(self, group: str, me: str) -> None:
         """Send operations throughout the fault phase and once more after it, within a timeout."""
-        history, draws = self.histories[group], self.world.stream("client", me)
+        history = self.histories[group]
+        draws = self.world.stream("client", me)
         number = 0
         async with asyncio.timeout(FAULT_PHASE_S + RECOVERY_S):
             done = False
@@ -131,7 +132,8 @@ class RaftRun:
 
     async def _append(self, group: str, me: str, token: str, draws: Stream) -> None:
         """Retry an append until it is acknowledged."""
-        appends, began = self.histories[group].appends, self.world.now
+        appends = self.histories[group].appends
+        began = self.world.now
         number = len(appends)
         appends.append(Append(began, NEVER, (token,), me))
         while (entries := await self._ask(LedgerRequest(group, token.encode()), draws)) is None:
@@ -139,7 +141,10 @@ class RaftRun:
         appends[number] = Append(began, self.world.now, (token,), me, seen=entries)
 
     async def _ask(self, request: LedgerRequest, draws: Stream) -> tuple[str, ...] | None:
-        """The ledger, from some node or the leader that it names; None if unknown."""
+        """Send a request to a random node, following one redirect to the leader.
+
+        Returns the ledger's entries, or None if the outcome is unknown.
+        """
         self.operations += 1
         name = draws.choice(self.names)
         for _ in range(2):
@@ -157,7 +162,7 @@ class RaftRun:
     # Faults.
 
     def _leader(self) -> str | None:
-        """A node that leads a group, if any does."""
+        """Return a random node that leads a group, or None if there is no leader."""
         leading = [
             name
             for name in self.cluster.running
@@ -246,7 +251,7 @@ class RaftRun:
             self.cluster.node(name).spawn(self._change(group, voters))
 
     def _is_changing(self, group: str) -> bool:
-        """Whether a process that still runs is changing the members."""
+        """Return True if a running process is changing the group's members."""
         process = self._changing.get(group)
         return (
             process is not None
@@ -255,7 +260,10 @@ class RaftRun:
         )
 
     async def _change(self, group: Group, voters: Sequence[str]) -> None:
-        """As the product does it: new members join first, and removed ones delete the group."""
+        """Change a group's voters as the daemon does.
+
+        New members join first, and removed members delete the group afterwards.
+        """
         plan = self._plans[group.name]
         plan.wanted = list(dict.fromkeys([*plan.wanted, *voters]))
         plan.floor = max(plan.floor, group.known_commit)
@@ -288,9 +296,13 @@ class RaftRun:
     # Final checks.
 
     def _compare(self) -> None:
-        """All members of a group become equal, and its clients' histories are linearizable."""
+        """Check that each group's members converge, and that its history is linearizable."""
         end = self.world.now + RECOVERY_S
-        while (wrong := self._unequal()) and self.world.now < end and not self.world.failures:
+        while (
+            (wrong := self._describe_divergence())
+            and self.world.now < end
+            and not self.world.failures
+        ):
             self.world.run_for(0.5)
         if wrong:
             self.world.fail("no recovery after the fault phase", wrong)
@@ -306,8 +318,8 @@ class RaftRun:
         member = self._member(name, group) if name in self.cluster.running else None
         return member is not None and member.is_leader
 
-    def _unequal(self) -> str:
-        """What is missing: a single leader, or a member whose ledger lags."""
+    def _describe_divergence(self) -> str:
+        """Describe a group that lacks a single leader or has a lagging member, or return ""."""
         for group in GROUPS:
             leaders = [name for name in self.names if self._leads(name, group)]
             if len(leaders) != 1:

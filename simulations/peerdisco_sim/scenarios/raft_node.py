@@ -25,14 +25,14 @@ WORK_TIMEOUT_S = 2.0
 
 
 class LedgerRequest(Message, frozen=True, array_like=True):
-    """A client's command; None reads the ledger."""
+    """A client's request to append `command` to a ledger, or to read it if `command` is None."""
 
     group: str
     command: bytes | None
 
 
 class LedgerResponse(Message, frozen=True, array_like=True):
-    """The ledger up to the command; or None, and the leader if it is known."""
+    """The ledger's entries up to the command. On failure, they are None and `leader` may be set."""
 
     entries: tuple[str, ...] | None = None
     leader: str = ""
@@ -56,7 +56,7 @@ class GroupPlan:
 
 
 class LedgerMachine:
-    """A state machine that keeps every command once; the result is the list up to it."""
+    """A state machine that appends each distinct command to a list."""
 
     def __init__(self) -> None:
         self.entries: list[str] = []
@@ -69,7 +69,7 @@ class LedgerMachine:
         return tuple(self.entries[: self.entries.index(entry) + 1])
 
     def snapshot(self) -> bytes:
-        """All commands."""
+        """Return the encoded list of all commands."""
         return encode(self.entries)
 
     def restore(self, data: bytes) -> None:
@@ -105,7 +105,7 @@ class RaftNode:
         )
 
     async def run(self) -> None:
-        """Serve until killed; returns when the disk has failed."""
+        """Serve peers and clients until the process is killed or its disk fails."""
         loop = asyncio.get_running_loop()
         await loop.create_datagram_endpoint(
             lambda: self._datagrams, local_addr=(self._addresses[self.me], PORT)
@@ -205,7 +205,7 @@ class RaftNode:
 
 
 class _Framed(asyncio.Protocol):
-    """Frames with a four-byte length prefix."""
+    """A stream protocol whose frames have a four-byte length prefix."""
 
     def __init__(self) -> None:
         self._buffer = bytearray()
@@ -235,7 +235,7 @@ class _Framed(asyncio.Protocol):
 
 
 class _Link(_Framed):
-    """The sending end; its first frame has the sender's name."""
+    """The sending end of a link between nodes. Its first frame contains the sender's name."""
 
     def __init__(self, me: str) -> None:
         super().__init__()
@@ -267,7 +267,7 @@ class _Link(_Framed):
 
 
 class _Incoming(_Framed):
-    """The receiving end, of a link or of a client, whose name is empty."""
+    """The receiving end of a connection from a peer, or from a client (with an empty name)."""
 
     def __init__(self, node: RaftNode) -> None:
         super().__init__()
@@ -285,7 +285,7 @@ class _Incoming(_Framed):
 
 
 class _Datagrams(asyncio.DatagramProtocol):
-    """Heartbeats; the sender is known by its address."""
+    """Sends and receives Raft heartbeats over UDP, identifying each sender by its address."""
 
     def __init__(self, names: Mapping[str, str]) -> None:
         self._names = names

@@ -1,4 +1,4 @@
-"""One of ten machines is permanently lost: all others must take part in rebuilding its blobs.
+"""Tests that all remaining nodes help to rebuild the blobs of a permanently lost machine.
 
 Real daemons store blobs, then their bandwidth is limited and one machine dies. Each node's repair
 traffic is counted from the layout that drops the machine until the last blob has all its replicas.
@@ -19,41 +19,58 @@ from peerdisco_sim.run.arena import Arena
 from peerdisco_sim.run.stored import has_intact
 
 BLOBS_PER_NODE, BLOB_BYTES = 100, 66_000
-"""Many, so that chance distributes them evenly; just too large for the index."""
+"""Enough blobs to spread evenly by chance, each just too large to be stored in the index."""
 LINK_BYTES_PER_S = 200_000.0
 SHARE_OF_LINKS_MIN = 0.5
-"""The minimum use of the total bandwidth. 60 to 65 % is typical here: ramping up and down take a
-second or two of this short rebuild, and calls queue behind bulk data, as links have no fair
-queueing."""
+"""The minimum fraction of the total bandwidth that the rebuild must use.
+
+60 to 65 % is typical: ramping up and down takes a second or two of this short rebuild, and calls
+queue behind bulk data, because links have no fair queueing.
+"""
 SHARE_OF_MEAN_MIN, SHARE_OF_MEAN_MAX = 0.3, 2.5
 """The bounds of what one node sends or receives, relative to the mean."""
-START_S_MAX, DROP_S_MAX, REBUILD_S_MAX = 60.0, 60.0, 600.0
+START_S_MAX = 60.0
+DROP_S_MAX = 60.0
+REBUILD_S_MAX = 600.0
 STEP_S = 0.25
 
 
 def run(arena: Arena) -> int:
     """Fill a cluster, lose its last node, and wait until its blobs are rebuilt."""
-    count, world, cluster = arena.schedule.nodes, arena.world, arena.cluster
+    count = arena.schedule.nodes
+    world = arena.world
+    cluster = arena.cluster
     traffic = _count_repair(arena)
     for number in range(1, count + 1):
         arena.add_node(f"n{number}")
-    _until(arena, lambda: _sizes(arena) == [count] * count, START_S_MAX, "no layout of all nodes")
+    _wait_until(
+        arena,
+        lambda: _layout_sizes(arena) == [count] * count,
+        START_S_MAX,
+        "no layout of all nodes",
+    )
     fills = [cluster.node(name).spawn(_fill(arena, name)) for name in cluster.names]
-    blobs = [blob for each in fills for blob in world.run_until_done(each, REBUILD_S_MAX)]
+    blobs = [blob for fill in fills for blob in world.run_until_done(fill, REBUILD_S_MAX)]
     complete = _replicated(arena, blobs)
-    _until(arena, complete, REBUILD_S_MAX, "replicas missing")
+    _wait_until(arena, complete, REBUILD_S_MAX, "replicas missing")
 
     cluster.degrade(Conditions(bytes_per_s=LINK_BYTES_PER_S))
     cluster.cut_power(f"n{count}")
     for counted in traffic.values():
         counted.update(dict.fromkeys(cluster.running, 0))
-    _until(arena, lambda: count - 1 in _sizes(arena), DROP_S_MAX, "the dead node was not dropped")
+    _wait_until(
+        arena,
+        lambda: count - 1 in _layout_sizes(arena),
+        DROP_S_MAX,
+        "the dead node was not dropped",
+    )
     began = world.now
-    _until(arena, complete, REBUILD_S_MAX, "not rebuilt")
+    _wait_until(arena, complete, REBUILD_S_MAX, "not rebuilt")
 
     for what, counted in traffic.items():
         mean = sum(counted.values()) / len(counted)
-        least, most = SHARE_OF_MEAN_MIN * mean, SHARE_OF_MEAN_MAX * mean
+        least = SHARE_OF_MEAN_MIN * mean
+        most = SHARE_OF_MEAN_MAX * mean
         if not all(least < number < most for number in counted.values()):
             world.fail("uneven rebuild", f"{what}: {counted}")
     capacity = (world.now - began) * LINK_BYTES_PER_S * len(cluster.running)
@@ -63,7 +80,10 @@ def run(arena: Arena) -> int:
 
 
 def _count_repair(arena: Arena) -> Mapping[str, dict[str, int]]:
-    """Count the repair bytes of the nodes that the caller enters in the tables; each blob once."""
+    """Return counters of the repair bytes that each node sends and receives.
+
+    Only nodes that the caller adds to the counters are counted, and each copy is counted once.
+    """
     sent: dict[str, int] = {}
     received: dict[str, int] = {}
     pushed: dict[tuple[str, str], None] = {}
@@ -83,7 +103,7 @@ def _count_repair(arena: Arena) -> Mapping[str, dict[str, int]]:
 
 
 def _replicated(arena: Arena, blobs: Sequence[str]) -> Callable[[], bool]:
-    """Checks on the disks whether all nodes of all replica sets have their copies."""
+    """Return a function that checks on the disks whether every replica has its copy of `blobs`."""
     seen: dict[tuple[str, str], None] = {}
 
     def has(name: str, blob: str) -> bool:
@@ -117,12 +137,12 @@ def _nodes(arena: Arena) -> list[Node]:
     return [node for name in arena.cluster.names if (node := arena.node(name)) is not None]
 
 
-def _sizes(arena: Arena) -> list[int]:
-    """The number of nodes in each node's layout."""
+def _layout_sizes(arena: Arena) -> list[int]:
+    """Return the number of nodes in each node's layout."""
     return [len(node.storage.layout.nodes) for node in _nodes(arena)]
 
 
-def _until(arena: Arena, holds: Callable[[], bool], seconds: float, failure: str) -> None:
+def _wait_until(arena: Arena, holds: Callable[[], bool], seconds: float, failure: str) -> None:
     end = arena.world.now + seconds
     while not holds():
         assert arena.world.now <= end, f"{failure} after {seconds:.0f} s"

@@ -1,4 +1,4 @@
-"""Membership alone, with a thousand nodes: how soon all of them notice a crash.
+"""Tests how quickly a thousand nodes that run only the membership protocol notice a crash.
 
 Every node runs the real membership over simulated datagrams, and nothing else of the daemon. The
 datagrams are not encrypted, which would take a sixth of the time; other scenarios encrypt them, and
@@ -41,12 +41,12 @@ Views = dict[str, Membership]
 
 
 def node_id(name: str) -> str:
-    """An id like that of a real node."""
+    """Derive an ID in the format of real node IDs from a node's name."""
     return b32encode(hashlib.sha256(name.encode()).digest()[:20]).decode().lower()
 
 
 class PlainCipher(PacketCipher):
-    """Packets with their sender's id in plaintext."""
+    """A packet cipher that only prepends the sender's ID, without encrypting anything."""
 
     def __init__(self, me: str) -> None:
         super().__init__(KeyRing([bytes(KEY_BYTES)]), me, bytes(SALT_BYTES))
@@ -59,7 +59,7 @@ class PlainCipher(PacketCipher):
 
 
 async def exchange(address: tuple[str, int], request: bytes, *, timeout: float) -> bytes:
-    """A push-pull over TCP: a length and a roster each way."""
+    """Exchange member lists with another node over TCP (a push-pull), and return its list."""
     async with asyncio.timeout(timeout):
         reader, writer = await asyncio.open_connection(*address)
         try:
@@ -111,7 +111,8 @@ async def _read(reader: asyncio.StreamReader) -> bytes:
 
 def boot(arena: Arena) -> Views:
     """Start members that know each other, on a network that loses one packet in a hundred."""
-    cluster, views = Cluster(arena.world, member), Views()
+    cluster = Cluster(arena.world, member)
+    views = Views()
     arena.cluster = cluster
     rows: list[Row] = []
     for number in range(1, arena.schedule.nodes + 1):
@@ -143,16 +144,16 @@ def run(arena: Arena) -> int:
 
 
 def _knows(view: Membership, gone: list[str]) -> bool:
-    members = [view.member(each) for each in gone]
-    return all(each is None or each.state is MemberState.DEAD for each in members)
+    members = [view.member(entry) for entry in gone]
+    return all(entry is None or entry.state is MemberState.DEAD for entry in members)
 
 
 def _judge(world: World, name: str, view: Membership, gone: list[str]) -> None:
-    """Exactly the victims are dead."""
+    """Check that a node considers exactly the nodes in `gone` to be dead."""
     if world.failures:
         return
-    for each in view.members():
-        if (each.state is MemberState.DEAD) != (each.id in gone):
-            word = "a victim" if each.id in gone else "a living member"
-            world.fail("wrong view", f"{word} is {each.state.name}", name)
+    for entry in view.members():
+        if (entry.state is MemberState.DEAD) != (entry.id in gone):
+            word = "a victim" if entry.id in gone else "a living member"
+            world.fail("wrong view", f"{word} is {entry.state.name}", name)
             return

@@ -1,4 +1,4 @@
-"""Writes the page: a template with the style, scripts and timeline of the web pages, in one file.
+"""Writes a run's timeline as one self-contained HTML file, using the web UI's style and script.
 
 The content security policy allows this script and this style by their hashes and nothing else, so a
 shared page cannot load anything, wherever it is opened. Without scripts it still has the verdict
@@ -28,20 +28,21 @@ LOOKS: Mapping[str, Look] = {
     "violation": Look.FAILED,
     "leader": Look.CHANGE,
 }
-"""The look of the mark for each kind of event; unlisted kinds are quiet."""
+"""The style of the mark for each kind of event. Unlisted kinds use `Look.QUIET`."""
 
 _PLACE = re.compile(r"\{\{ (\w+) \}\}")
 
 
 def render(outcome: RunOutcome, sampler: Sampler, *, title: str, replay: str) -> str:
-    """The page of a run; `replay` is the command that reproduces it."""
+    """Return the HTML page for a run. `replay` is the command that reproduces the run."""
     style = _asset("peerdisco_webui", "static/style.css")
     script = _asset("peerdisco_webui", "static/timeline.js") + _asset(__package__, "page.js")
     policy = (
         f"default-src 'none'; script-src {_hash_of(script)}; style-src {_hash_of(style)}; "
         "base-uri 'none'; form-action 'none'"
     )
-    schedule, first = outcome.schedule, next(iter(outcome.failures), None)
+    schedule = outcome.schedule
+    first = next(iter(outcome.failures), None)
     texts = {
         "policy": policy,
         "title": title,
@@ -62,7 +63,7 @@ def render(outcome: RunOutcome, sampler: Sampler, *, title: str, replay: str) ->
 
 
 def timeline_of(outcome: RunOutcome, sampler: Sampler) -> Timeline:
-    """A row for faults, one for each node, and one for the whole cluster."""
+    """Build the timeline, with a row for faults, one for each node, and one for the cluster."""
     sampler.finish(outcome.virtual_s)
     names = list(sampler.bars)
     marks: dict[str, list[Mark]] = {name: [] for name in [*names, ""]}
@@ -105,7 +106,7 @@ def _faults(events: Sequence[TimedEvent], end: float) -> tuple[Bar, ...]:
 
 
 def _listed(outcome: RunOutcome) -> list[TimedEvent]:
-    """The events of the table: all, or the last ones before the first violation or the end."""
+    """Return the last `TABLE_ROWS_MAX` events of the run, leaving out phase changes."""
     events = [event for event in outcome.events if event.kind != "phase"]
     return events[-TABLE_ROWS_MAX:]
 

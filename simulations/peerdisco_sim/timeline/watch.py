@@ -30,7 +30,8 @@ STATES: Mapping[str, Look] = {
     "down": Look.ABSENT,
     "without power": Look.ABSENT,
 }
-LEADS, RUNS = Look.CHANGE, Look.ACTIVE
+LEADS = Look.CHANGE
+RUNS = Look.ACTIVE
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,7 +75,8 @@ class Sampler:
     def _sample(self) -> None:
         assert self._arena is not None
         for name in self._arena.cluster.names:
-            state, node = self._state(name), self._arena.node(name)
+            state = self._state(name)
+            node = self._arena.node(name)
             current = {state: STATES[state]}
             if node is not None:
                 current |= dict.fromkeys(_roles(node), LEADS) | dict.fromkeys(_tasks(node), RUNS)
@@ -84,7 +86,8 @@ class Sampler:
     def _note(self, name: str, current: Mapping[str, Look], now: float) -> None:
         """Begin and end the bars of a node according to its current state."""
         now = round(now, 4)
-        bars, known = self.bars.setdefault(name, []), self._open.setdefault(name, {})
+        bars = self.bars.setdefault(name, [])
+        known = self._open.setdefault(name, {})
         for text in [text for text in known if text not in current]:
             bar = known.pop(text)
             if bar.start < now:
@@ -179,7 +182,7 @@ def _part(part: object) -> str:
 
 
 def _decoded(decode: Callable[[], str], otherwise: str) -> str:
-    """The decoded kind of a message, or its channel when it cannot be decoded."""
+    """Return the message description from `decode()`, or `otherwise` if decoding fails."""
     try:
         return decode()
     except ValueError:

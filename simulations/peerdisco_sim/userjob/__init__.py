@@ -1,5 +1,6 @@
-"""A user's own job under faults: is its result right every time, and what do failures cost?
+"""Runs a user's job under faults, to check its results and to measure the cost of failures.
 
-`load.py` finds the job in a file or takes it from a test, `reference.py` runs it in one process,
-`workload.py` has a simulated cluster run it, `trial.py` does so for many seeds and compares.
+`load.py` loads the job from a file or a test. `reference.py` runs it in one process, and
+`workload.py` runs it on a simulated cluster. `trial.py` repeats that for many seeds and compares
+the results.
 """

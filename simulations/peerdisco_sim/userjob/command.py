@@ -16,7 +16,7 @@ from peerdisco_sim.userjob.trial import STORM_S, try_job
 
 @click.command()
 @click.argument("file")
-@click.option("--input", "inputs", multiple=True, help="What to read instead of the job's input.")
+@click.option("--input", "inputs", multiple=True, help="An input to use instead of the job's own.")
 @click.option(
     "--nodes", type=click.IntRange(1, 50), default=5, show_default=True, help="Size of the cluster."
 )
@@ -72,7 +72,7 @@ def job(
         program = load_program(file, inputs or None, nodes=nodes)
         # Say so, or an endless loop in the job looks like a hang of the simulator.
         if sys.stderr.isatty():
-            click.echo("First the job runs alone, in this process.", err=True)
+            click.echo("Running the job in this process to compute its expected results.", err=True)
         with waiting as bar:
             trial = try_job(
                 program,

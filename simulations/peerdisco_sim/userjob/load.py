@@ -29,7 +29,7 @@ PIECES_PER_NODE = 4
 PIECE_BYTES_MIN = 1 << 10
 
 Source = type[Job] | Job | Callable[..., Any] | str | Path | Mapping[str, Any]
-"""A job: a file, a Job class or object, or its functions by name."""
+"""The ways to specify a job: a file, a `Job` class or instance, or a mapping of its functions."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,7 +48,7 @@ class Piece:
 
 @dataclass(frozen=True, slots=True)
 class Program:
-    """A job that can be run anywhere.
+    """A user's job and its input data, ready to run in one process or on a simulated cluster.
 
     Attributes:
         name: The prefix of the job's name on a cluster.
@@ -72,7 +72,7 @@ def load_program(
     listed = [given] if isinstance(given, str | Path) else list(given or ())
     if not listed:
         raise BadInput(
-            "the job has no input: give it an attribute `input`, or name files with `--input`"
+            "the job has no input: set its `input` attribute, or pass files with `--input`"
         )
     # Drop the output options: the records are compared, and a real output must not be touched.
     plan = planned(arguments | dict.fromkeys(("output", "output_format", "output_columns")))
@@ -81,7 +81,7 @@ def load_program(
 
 
 def _arguments(source: Source) -> dict[str, Any]:
-    """The name of a job, and the arguments with which `Job.run` would run it."""
+    """Return a job's name and the arguments with which `Job.run` would run it."""
     if isinstance(source, Mapping):
         arguments = {} if "pipeline" in source else {"partitions": 1}
         return {"name": "job", **arguments, **source}
@@ -103,7 +103,7 @@ def _pieces(inputs: Sequence[Input], nodes: int, *, splits: bool) -> list[Piece]
     if total > INPUT_BYTES_MAX:
         raise BadInput(
             f"the input has {total >> 20} MiB; a simulation keeps every copy in memory and takes "
-            f"at most {INPUT_BYTES_MAX >> 20} MiB. Name a sample of it instead"
+            f"at most {INPUT_BYTES_MAX >> 20} MiB. Use a sample of the input instead"
         )
     size = max(PIECE_BYTES_MIN, total // (PIECES_PER_NODE * nodes))
     pieces: list[Piece] = []
@@ -126,8 +126,8 @@ def _read(entry: str | Path) -> tuple[str, bytes] | Piece:
         return path.name, path.read_bytes()
     except OSError as error:
         raise BadInput(
-            f"the input {text!r} cannot be read here: {error.strerror}. A simulated cluster is "
-            "empty: it reads files of this machine and raw:// URLs only"
+            f"the input {text!r} cannot be read here: {error.strerror}. A simulated cluster can "
+            "read only local files and raw:// URLs"
         ) from None
 
 

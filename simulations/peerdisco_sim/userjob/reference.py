@@ -1,4 +1,4 @@
-"""The reference run of a job: one process, one task after the other, no cluster.
+"""Runs a job in one process, one task at a time, to compute its expected results.
 
 The functions run in the worker's own code (`peerdisco/worker/local.py`), so readers, combiners and
 sorting behave as on a cluster. Grouping and everything distributed is replaced by a few lines here.
@@ -39,7 +39,7 @@ Records = collections.Counter[object]
 
 
 def count_records(records: Iterable[object]) -> Records:
-    """The multiset of records, whatever they are made of."""
+    """Count equal records, even if they are unhashable, and return the multiset."""
     return collections.Counter(map(comparable, records))
 
 
@@ -55,7 +55,7 @@ class ByValue:
 
 
 def comparable(value: Any) -> object:
-    """A hashable object that is equal for equal values, in whatever order they were built.
+    """Convert a value to a hashable object that compares equal for equal values.
 
     NaN counts as equal to itself, so that a job that yields it is not reported as wrong.
     """
@@ -67,7 +67,7 @@ def comparable(value: Any) -> object:
     if isinstance(value, frozenset | set):
         return frozenset(map(comparable, value))
     if isinstance(value, dict):
-        items = frozenset((comparable(key), comparable(each)) for key, each in value.items())
+        items = frozenset((comparable(key), comparable(item)) for key, item in value.items())
         return ByValue((dict, items), value)
     if isinstance(value, list):
         return ByValue((list, tuple(map(comparable, value))), value)
@@ -81,7 +81,10 @@ def comparable(value: Any) -> object:
 
 
 def _state(value: Any) -> object:
-    """The pickled state of an object that is unhashable or compares by identity."""
+    """Return a comparable form of an object's pickled state.
+
+    This is for objects that are unhashable or compare by identity.
+    """
     if hasattr(value, "__qualname__"):  # a class or a function
         return value.__module__, value.__qualname__
     parts = value.__reduce_ex__(pickle.HIGHEST_PROTOCOL)
@@ -91,18 +94,19 @@ def _state(value: Any) -> object:
 
 
 def run_alone(program: Program) -> Records:
-    """The records that the job produces in one process. Raises JobError when its code fails."""
+    """Run the job in this process and return its records. Raises JobError if its code fails."""
     with tempfile.TemporaryDirectory(prefix="peerdisco-alone-") as directory:
         root = Path(directory)
-        runner = _runner(program, root)
-        inputs = [_input(one, root / f"input-{at}") for at, one in enumerate(program.pieces)]
+        runner = _create_runner(program, root)
+        inputs = [_input(piece, root / f"input-{at}") for at, piece in enumerate(program.pieces)]
         numbers = itertools.count(1)
         try:
             runner.sample(inputs)
         except (Exception, SystemExit) as error:
             raise JobError(program.name, _describe(error)) from None
         for index, stage in enumerate(program.plan.stages):
-            groups, inputs = _grouped(stage.grouping, inputs), []
+            groups = _group_inputs(stage.grouping, inputs)
+            inputs = []
             for label, group in groups:
                 try:
                     inputs += runner.run(index, next(numbers), label, group)
@@ -111,8 +115,8 @@ def run_alone(program: Program) -> Records:
         return count_records(record for output in inputs for record in _records(output))
 
 
-def _runner(program: Program, root: Path) -> LocalRunner:
-    """A runner whose tasks each unpickle the functions and share no globals."""
+def _create_runner(program: Program, root: Path) -> LocalRunner:
+    """Create a runner in which each task unpickles its own copy of the job's functions."""
     spec = jobpack.new_spec("alone", program.plan.stages, program.plan.values, owner="alone")
     (root / PACK).write_bytes(jobpack.build(spec, program.plan.functions))
     load = functools.partial(FunctionCache(LocalFiles(root)).load, PACK, PACK)
@@ -126,18 +130,18 @@ def _input(piece: Piece, path: Path) -> Input:
     return Input((path.as_uri(),))
 
 
-def _grouped(grouping: Grouping, inputs: list[Input]) -> list[tuple[int, list[Input]]]:
-    """The label and the inputs of each task of a stage, with all inputs on one node.
+def _group_inputs(grouping: Grouping, inputs: list[Input]) -> list[tuple[int, list[Input]]]:
+    """Return the label and the inputs of each task of a stage, as if all were on one node.
 
     It does not use the coordinator's grouping, because that is part of what is being tested.
     """
     if grouping is Grouping.SPLIT:
-        return [(one.label, [one]) for one in inputs]
+        return [(given.label, [given]) for given in inputs]
     if grouping in (Grouping.GROUP_ALL, Grouping.GROUP_NODE):
         return [(0, inputs)]
     groups: dict[int, list[Input]] = {}
-    for one in inputs:
-        groups.setdefault(one.label, []).append(one)
+    for given in inputs:
+        groups.setdefault(given.label, []).append(given)
     return sorted(groups.items())
 
 

@@ -1,4 +1,4 @@
-"""A trial: a job's reference run, then a run without faults, then runs with faults by seed."""
+"""Runs a job in one process, on a healthy cluster and under faults, and compares the results."""
 
 from __future__ import annotations
 
@@ -38,21 +38,22 @@ class Trial:
 
     @property
     def failed(self) -> list[Result]:
-        """The runs in which something was wrong."""
+        """The runs that had a violation."""
         return [result for result in (self.quiet, *self.stormy) if result.violations]
 
     @property
     def exact(self) -> bool:
-        """Whether every result of every run was right."""
+        """Whether all runs produced the correct results without any violation."""
         return not self.failed
 
     def facts(self) -> dict[str, float]:
-        """The cost of the failures.
+        """Return statistics that show what the failures cost.
 
-        `jobs` jobs ended under `faults` faults. One took `job_s` seconds on average and `job_s_max`
-        at worst, against `quiet_s` without faults. Of `attempts`, `lost` did not succeed, and
-        `repeated` exceeded the number of tasks. `resubmitted` jobs failed because of faults of
-        their machines.
+        `jobs` is the number of finished jobs, and `faults` the number of injected faults. `job_s`
+        and `job_s_max` are the mean and maximum job duration, and `quiet_s` is the mean without
+        faults. `attempts` counts all attempts of the `tasks`. Of those, `lost` did not succeed, and
+        `repeated` is the excess over the number of tasks. `resubmitted` counts the jobs that failed
+        because of faults and were run again.
         """
         total = functools.partial(_total, self.stormy)
         jobs = max(1.0, total("jobs"))
@@ -73,7 +74,7 @@ class Trial:
         }
 
     def text(self) -> str:
-        """A human-readable report: the verdict first, then the cost."""
+        """Return a human-readable report with the verdict and the cost of the failures."""
         facts = self.facts()
         seeds = len(self.stormy)
         lines = []
@@ -104,7 +105,7 @@ class Trial:
         return "\n".join(lines)
 
     def json(self) -> str:
-        """The JSON summary that all `simulate` commands print, with `facts` added."""
+        """Return the JSON summary that all `simulate` commands print, extended by `facts()`."""
         extra = {"exact": self.exact, "records": self.records, **self.facts()}
         return summary([self.quiet, *self.stormy], **{"seeds": len(self.stormy), **extra})
 
@@ -127,9 +128,10 @@ def try_job(
     """
     expected = run_alone(program)
     make = functools.partial(UserJob, program, expected)
-    runs = [_run(_quiet(nodes), "no faults", replay(QUIET_SEED), make)]
+    runs = [_run(_build_quiet_schedule(nodes), "no faults", replay(QUIET_SEED), make)]
     runs += [
-        _run(_stormy(seed, nodes, duration_s), f"seed {seed}", replay(seed), make) for seed in seeds
+        _run(_draw_faulty_schedule(seed, nodes, duration_s), f"seed {seed}", replay(seed), make)
+        for seed in seeds
     ]
     results: dict[str, Result] = {}
     for result in run_all(runs, processes=processes or processors()):
@@ -144,7 +146,7 @@ def _run(schedule: Schedule, label: str, replay: str, make: Callable[..., UserJo
     return Run(schedule, label, replay, more)
 
 
-def _quiet(nodes: int) -> Schedule:
+def _build_quiet_schedule(nodes: int) -> Schedule:
     """Make the schedule in which a cluster without faults runs the job twice."""
     return Schedule(
         seed=QUIET_SEED,
@@ -156,7 +158,7 @@ def _quiet(nodes: int) -> Schedule:
     )
 
 
-def _stormy(seed: int, nodes: int, duration_s: float) -> Schedule:
+def _draw_faulty_schedule(seed: int, nodes: int, duration_s: float) -> Schedule:
     drawn = generate(seed, {NAME: None}, duration_s=duration_s, nodes=nodes)
     return Schedule(
         seed=seed,

@@ -1,4 +1,4 @@
-"""The user's job as a workload of the arena: push, submit, wait, fetch and compare, repeatedly.
+"""A workload that repeatedly submits the user's job, and compares its results with the expected.
 
 The client does over REST what `Job.run` and `result_iterator` do, and waits for the end of every
 job. The cost of failures is measured at the nodes' runners: attempts started, attempts that
@@ -40,7 +40,7 @@ DETAIL_CHARACTERS_MAX = 300
 
 
 class UserJob:
-    """Submissions of one program, one after the other, until the fault phase is over.
+    """Submits one program again and again, until the fault phase ends.
 
     Args:
         params: From the schedule: `rounds` is the maximum number of jobs, 0 for no limit.
@@ -63,7 +63,7 @@ class UserJob:
         self._rounds = int(params.get("rounds", 0))
 
     async def run(self, arena: Arena) -> None:
-        """Submit the job, wait for its end, compare the results; repeatedly."""
+        """Repeatedly submit the job, wait for it to finish and compare its results."""
         for name in arena.up:
             if (node := arena.node(name)) is not None:
                 self._watch(name, node)
@@ -90,7 +90,7 @@ class UserJob:
         self.done = True
 
     def verify(self) -> None:
-        """Does nothing: each result was compared when it arrived."""
+        """Do nothing, because each result was compared when it arrived."""
 
     def _note(self, view: JobView, seconds: float) -> None:
         facts = self.facts
@@ -135,7 +135,7 @@ class _JobClient:
         return blob.url
 
     async def name(self, blobs: list[str]) -> None:
-        """Put blobs in a tag: clocks may jump by days, and untagged blobs are then collected."""
+        """Add the input blobs to a tag, so that they are not collected when clocks jump by days."""
         await self._client.call(
             "POST",
             f"/api/v1/tags/{INPUTS}",
@@ -146,9 +146,9 @@ class _JobClient:
         )
 
     async def run(self, program: Program, inputs: list[str], number: int) -> JobView | None:
-        """Submit and wait for the end; None when the job has to be submitted again.
+        """Submit a job and wait for it. Return its status, or None if it must be submitted again.
 
-        That is a violation unless faults of machines explain it.
+        A failed job is a violation unless injected faults explain the failure.
         """
         plan = program.plan
         spec = jobpack.new_spec(
@@ -201,13 +201,13 @@ class _JobClient:
             since = view.version
 
     async def fetch(self, view: JobView) -> Records | None:
-        """The records of all results; None when one was lost with its machines."""
+        """Return the records of all results, or None if a result was lost with its machines."""
         records: list[object] = []
         for urls in view.results:
             if urls[0].startswith(BLOB):
-                data = await self._blob(blob_id(urls[0]))
+                data = await self._read_blob(blob_id(urls[0]))
             else:
-                data = await self._kept(view.name, urls[0])
+                data = await self._read_temporary(view.name, urls[0])
             if data is None:
                 return None
             records += read_records(BytesIO(data), trusted=True)
@@ -223,8 +223,8 @@ class _JobClient:
             else:
                 return
 
-    async def _kept(self, job: str, url: str) -> bytes | None:
-        """A temporary result, recomputed as often as necessary; None if it is gone."""
+    async def _read_temporary(self, job: str, url: str) -> bytes | None:
+        """Read a temporary result, waiting while it is recomputed. Returns None if it is gone."""
         began = self._arena.world.now
         while True:
             try:
@@ -243,7 +243,7 @@ class _JobClient:
                 return None
             await asyncio.sleep(PAUSE_S)
 
-    async def _blob(self, blob: str) -> bytes | None:
+    async def _read_blob(self, blob: str) -> bytes | None:
         while True:
             try:
                 return (await self._client.request("GET", f"/api/v1/blobs/{blob}")).body
@@ -255,8 +255,9 @@ class _JobClient:
 
 
 def difference(found: Records, expected: Records) -> str:
-    """A description of the missing and the extra records."""
-    missing, extra = expected - found, found - expected
+    """Describe the records that are missing from `found`, and those that should not be there."""
+    missing = expected - found
+    extra = found - expected
     parts = [
         f"{many.total()} {word}, such as {list(many)[:DIFFERENCES_MAX]!r}"
         for word, many in (("records are missing", missing), ("should not be there", extra))

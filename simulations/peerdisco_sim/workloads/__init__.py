@@ -1,4 +1,4 @@
-"""The workloads of clusters, each with known results.
+"""The workloads: simulated users whose requests have known correct results.
 
 tags         lists that grow and tags with all operations (`checkers/tags.py` judges)
 blobs        put and read by concurrent clients, named by a tag
@@ -100,4 +100,4 @@ WORKLOADS: Mapping[str, Factory] = {
     "operator": OperatorWork,
     "intruder": IntruderWork,
 }
-"""All workloads by name; a factory takes parameters and raises ValueError for unknown ones."""
+"""The workload factories by name. A factory raises BadSchedule for an unknown parameter."""

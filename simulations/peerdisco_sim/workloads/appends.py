@@ -1,4 +1,4 @@
-"""Two writers change one partitioned tag at once: they append, and replace partitions.
+"""A workload in which two writers append to one partitioned tag, and replace its partitions.
 
 Both append to the shared partitions, and each replaces only its own. So whatever the order of their
 commits, each knows which of its records the tag must have.
@@ -41,11 +41,11 @@ NOTE = b"the same columns in each write"
 KILLED_SHARE = 0.15
 
 Table = Counter[tuple[str, str]]
-"""How often each (partition, record) is there; a record begins with the name of its writer."""
+"""The count of each (partition, record) pair. A record begins with the name of its writer."""
 
 
 def by_partition(interface: Any, _state: None, _label: int, entries: Iterable[str]) -> None:
-    """Write each `PARTITION/RECORD` of a text to its folder."""
+    """Write each `PARTITION/RECORD` word of the input to its partition's folder."""
     if Task.attempt % FLAKY == 0:
         raise ConnectionResetError("the server has restarted")
     interface.enter(f"day={NULL}/", NOTE)  # for a part without rows
@@ -62,7 +62,7 @@ class AppendsWork(Work):
     def __init__(self, params: Mapping[str, Value]) -> None:
         super().__init__("appends", params, DEFAULTS)
         self._tables: dict[str, list[Table]] = {writer: [Counter()] for writer in WRITERS}
-        """Each writer's records after each of its jobs, also after one that may not commit."""
+        """Each writer's expected records after each of its jobs, even jobs that may not commit."""
 
     async def work(self) -> None:
         async with asyncio.TaskGroup() as group:
@@ -73,7 +73,7 @@ class AppendsWork(Work):
         draws, client = self.draws(number), self.client()
         runner, table = JobRunner(self, client), Counter[tuple[str, str]]()
         for turn in range(self.number("jobs_max")):
-            program, after = _drawn(draws, writer, turn, table)
+            program, after = _draw_write(draws, writer, turn, table)
             self._tables[writer].append(after)
             began, is_killed = self.now, draws.random() < KILLED_SHARE
             if not (name := await runner.submit(f"{self.name}-{writer}{turn}", program)):
@@ -96,25 +96,26 @@ class AppendsWork(Work):
     async def _judge(
         self, runner: JobRunner, job: str, entries: Iterable[Any], writer: str, expected: Table
     ) -> None:
-        found: dict[str, Table] = {one: Counter() for one in WRITERS}
+        tables: dict[str, Table] = {author: Counter() for author in WRITERS}
         for entry in entries:
             if (body := await runner.blob(job, entry[0])) is None:
                 return
             part = parsed(str(file_name(entry)))
             for partition, record in list(csv.reader(body.decode().splitlines()))[1:]:
-                found[record[0]][partition, record] += 1
+                tables[record[0]][partition, record] += 1
                 if part is None or part.folder != f"day={partition}/":
                     self.wrong("J1 wrong partition", f"{record} of {partition} is in {part}")
         self.operations += 1
-        for one, own in found.items():
-            if own not in ([expected] if one == writer else self._tables[one]):
-                differences = f"more {[*own - expected]}, less {[*expected - own]}"
-                detail = differences if one == writer else f"no write of {one} has left {[*own]}"
+        for author, own in tables.items():
+            if own not in ([expected] if author == writer else self._tables[author]):
+                detail = f"no write of {author} has left {[*own]}"
+                if author == writer:
+                    detail = f"more {[*own - expected]}, less {[*expected - own]}"
                 self.wrong("J1 wrong table", f"after {job}: {detail}")
 
 
-def _drawn(draws: Stream, writer: str, turn: int, table: Table) -> tuple[SampleProgram, Table]:
-    """A write, and the writer's records if it commits."""
+def _draw_write(draws: Stream, writer: str, turn: int, table: Table) -> tuple[SampleProgram, Table]:
+    """Generate a random write job, and return it with the writer's records if it commits."""
     mode = draws.choice((APPEND, APPEND, REPLACE_PARTITIONS))
     allowed = [f"{writer}0", f"{writer}1", *(["0", "1"] if mode == APPEND else [])]
     rows = [(draws.choice(allowed), f"{writer}{turn}.{n}") for n in range(draws.choice((0, 2, 4)))]

@@ -1,4 +1,4 @@
-"""Jobs one after the other: word counts, sorts, joins, mistakes, PageRank as a chain of jobs."""
+"""Workloads that run jobs one at a time: word counts, sorts, joins, faulty jobs and PageRank."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ class BatchWork(Work):
 
 
 class IngestWork(BatchWork):
-    """Word counts over a tag: push a text in chunks, count its words by the tag's name."""
+    """Uploads a text to a tag in chunks, and then runs a word count over the tag."""
 
     def __init__(self, params: Mapping[str, Value]) -> None:
         super().__init__("ingest", params)
@@ -72,7 +72,7 @@ class IngestWork(BatchWork):
 
 
 class PipelineWork(BatchWork):
-    """Pipelines. Some leave temporary results, which another job reads before they are purged."""
+    """Runs pipelines. Some have temporary results, which a second job reads before the purge."""
 
     def __init__(
         self, name: str, draw: Callable[[Stream], SampleProgram], params: Mapping[str, Value]
@@ -82,7 +82,8 @@ class PipelineWork(BatchWork):
 
     async def one(self, client: Client, draws: Stream, job: str) -> None:
         """Run one pipeline; read and purge its results if they are temporary."""
-        program, runner = self._draw(draws), JobRunner(self, client)
+        program = self._draw(draws)
+        runner = JobRunner(self, client)
         finished = await runner.run(job, program)
         if not program.temporary:
             return
@@ -94,13 +95,13 @@ class PipelineWork(BatchWork):
 
 
 class PageRankWork(BatchWork):
-    """Chains of jobs: each round reads the results of the one before."""
+    """Runs PageRank as a chain of jobs, each of which reads the results of the previous job."""
 
     def __init__(self, params: Mapping[str, Value]) -> None:
         super().__init__("pagerank", params)
 
     async def one(self, client: Client, draws: Stream, job: str) -> None:
-        """A chain of rounds; it ends when one of them fails for a valid reason."""
+        """Run one chain of PageRank rounds, stopping early if a round fails."""
         texts, ranks = programs.graph(draws)
         reader: Callable[..., object] = programs.read_graph
         inputs: tuple[tuple[str, ...], ...] = tuple((raw_url(text),) for text in texts)

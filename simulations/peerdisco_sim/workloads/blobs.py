@@ -1,4 +1,4 @@
-"""Blobs of all sizes, put and read by concurrent clients, and named by one growing tag.
+"""A workload whose concurrent clients upload and read blobs of all sizes, and add them to a tag.
 
 Contents are random, and sometimes shared by two clients. Every byte that a read returns is compared
 with what was put (B2), whole and in ranges. An acknowledged blob is appended to a tag afterwards;
@@ -26,7 +26,7 @@ DEFAULTS: Mapping[str, Value] = {"clients": 3, "pause_s": 0.8, "sets_replicas": 
 TAG = "sim:blobs"
 RETRY_FOR_S = 20.0
 ATTEMPT_TIMEOUT_S = 5.0
-"""The timeout at one node: a node that is cut off cannot respond, but others can."""
+"""The timeout for a request to one node. It is short, because other nodes may be reachable."""
 
 SIZES = (0, 1, 700, 5_000, 65_536, 65_537, 150_000, 400_000)
 """The sizes of blobs in bytes; up to 64 KiB they are stored in the index, above that in files."""
@@ -36,13 +36,13 @@ BIG_CHANCE, BIG_BYTES = 0.04, (1 << 20) + 77
 
 SHARED_CHANCE = 0.15
 REPLICAS_CHANCE, REPLICAS = 0.05, ("1", "2", "4", "5")
-"""The chance that the tag gets another replication factor, and the factors."""
+"""The probability of changing the tag's replication factor, and the factors to choose from."""
 
 READ_AT_REST_MAX = 40
 
 
 class BlobsWork(Work):
-    """The workload `blobs`."""
+    """Uploads and reads blobs from several clients, and checks every byte that is read."""
 
     def __init__(self, params: Mapping[str, Value], name: str = "blobs") -> None:
         super().__init__(name, params, DEFAULTS)
@@ -51,7 +51,7 @@ class BlobsWork(Work):
         self._named: dict[str, None] = {}
 
     async def work(self) -> None:
-        """Let all clients work, then read everything once more."""
+        """Run all clients, then read the blobs and the tag again after the recovery."""
         async with asyncio.TaskGroup() as group:
             for number in range(self.number("clients")):
                 group.create_task(self._program(number))
@@ -59,11 +59,12 @@ class BlobsWork(Work):
         await self._read_all()
 
     def lasting(self) -> list[str]:
-        """Blobs that must never be deleted."""
+        """List the blobs that must never be deleted."""
         return list(self.contents)
 
     async def _program(self, number: int) -> None:
-        client, draws = self.client(), self.draws(number)
+        client = self.client()
+        draws = self.draws(number)
         while not self.stopping:
             there = self.lasting()
             if not there or draws.random() < 0.5:
@@ -98,7 +99,7 @@ class BlobsWork(Work):
         return view.id
 
     async def _name(self, client: Client, blob: str) -> bool:
-        """Append a blob to the tag; whether that was acknowledged."""
+        """Append a blob to the tag, and return True if the append was acknowledged."""
         url = blob_url(blob)
         body = Append(urls=((url,),), session=f"{self.name}-{blob[3:13]}", sequence=1)
         try:
@@ -116,7 +117,8 @@ class BlobsWork(Work):
         return True
 
     async def _set_replicas(self, client: Client, replicas: str) -> None:
-        path, value = f"{API}/tags/{TAG}/attributes/{ATTRIBUTE}", AttributeValue(value=replicas)
+        path = f"{API}/tags/{TAG}/attributes/{ATTRIBUTE}"
+        value = AttributeValue(value=replicas)
         with suppress(ClientError):
             await client.call("PUT", path, TagView, value=value, retry_for_s=RETRY_FOR_S)
 
@@ -158,7 +160,8 @@ class BlobsWork(Work):
     # -- at rest -----------------------------------------------------------------------------
 
     async def _read_all(self) -> None:
-        client, draws = self.client(), self.draws("rest")
+        client = self.client()
+        draws = self.draws("rest")
         blobs = [blob for blob in self.lasting() if self._is_in_core(blob)]
         for blob in draws.sample(blobs, min(len(blobs), READ_AT_REST_MAX)):
             # A node may respond 404 while the nodes with copies are down: repeat until the time
@@ -175,7 +178,10 @@ class BlobsWork(Work):
         await self._read_tag(client)
 
     def _is_in_core(self, blob: str) -> bool:
-        """Whether a healed node has a blob; corruption plus a lost machine may destroy it."""
+        """Return True if a repaired node has the blob.
+
+        Corruption plus a lost machine can destroy it.
+        """
         machines = (self.arena.cluster.node(name) for name in self.arena.core)
         return any(has_intact(machine, blob) for machine in machines)
 

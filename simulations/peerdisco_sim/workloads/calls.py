@@ -1,4 +1,4 @@
-"""The items of simulated maps and Executors: what they do in a worker, and what must come of it."""
+"""The items of simulated maps and Executors, with their behaviour and their expected results."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ class Item(NamedTuple):
         return len(self.data) >= BLOB_BYTES_MIN
 
     def explains(self, result: Any) -> bool:
-        """Whether a result is the value or the error that this item must produce."""
+        """Return True if `result` is the value or the error that this item must produce."""
         if isinstance(result, Failure):
             error = result.exception
             return (self.fate, type(error), error.args) == (RAISES, KeyError, (self.token,))
@@ -74,12 +74,12 @@ perform_again.__code__ = perform_again.__code__.replace(co_filename="<calls>")
 
 
 def runs_in(world: World) -> Counter[str]:
-    """How often workers have begun each item."""
+    """Return the counter of how often workers have started each item in this world."""
     return _RUNS.setdefault(world, Counter())
 
 
 def draw_items(draws: Stream, tokens: Iterator[str], shared: bytes) -> list[Item]:
-    """The items of one block: quick ones, among which a few are slow, fail, or have much data."""
+    """Generate a block of random items: mostly quick, with a few slow, failing or large ones."""
     seconds, count = draws.choice(QUICK_S), draws.choice((1, 2, 8, 30, 120))
     items = [Item(next(tokens), seconds, RETURNS, b"") for _ in range(count)]
 
@@ -96,5 +96,5 @@ def draw_items(draws: Stream, tokens: Iterator[str], shared: bytes) -> list[Item
 
 
 def draw_shared(draws: Stream) -> bytes:
-    """A value for several items of a job; most jobs have none."""
+    """Return a large random value for several items to share, or b"" for most jobs."""
     return draws.randbytes(BLOB_BYTES_MIN) if draws.random() < 0.3 else b""

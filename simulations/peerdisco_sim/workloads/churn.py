@@ -1,4 +1,4 @@
-"""Nodes join and leave, as in a cluster of borrowed machines, and as in a rolling upgrade.
+"""Workloads in which nodes join, restart, and go through a rolling upgrade.
 
 `churn` stops daemons with SIGTERM, which a supervisor restarts, and adds machines.
 
@@ -35,7 +35,7 @@ NEW_FIELD = 0
 
 
 class ChurnWork(Work):
-    """The workload `churn`."""
+    """Restarts random daemons with SIGTERM, and occasionally adds a machine."""
 
     def __init__(self, params: Mapping[str, Value]) -> None:
         super().__init__("churn", params, CHURN)
@@ -58,7 +58,7 @@ class ChurnWork(Work):
 
 
 class UpgradeWork(Work):
-    """The workload `upgrade`.
+    """Upgrades every node to a simulated next version, and then rolls half of them back.
 
     Attributes:
         upgraded: Names of the machines that run the next version.
@@ -104,7 +104,7 @@ class UpgradeWork(Work):
         self.operations += 1
 
     def _is_member(self, name: str, boot: int) -> bool:
-        """Whether a node is ready in boot number `boot` or later, and another node sees it."""
+        """Return True if a node is ready in boot `boot` or later, and another node sees it."""
         node = self.arena.node(name)
         if node is None or self.arena.cluster.node(name).boot_number < boot:
             return False
@@ -114,7 +114,7 @@ class UpgradeWork(Work):
         others = [self.arena.node(other) for other in self.arena.up if other != name]
         seen = [other.membership.member(me.id) for other in others if other is not None]
         alone = len(self.arena.cluster.names) == 1
-        return alone or any(each and (each.state, each.generation) == known for each in seen)
+        return alone or any(view and (view.state, view.generation) == known for view in seen)
 
     async def _ask(self) -> None:
         client = self.client()
@@ -132,7 +132,7 @@ class UpgradeWork(Work):
             msgspec.json.decode(response.body, type=ClusterView)
 
     def close(self) -> None:
-        """Restore the encoder of this process."""
+        """Undo the patch that makes `msgspec` append a field to every message."""
         if self._restore is not None:
             self._restore()
 
@@ -144,7 +144,10 @@ def stop(work: Work, name: str) -> None:
 
 
 def speak_next_version(world: World, upgraded: Mapping[str, None]) -> Callable[[], None]:
-    """Append a field to everything that these machines encode; returns how to undo it."""
+    """Append a field to every message that the `upgraded` machines encode.
+
+    Returns a function that undoes the patch.
+    """
     original = msgspec.to_builtins
 
     def to_builtins(value: Any, **kwargs: Any) -> Any:
@@ -162,7 +165,7 @@ def speak_next_version(world: World, upgraded: Mapping[str, None]) -> Callable[[
 
 
 def _grow(value: object, plain: Any) -> None:
-    """Append a field to each message in a plain value, however deep it is."""
+    """Append a field to each message in `plain`, the encoded form of `value`, at any depth."""
     if isinstance(value, msgspec.Struct):
         if not value.__struct_config__.array_like:
             return  # such a struct is human-readable JSON, never sent between nodes
@@ -172,8 +175,8 @@ def _grow(value: object, plain: Any) -> None:
             _grow(field, item)
         plain.append(NEW_FIELD)
     elif isinstance(value, Mapping):
-        for each, item in zip(value.values(), plain.values(), strict=True):
-            _grow(each, item)
+        for element, item in zip(value.values(), plain.values(), strict=True):
+            _grow(element, item)
     elif isinstance(value, list | tuple):
-        for each, item in zip(value, plain, strict=True):
-            _grow(each, item)
+        for element, item in zip(value, plain, strict=True):
+            _grow(element, item)

@@ -1,8 +1,8 @@
-"""Many small jobs at once, of several users; some are killed or purged while they run.
+"""A workload in which several users run many small jobs, and kill or purge some of them.
 
-The job checker finds what a killed job leaves on nodes; here its user must see that the job is
-dead, or was ready before. Some jobs are run twice, so that two own the same blobs: these must
-survive the purge of one.
+The job checker finds anything that a killed job leaves on the nodes. This workload checks that the
+user sees the job as dead, or as ready if it finished first. Some jobs are run twice, so that two
+jobs own the same blobs. Those blobs must survive the purge of one job.
 """
 
 from __future__ import annotations
@@ -23,7 +23,9 @@ from peerdisco_sim.workloads.programs import SampleProgram
 from peerdisco_sim.workloads.work import API, RECOVERY_TIMEOUT_S, Work
 
 DEFAULTS: Mapping[str, Value] = {"users": 4, "jobs_max": 15, "pause_s": 1.5}
-KILL_CHANCE, PURGE_CHANCE, TWIN_CHANCE = 0.15, 0.1, 0.1
+KILL_CHANCE = 0.15
+PURGE_CHANCE = 0.1
+TWIN_CHANCE = 0.1
 KILL_S_MAX = 1.5
 LOOKED_AT_MAX = 8
 OBSERVER_TIMEOUT_S = 10.0
@@ -31,7 +33,7 @@ LIST = f"{API}/jobs?prefix=small&limit=1000"
 
 
 class CrowdWork(Work):
-    """The workload `small_jobs`."""
+    """Runs many small jobs concurrently, kills or purges some, and checks the job listing."""
 
     def __init__(self, params: Mapping[str, Value]) -> None:
         super().__init__("small_jobs", params, DEFAULTS)
@@ -45,19 +47,21 @@ class CrowdWork(Work):
             for number in range(self.number("users")):
                 group.create_task(self._user(number))
         await self.recovered()
-        await self._list()
+        await self._check_listing()
 
     async def _user(self, number: int) -> None:
-        client, draws = self.client(), self.draws(number)
+        client = self.client()
+        draws = self.draws(number)
         for serial in range(self.number("jobs_max")):
-            await self._one(client, draws, f"small{number}-{serial}")
+            await self._run_one_job(client, draws, f"small{number}-{serial}")
             await self.pause(draws, self.seconds("pause_s"))
             if self.stopping:
                 return
 
     async def _observer(self) -> None:
-        """Another client that sometimes reads the states of jobs and the list, through any node."""
-        client, draws = self.client(), self.draws("onlooker")
+        """Periodically read a recent job's status and the job listing, through any node."""
+        client = self.client()
+        draws = self.draws("onlooker")
         runner = JobRunner(self, client)
         while not self.stopping:
             await self.pause(draws, self.seconds("pause_s"))
@@ -67,7 +71,7 @@ class CrowdWork(Work):
                     await runner.look(job, 0, retry_for_s=OBSERVER_TIMEOUT_S)
                     await client.request("GET", LIST, retry_for_s=OBSERVER_TIMEOUT_S)
 
-    async def _one(self, client: Client, draws: Stream, job: str) -> None:
+    async def _run_one_job(self, client: Client, draws: Stream, job: str) -> None:
         dice = draws.random()
         program = programs.word_count(draws, inputs=draws.choice((1, 2, 3)))
         runner = JobRunner(self, client)
@@ -90,7 +94,9 @@ class CrowdWork(Work):
         # Skip the purge if a replica missed the first put: it may drop its copy until repair.
         machines = map(self.arena.cluster.node, self.arena.cluster.names)
         blobs = [blob_id(url) for url in first.urls]
-        if twin is None or any(lacks_claim(one, blob, job) for one in machines for blob in blobs):
+        if twin is None or any(
+            lacks_claim(machine, blob, job) for machine in machines for blob in blobs
+        ):
             return
         if await runner.end(twin.view.name, purge=True):
             await runner.fetch(first.view)
@@ -102,7 +108,7 @@ class CrowdWork(Work):
         if view is not None and view.state not in (JobState.DEAD, JobState.READY):
             self.wrong("J4 killed and alive", f"{job} is {view.state}")
 
-    async def _list(self) -> None:
+    async def _check_listing(self) -> None:
         """Check that every job that was ready appears in the list of jobs."""
         missing = dict(self._kept)
         client = self.client()

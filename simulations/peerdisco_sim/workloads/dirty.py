@@ -1,4 +1,4 @@
-"""Jobs over dirty data, whose counters and bad records must be those of a plain loop (J1).
+"""A workload over dirty data, whose counters and bad records must match a plain loop's (J1).
 
 Attempts fail halfway and partition differently, so that tasks of both stages run again even with
 few faults. Jobs share a cache, and one that has exceeded its limit is resumed with a higher one.
@@ -34,14 +34,14 @@ from peerdisco_sim.workloads.work import API
 from peerdisco_sim.world.processes import computing
 
 LINES = (*['{"n": %d, "size": 2}'] * 6, '{"n": %d}', '{"n": %d, "si')
-"""Good lines, one for which the map raises, and one that does not parse."""
+"""Line templates: six valid ones, one that makes the map raise, and one that is not valid JSON."""
 STAGES = (StageSpec("map", Grouping.SPLIT), StageSpec("reduce", Grouping.GROUP_LABEL))
 RECIPES = tuple(Recipe(f"dirty {one.name}".encode().hex(), ()) for one in STAGES)
 STAY_S = 3600.0
 INPUTS_MAX = 6
 FAILING_ATTEMPTS = (2, 5)
 HEAVY, HEAVY_EVERY = "heavy", 97
-"""A row whose number is a multiple of this is a finding, which doubles the weight of all rows."""
+"""A row whose number is a multiple of `HEAVY_EVERY` is a finding, which doubles all weights."""
 SLOW_SHARE, SLOW_S = 0.4, 3.0
 
 
@@ -51,13 +51,13 @@ def _attempt() -> int:
 
 
 def warm_up(rows: object, is_slow: bool) -> None:
-    """Before a map: a slow one takes as long as the slow reduce."""
+    """Delay the start of a slow job's map task by as long as its slow reduce takes."""
     del rows
     computing().spend(is_slow * SLOW_S)
 
 
 def weigh(row: Mapping[str, int], params: object) -> Iterator[tuple[int, int]]:
-    """Map: yields and counts before it may fail."""
+    """Yield a row's weight and update counters before possibly failing. This is the map."""
     del params
     increment_counter("parsed")
     is_heavy = findings(HEAVY) is not None
@@ -70,12 +70,12 @@ def weigh(row: Mapping[str, int], params: object) -> Iterator[tuple[int, int]]:
 
 
 def by_attempt(key: int, partitions: int, is_slow: bool) -> int:
-    """Partition: a map that runs again may outdate the reduces, unless these take long."""
+    """Choose a partition that varies with the attempt, so that reruns invalidate fast reduces."""
     return (key + (not is_slow) * _attempt() % 2) % partitions
 
 
 def tally(pairs: Iterator[tuple[int, int]], is_slow: bool) -> Iterator[tuple[int, int]]:
-    """Reduce: counts what it passes on."""
+    """Pass all pairs through, and add their keys to a counter. This is the reduce."""
     for pair in pairs:
         increment_counter("sum", pair[0])
         yield pair
@@ -84,7 +84,7 @@ def tally(pairs: Iterator[tuple[int, int]], is_slow: bool) -> Iterator[tuple[int
 
 
 class _PlainLoop:
-    """What one process makes of the texts; `bad` has the input, line and text of each."""
+    """The expected results for some texts. `bad` lists each bad record's input, line and text."""
 
     def __init__(self, texts: Sequence[str]) -> None:
         self.records: Counter[Any] = Counter()
@@ -110,7 +110,7 @@ class _PlainLoop:
 
 
 class DirtyWork(BatchWork):
-    """Each job has two inputs more than the last, and loses the oldest."""
+    """Runs jobs over a sliding window of dirty inputs, adding two new inputs for each job."""
 
     def __init__(self, params: Mapping[str, Value]) -> None:
         super().__init__("dirty", params)
@@ -145,20 +145,20 @@ class DirtyWork(BatchWork):
     async def _judge(self, client: Client, view: JobView, truth: _PlainLoop) -> None:
         if dict(view.counters) != dict(truth.counters):
             self.wrong("J1 wrong counters", f"{view.name}: {view.counters} for {truth.counters}")
-        if (passed := [one.records_in for one in view.stages]) != truth.records_in:
+        if (passed := [entry.records_in for entry in view.stages]) != truth.records_in:
             self.wrong("J1 wrong totals", f"{view.name}: {passed} for {truth.records_in}")
         path = f"{API}/jobs/{view.name}/bad-records"
         began = self.now
         try:
-            found = await client.call("GET", path, BadRecordList, retry_for_s=READ_S)
+            report = await client.call("GET", path, BadRecordList, retry_for_s=READ_S)
         except ClientError as error:
             events = self.arena.recorder.events
             if not (hides_data(events, began) or destroys_data(events)):
                 self.wrong("J1 bad records not there", f"{view.name}: {error}")
             return
-        listed = [(one.task, one.line, one.text) for one in found.records]
-        if listed != truth.bad or not view.bad_records == found.total == len(listed):
-            detail = f"{view.name}: {view.bad_records}, {found.total}, {listed} for {truth.bad}"
+        listed = [(entry.task, entry.line, entry.text) for entry in report.records]
+        if listed != truth.bad or not view.bad_records == report.total == len(listed):
+            detail = f"{view.name}: {view.bad_records}, {report.total}, {listed} for {truth.bad}"
             self.wrong("J1 wrong bad records", detail)
 
 

@@ -59,7 +59,7 @@ class _Run:
 
 
 def count_slowly(text: str, params: object) -> Iterator[tuple[str, int]]:
-    """Map: counts words, but takes long enough for the workload to append in the run's name."""
+    """Count words slowly enough that the workload can append in the run's name. This is the map."""
     computing().spend(RUN_S)
     return count_words(text, params)
 

@@ -1,8 +1,8 @@
-"""A host on the network that is not in the cluster: noise, forgery, replay, a foreign node.
+"""A workload in which a simulated host outside the cluster sends noise, forgeries and replays.
 
-It must have no effect: it never appears in a view (M7), no node logs an error or responds with 500
-(N1) or reveals anything to it, and all other requests succeed. The intruder records real datagrams
-and replays them unchanged, truncated, and with flipped bits.
+None of this may have any effect. The host never appears as a member (M7), no node logs an error
+(N1), responds with status 500 or reveals anything, and all other requests succeed. The intruder
+records genuine datagrams, and replays them unchanged, truncated or with flipped bits.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ DATAGRAM_BYTES_MAX = 1500
 
 
 class IntruderWork(Work):
-    """The workload `intruder`."""
+    """Sends invalid traffic to all simulated nodes, from a host without the cluster's secret."""
 
     def __init__(self, params: Mapping[str, Value]) -> None:
         super().__init__("intruder", params, DEFAULTS)
@@ -117,7 +117,7 @@ class IntruderWork(Work):
             pass
 
     async def _foreign_node(self) -> None:
-        """A node of another cluster that was configured, wrongly, to join this one."""
+        """Run a node of another cluster that is wrongly configured to join this cluster."""
         machine = self.arena.world.current
         assert machine is not None
         foreign = sim_machine(machine, Service)

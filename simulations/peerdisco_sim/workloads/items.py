@@ -1,8 +1,8 @@
-"""Jobs over items, with the requests of `peerdisco.map` and of the Executor.
+"""Workloads that run jobs over items, with the requests of `peerdisco.map` and the Executor.
 
-Blocks, the worker's task and its results are the product's. Only the client is not, since the real
-one has threads. It sends each request to any node, and repeats it until it gets a response.
-`rules/items.py` judges the responses; `calls.py` has the items.
+Blocks, tasks and results use the production code. Only the client is simulated, because the real
+client uses threads. It sends each request to any node, and retries until it receives a response.
+`rules/items.py` checks the responses, and `calls.py` defines the items.
 """
 
 from __future__ import annotations
@@ -56,14 +56,17 @@ from peerdisco_sim.workloads.work import API, Work
 DEFAULTS: Mapping[str, Value] = {"users": 2, "jobs_max": 5, "pause_s": 4.0}
 TIMEOUT_S = 10.0
 """The tasks' time limit; without backups nothing else ends a task that hangs."""
-KILL_CHANCE, PURGE_CHANCE, ORDINARY_CHANCE = 0.15, 0.3, 0.15
-RESUME_CHANCE, IDLE_CHANCE = 0.4, 0.3
+KILL_CHANCE = 0.15
+PURGE_CHANCE = 0.3
+ORDINARY_CHANCE = 0.15
+RESUME_CHANCE = 0.4
+IDLE_CHANCE = 0.3
 REPEAT_CHANCE = 0.2
 """The chance that a request arrives once more, long after its response."""
 
 
 class ItemsWork(Work):
-    """Users who run jobs over items, one after the other."""
+    """The base class of workloads in which several users each run jobs over items in turn."""
 
     def __init__(self, name: str, params: Mapping[str, Value], **more: Value) -> None:
         super().__init__(name, params, {**DEFAULTS, **more})
@@ -77,7 +80,8 @@ class ItemsWork(Work):
                 group.create_task(self._user(user))
 
     async def _user(self, user: int) -> None:
-        client, draws = self.client(), self.draws(user)
+        client = self.client()
+        draws = self.draws(user)
         for number in range(self.number("jobs_max")):
             await self.one(client, draws, f"{self.name}{user}-{number}")
             await self.pause(draws, self.seconds("pause_s"))
@@ -90,7 +94,8 @@ class ItemsWork(Work):
 
     def verify(self) -> None:
         """Check how often each item ran (J14), now that no attempt can begin any more."""
-        runs, events = runs_in(self.arena.world), self.arena.recorder.events
+        runs = runs_in(self.arena.world)
+        events = self.arena.recorder.events
         notes = (event.data for event in events if event.kind == "job")
         set_back = dict.fromkeys(note["job"] for note in notes if note["what"] == "setback")
         for job in self.jobs:
@@ -101,7 +106,7 @@ class ItemsWork(Work):
 
 
 class MapWork(ItemsWork):
-    """Closed jobs, some of which are resumed; and now and then an ordinary one without backups."""
+    """Runs maps over fixed lists of items and resumes some, plus a few ordinary jobs."""
 
     def __init__(self, params: Mapping[str, Value]) -> None:
         super().__init__("map", params)
@@ -132,7 +137,7 @@ class MapWork(ItemsWork):
 
 
 class ExecutorWork(ItemsWork):
-    """Open jobs, which get calls until they are closed, killed, or idle for too long."""
+    """Runs open jobs that receive items until they are closed, killed or idle for too long."""
 
     def __init__(self, params: Mapping[str, Value]) -> None:
         super().__init__("executor", params)
@@ -169,7 +174,7 @@ class ExecutorWork(ItemsWork):
 
 
 class ItemJob:
-    """One job, for the user who submits and reads it.
+    """The client's side of one job over items, which submits items and checks their results.
 
     Attributes:
         items: All items that were offered to the job, in order.
@@ -209,7 +214,8 @@ class ItemJob:
         options |= draws.choice(({}, {}, {}, {"backups": True}, {"max_cores": 2}))
 
         async def pack(alias: str) -> bytes:
-            self.name, self.items = alias, []
+            self.name = alias
+            self.items = []
             self.rules = ItemRules(alias, self._work.wrong)
             self._maker = BlockMaker(self._store, {**checked(options), "owner": OWNER})
             parts = range(1 if is_open else draws.randint(1, 4))
@@ -221,17 +227,18 @@ class ItemJob:
         return await self._submit(name, pack)
 
     async def resume(self, name: str, old: ItemJob) -> bool:
-        """Submit most items of an ended map, shuffled or not, with fixed and new ones."""
+        """Resume the finished map `old` with most of its items, some repaired, plus new items."""
         draws = self._draws
         items = [
-            one._replace(fate=RETURNS) if draws.random() < 0.5 else one
-            for one in old.items
+            entry._replace(fate=RETURNS) if draws.random() < 0.5 else entry
+            for entry in old.items
             if draws.random() < 0.9
         ]
         items += draw_items(draws, self._work.tokens, self._shared)
         if draws.random() < 0.5:
             draws.shuffle(items)
-        self.prefix, self.blobs = AGAIN, dict(old.blobs)
+        self.prefix = AGAIN
+        self.blobs = dict(old.blobs)
         kept: list[str] = []
 
         def keep(urls: list[str]) -> list[str]:
@@ -239,11 +246,14 @@ class ItemJob:
             return []
 
         async def pack(alias: str) -> bytes:
-            self.name, self.items = alias, items
+            self.name = alias
+            self.items = items
             self.rules = ItemRules(alias, self._work.wrong)
             maker = BlockMaker(self._store, {**checked({"timeout": TIMEOUT_S}), "owner": OWNER})
             blocks = maker.of_items(perform_again, [tuple(item) for item in items])
-            done = [one for one in old.rules.batches if not one.url or one.url in old.results]
+            done = [
+                entry for entry in old.rules.batches if not entry.url or entry.url in old.results
+            ]
             resumption = Resumption(old.pack, done, self.blobs.__getitem__)
             blocks, resumed = resumption.plan(blocks, maker.setup, self._store, keep)
             self.taken_over = [item.token for item in items if item.token in old.values]
@@ -269,11 +279,11 @@ class ItemJob:
         return True
 
     async def add(self, *, close: bool = False) -> bool:
-        """Offer further items; whether the job took them."""
+        """Offer more items to the job, and return True if the job accepted them."""
         first = len(self.items)
         blocks = (
-            NewBlock(count=one.count, url=one.url, data=one.data, values=one.values)
-            for one in self._pickle(is_open=True)
+            NewBlock(count=block.count, url=block.url, data=block.data, values=block.values)
+            for block in self._pickle(is_open=True)
         )
         request = NewItems(first=first, blocks=tuple(blocks), close=close)
         await self._upload()
@@ -303,7 +313,7 @@ class ItemJob:
         self.items += items
         if is_open:
             calls = CallMaker(Sharer(copies=True), {})
-            return self._maker.of_calls([calls.pickled(perform, tuple(one), {}) for one in items])
+            return self._maker.of_calls([calls.pickled(perform, tuple(item), {}) for item in items])
         return self._maker.of_items(perform, [tuple(item) for item in items])
 
     def _store(self, parts: Sequence[Part]) -> str:
@@ -351,7 +361,8 @@ class ItemJob:
 
     async def read(self) -> None:
         """Follow the job to its end, and check each result as soon as it is shown."""
-        after, end = 0, self._work.now + RUN_S_MAX
+        after = 0
+        end = self._work.now + RUN_S_MAX
         while (page := await self._page(after)) is not None:
             for batch in page.batches:
                 await self._judge(batch)
@@ -364,12 +375,18 @@ class ItemJob:
         self._is_read = True
 
     async def until_idle(self) -> None:
-        """Return when all items so far have their results."""
-        while not self._is_read and sum(one.count for one in self.rules.batches) < self.rules.taken:  # noqa: ASYNC110 - virtual time
+        """Wait until all accepted items have results, or the job has ended."""
+        while not self._is_read and self._count_results() < self.rules.taken:  # noqa: ASYNC110
             await asyncio.sleep(0.1)
 
+    def _count_results(self) -> int:
+        return sum(batch.count for batch in self.rules.batches)
+
     async def finish(self) -> None:
-        """Check the end; then read again as another program would, often from the archive."""
+        """Check the job's final status, then reread results as another program would.
+
+        By then, the results often come from the job's archive.
+        """
         if (view := await self._runner.wait(self.name)) is None:
             return
         self._work.operations += 1
@@ -398,7 +415,7 @@ class ItemJob:
         return page
 
     async def _judge(self, batch: DoneBatch) -> None:
-        """J1: each item has its own result, and an error only if it or a fault has caused one."""
+        """Check that each item has the right result, or an error that it or a fault caused (J1)."""
         items = self.items[batch.first : batch.first + batch.count]
         events = self._work.arena.recorder.events
         if (error := batch.error) is not None:
@@ -424,8 +441,8 @@ class ItemJob:
     def _judge_end(self, view: JobView) -> None:
         self.rules.ended(view.state, view.items, view.items_done)
         if view.state is JobState.READY:
-            ordered = sorted(self.rules.batches, key=lambda one: one.first)
-            if view.results != tuple((one.url,) for one in ordered if one.url):
+            ordered = sorted(self.rules.batches, key=lambda batch: batch.first)
+            if view.results != tuple((batch.url,) for batch in ordered if batch.url):
                 self._work.wrong("J1 wrong result", f"{self.name}: its URLs are not its batches")
         elif view.error is not None or not self._is_killed:
             self._runner.judge_death(view, SampleProgram({}, ()), self._began)

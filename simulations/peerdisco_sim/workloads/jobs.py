@@ -1,8 +1,8 @@
-"""Running jobs as a user does: submit, wait, fetch, compare with the expected result (J1).
+"""Runs jobs as a user does, and compares their results with the expected results (J1).
 
-A submission is repeated until it is acknowledged, at any node: that is the same job. While it runs,
-the client reads its state from any node. The results must equal the single-process run, record for
-record; a job may fail only because of its own code or of faults.
+A submission is retried at any node until it is acknowledged, and all retries refer to the same job.
+While the job runs, the client reads its status from any node. The results must equal those of a
+single-process run, record for record. A job may fail only because of its own code or a fault.
 """
 
 from __future__ import annotations
@@ -51,7 +51,7 @@ VERSIONS_MAX = 20
 
 
 class _Changed(Exception):
-    """Temporary results were recomputed, and differ."""
+    """Raised when temporary results were recomputed and differ from the earlier ones."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,7 +69,7 @@ class FinishedJob:
 
 
 class JobRunner:
-    """Runs jobs for one workload; `taken` are those that were acknowledged."""
+    """Runs and checks jobs for one workload. `taken` lists the acknowledged jobs' names."""
 
     def __init__(self, work: Work, client: Client) -> None:
         self.taken: list[str] = []
@@ -103,7 +103,7 @@ class JobRunner:
         """Submit a job until acknowledged; return its name, or "" if no node accepted it."""
 
         async def pack(alias: str) -> bytes:
-            return _pack(alias, program, inputs)
+            return _build_pack(alias, program, inputs)
 
         return await self.submit_pack(name, pack)
 
@@ -141,7 +141,7 @@ class JobRunner:
         return ""
 
     async def wait(self, name: str) -> JobView | None:
-        """The job's last status; None when no node responded in time."""
+        """Wait for a job to end and return its status, or report a violation and return None."""
         view: JobView | None = None
         end = self._work.now + RUN_S_MAX
         while view is None or not view.state.is_final:
@@ -160,9 +160,10 @@ class JobRunner:
         return view
 
     async def look(self, name: str, since: int, *, retry_for_s: float) -> JobView:
-        """Long-poll for a status newer than `since`, and record it for R7. Raises ClientError.
+        """Long-poll for a job status newer than `since`, and record it in the job's history.
 
-        The response may be delayed: it is the state at any time since the request.
+        The history is checked for linearizability (R7). The response may be delayed, so it can show
+        the state at any time since the request. Raises ClientError.
         """
         history = self.history(name)
         asked = history.began(self._client.name, self._work.now, GetStatus())
@@ -182,12 +183,15 @@ class JobRunner:
 
     def history(self, name: str) -> JobHistory:
         histories = self._work.arena.histories
-        found = histories.setdefault(f"job {name}", JobHistory())
-        assert isinstance(found, JobHistory)
-        return found
+        history = histories.setdefault(f"job {name}", JobHistory())
+        assert isinstance(history, JobHistory)
+        return history
 
     async def end(self, name: str, *, purge: bool) -> bool:
-        """Kill or purge a job; whether that was acknowledged, as it must be in the end."""
+        """Kill or purge a job, and return True.
+
+        If that is never acknowledged, report a violation.
+        """
         method, path = ("DELETE", f"/jobs/{name}") if purge else ("POST", f"/jobs/{name}/kill")
         history = self.history(name)
         actions = (Kill(), Purge()) if purge else (Kill(),)
@@ -217,8 +221,9 @@ class JobRunner:
         return None
 
     async def fetch(self, view: JobView) -> FinishedJob | None:
-        """All results, read record by record; None when one could not be read."""
-        records, urls = [], []
+        """Read the records of all results, or return None if a result cannot be read."""
+        records = []
+        urls = []
         for (url,) in view.results:
             body = await self.blob(view.name, url)
             if body is None:
@@ -230,7 +235,8 @@ class JobRunner:
     async def blob(self, job: str, url: str) -> bytes | None:
         """Read one result of a ready job, retrying only if faults explain a failure."""
         end = self._work.now + RESULT_TIMEOUT_S
-        arena, is_kept = self._work.arena, url.startswith(JOB)
+        arena = self._work.arena
+        is_kept = url.startswith(JOB)
         while True:
             # A kept output has one copy, which any fault since it was made may have destroyed.
             since = self.history(job).known()[0].call if is_kept else self._work.now
@@ -259,12 +265,12 @@ class JobRunner:
         """Read a result's bytes. Raises ClientError, at once if a node says there is none."""
         path = f"{API}/blobs/{blob_id(url)}"
         if url.startswith(JOB):  # a kept output may have moved to another node
-            found = f"{API}/outputs?url={quote(url, safe='')}"
-            path = (await self._client.call("GET", found, OutputView, retry_for_s=READ_S)).path
+            lookup = f"{API}/outputs?url={quote(url, safe='')}"
+            path = (await self._client.call("GET", lookup, OutputView, retry_for_s=READ_S)).path
         return (await self._client.request("GET", path, retry_for_s=READ_S)).body
 
     def _has_changed(self, message: str) -> bool:
-        """Whether a message says that a job's outputs have changed, and its log confirms that."""
+        """Return True if `message` says that a job's outputs changed, and the job's log agrees."""
         return any(
             says_changed(str(event.data["job"]), message)
             for event in self._work.arena.recorder.events
@@ -272,39 +278,43 @@ class JobRunner:
         )
 
     def _is_on(self, machines: Sequence[str], url: str) -> bool:
-        """Whether the disk of one of the machines has an intact copy of a blob."""
-        cluster, blob = self._work.arena.cluster, blob_id(url)
+        """Return True if any of the machines has an intact copy of the blob on disk."""
+        cluster = self._work.arena.cluster
+        blob = blob_id(url)
         return any(has_intact(cluster.node(name), blob) for name in machines)
 
     # -- judging -----------------------------------------------------------------------------
 
     def _judge(self, finished: FinishedJob, program: SampleProgram) -> None:
-        found = Counter(record for result in finished.records for record in result)
-        if found != program.truth:
-            lost, extra = program.truth - found, found - program.truth
+        actual = Counter(record for result in finished.records for record in result)
+        if actual != program.truth:
+            lost = program.truth - actual
+            extra = actual - program.truth
             detail = (
-                f"{finished.view.name}: {found.total()} records for {program.truth.total()}, "
+                f"{finished.view.name}: {actual.total()} records for {program.truth.total()}, "
                 f"lost {list(lost.items())[:2]}, extra {list(extra.items())[:2]}"
             )
             self._work.wrong("J1 wrong result", detail)
         if not program.temporary and finished.view.tasks_done != finished.view.tasks:
             self._work.wrong("J1 wrong totals", f"{finished.view.name}: {finished.view.stages}")
+        if not program.ordered:
+            return
         results = [tuple(chain(*finished.records))] if program.is_total else finished.records
-        for result in results if program.ordered else ():
+        for result in results:
             keys = [key for key, _ in result]
             if keys != sorted(keys):
                 self._work.wrong("J1 not sorted", finished.view.name)
 
     async def _judge_side_results(self, view: JobView, program: SampleProgram) -> None:
         """Check that each task's side results are present exactly once."""
-        found: dict[str, bytes] = {}
+        actual: dict[str, bytes] = {}
         for url in dict.fromkeys(url for _, url in view.side_results):
             body = await self.blob(view.name, url)
             if body is None:
                 return
-            found.update(read_records(BytesIO(body)))
-        if found != program.side_results:
-            detail = f"{view.name}: {found} for {program.side_results}"
+            actual.update(read_records(BytesIO(body)))
+        if actual != program.side_results:
+            detail = f"{view.name}: {actual} for {program.side_results}"
             self._work.wrong("J1 wrong side results", detail)
 
     def judge_death(self, view: JobView, program: SampleProgram, began: float) -> None:
@@ -332,7 +342,7 @@ class JobRunner:
             self._work.wrong("J3 failed without a fault", detail)
 
 
-def _pack(name: str, program: SampleProgram, inputs: tuple[tuple[str, ...], ...]) -> bytes:
+def _build_pack(name: str, program: SampleProgram, inputs: tuple[tuple[str, ...], ...]) -> bytes:
     stages = [*(program.stages or (StageSpec("map", Grouping.SPLIT),))]
     if program.has_reduce and not program.stages:
         stages.append(StageSpec("reduce", Grouping.GROUP_LABEL))
@@ -349,7 +359,7 @@ def _pack(name: str, program: SampleProgram, inputs: tuple[tuple[str, ...], ...]
         partitions=program.partitions,
         python=PYTHON,
         wire=WIRE
-        if is_new or program.auto_partitions or any(one.startswith(JOB) for one, *_ in inputs)
+        if is_new or program.auto_partitions or any(url.startswith(JOB) for url, *_ in inputs)
         else 1,
         auto_partitions=program.auto_partitions,
         by_ranges=program.is_total,

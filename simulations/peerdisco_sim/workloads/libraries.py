@@ -1,4 +1,4 @@
-"""Jobs with libraries or environments that one node, or every node, cannot have.
+"""A workload whose jobs need libraries or environments that one node, or every node, lacks.
 
 A map fails on a node that should have got no task. See `world/libraries.py` for the names.
 """
@@ -24,14 +24,14 @@ DEFAULTS: Mapping[str, Value] = {"clients": 2, "jobs_max": 8, "pause_s": 1.5}
 
 
 def count_unless_on(text: str, params: str) -> Iterator[tuple[str, int]]:
-    """Map: counts words, but not on the node that `params` names."""
+    """Count words, but raise ImportError on the node that `params` names. This is the map."""
     if params in (Task.host, ALL):
         raise ImportError(f"{Task.host} is not ready for this job")
     return count_words(text, None)
 
 
 class LibrariesWork(Work):
-    """Each client runs jobs one after the other, until the fault phase ends."""
+    """Runs jobs with unavailable libraries from several clients, until the fault phase ends."""
 
     def __init__(self, params: Mapping[str, Value]) -> None:
         super().__init__("libraries", params, DEFAULTS)
@@ -47,7 +47,7 @@ class LibrariesWork(Work):
             program = self._program(draws)
             finished = await JobRunner(self, client).run(f"libraries-{user}-{number}", program)
             if finished is not None:
-                warnings = [one for one in finished.view.warnings if OTHER_VERSIONS in one]
+                warnings = [text for text in finished.view.warnings if OTHER_VERSIONS in text]
                 if len(warnings) != (program.environment is None):
                     self.wrong("J1 not one warning", f"{finished.view.name}: {warnings}")
             await self.pause(draws, self.seconds("pause_s"))

@@ -1,7 +1,8 @@
-"""Maps whose calls have a concurrency, a rate or a cap, and whose results may be remembered.
+"""A workload of maps with concurrency limits, rate limits, call caps and memoization.
 
-Each user asks `provider.py` about new items and about those of earlier jobs. Users have no items in
-common, but may share the name of their results. `rules/calls.py` judges the calls.
+Each user calls the mock API in `provider.py` for new items and for items of earlier jobs. Users
+have no items in common, but may store their results under the same name. `rules/calls.py` checks
+the calls.
 """
 
 from __future__ import annotations
@@ -25,14 +26,17 @@ from peerdisco_sim.workloads.provider import Provider, ask, draw_questions
 CONCURRENCIES = (0, 1, 3, 8, 40)
 RATES = (0.0, 0.0, 2.0, 10.0, 40.0)
 WORK_S = 6.0
-"""About how long the calls of a job take at most, beside its slow ones."""
+"""The approximate maximum duration of all of a job's calls, not counting its slow calls."""
 ITEMS_MAX = 120
-CAP_CHANCE, REMEMBER_CHANCE, KILL_CHANCE = 0.4, 0.75, 0.2
-CAPPED, RESULTS_LOST = "has reached max_calls", "are lost, and are asked again"
+CAP_CHANCE = 0.4
+REMEMBER_CHANCE = 0.75
+KILL_CHANCE = 0.2
+CAPPED = "has reached max_calls"
+RESULTS_LOST = "are lost, and are asked again"
 
 
 class LimitedWork(ItemsWork):
-    """Users who run maps with limits, one after the other, and kill some."""
+    """Runs maps with call limits for several users, and kills some of the maps."""
 
     provider: Provider
 
@@ -59,12 +63,12 @@ class LimitedWork(ItemsWork):
     def judge(self, job: Job, view: JobView, *, is_capped: bool) -> None:
         """Check the calls of a job that has ended."""
         job.has_lost |= view.state is not JobState.READY and not is_capped
-        if any(RESULTS_LOST in str(one) for one in view.warnings):
+        if any(RESULTS_LOST in str(entry) for entry in view.warnings):
             self._has_lost_results = destroys_data(self.arena.recorder.events)
         self._check(job, is_capped=is_capped)
         self.marks["calls.capped"] += is_capped
-        self.marks["calls.remembered"] += any(one.remembered for one in view.calls)
-        self.marks["calls.refused"] += any(one.refused for one in view.calls)
+        self.marks["calls.remembered"] += any(entry.remembered for entry in view.calls)
+        self.marks["calls.refused"] += any(entry.refused for entry in view.calls)
 
     def verify(self) -> None:
         """Check all jobs again, now that no call can be in flight any more."""
@@ -73,7 +77,7 @@ class LimitedWork(ItemsWork):
 
     def note_setbacks(self, job: Job) -> None:
         notes = (event.data for event in self.arena.recorder.events if event.kind == "job")
-        job.has_lost |= any((one["job"], one["what"]) == (job.name, "setback") for one in notes)
+        job.has_lost |= any((note["job"], note["what"]) == (job.name, "setback") for note in notes)
 
     def _check(self, job: Job, *, is_capped: bool) -> None:
         self.note_setbacks(job)
@@ -83,13 +87,14 @@ class LimitedWork(ItemsWork):
 
 
 class _LimitedJob(ItemJob):
-    """One map, of a user who has `asked` about some items before."""
+    """One map with random call limits. `asked` lists the items of its user's earlier maps."""
 
     _work: LimitedWork
 
     def __init__(self, work: LimitedWork, client: Client, draws: Stream, asked: list[Item]) -> None:
         super().__init__(work, client, draws)
-        concurrency, rate = draws.choice(CONCURRENCIES), draws.choice(RATES)
+        concurrency = draws.choice(CONCURRENCIES)
+        rate = draws.choice(RATES)
         count = int(min(ITEMS_MAX, WORK_S * min(rate or ITEMS_MAX, 3 * (concurrency or 1))))
         old = draws.sample(asked, min(len(asked), draws.choice((0, count // 2, count))))
         new = draw_questions(draws, work.tokens, draws.randint(1, count), min(concurrency, 3))
@@ -112,7 +117,7 @@ class _LimitedJob(ItemJob):
         )
 
     def _pickle(self, *, is_open: bool) -> list[Block]:
-        """The next part of the items, which may be empty."""
+        """Pickle the next part of the items into blocks. The part may be empty."""
         assert self.limits is not None
         assert not is_open
         self._work.provider.jobs[self.name] = Job(self.name, self.limits)

@@ -1,4 +1,4 @@
-"""A schedule whose runs are sometimes killed, and an unreliable webhook that must hear of each.
+"""A workload that kills some scheduled runs, and checks that an unreliable webhook hears of each.
 
 The runs are observed in the Raft logs of their jobs, and the messages at a web server on this
 workload's machine. Messages about the schedules of other workloads are checked too.
@@ -35,7 +35,7 @@ PORT = 8000
 KILLED_SHARE = 0.5
 REFUSED_SHARE = 0.2
 SILENT_SHARE = 0.1
-"""The share of the messages that the webhook takes, but whose response comes too late."""
+"""The fraction of messages that the webhook accepts but answers too late."""
 SILENCE_S = 12.0
 POLL_S = 0.25
 _OUTCOMES = (Event.FAILED, Event.SUCCEEDED)
@@ -74,7 +74,8 @@ class NotificationsWork(Work):
     async def _kill_runs(self, client: Client) -> None:
         cron = f"*/{self.number('period_s')} * * * * *"
         await add_schedule(client, NAME, count_slowly, cron=cron)
-        draws, handled = self.draws(), 0
+        draws = self.draws()
+        handled = 0
         while not self.stopping:
             for name in list(self._phases)[handled:]:
                 handled += 1
@@ -92,7 +93,9 @@ class NotificationsWork(Work):
                 self.wrong("H1 lost notification", f"the webhook has not heard of {missing}")
                 return
             await asyncio.sleep(1.0)
-        ordered = sorted(self._messages.values(), key=lambda each: int(each.id.split("-")[1]))
+        ordered = sorted(
+            self._messages.values(), key=lambda received: int(received.id.split("-")[1])
+        )
         changes = [message.event for message in ordered if message.event in _TOLERANCE]
         expected = [_TOLERANCE[number % 2] for number in range(len(changes))]
         if changes != expected and not (await _show_webhook(client)).dropped:
@@ -103,9 +106,9 @@ class NotificationsWork(Work):
         view = await client.call("GET", path, ScheduleView, retry_for_s=REQUEST_S_MAX)
         webhook = await _show_webhook(client)
         runs = [*self._phases, *(run.name for run in view.runs if run.state is RunState.STARTING)]
-        reported = {each.run for each in self._messages.values() if each.event in _OUTCOMES}
+        reported = {sent.run for sent in self._messages.values() if sent.event in _OUTCOMES}
         missing = [run for run in runs if run not in reported]
-        restored = sum(each.event == Event.TOLERANCE_RESTORED for each in self._messages.values())
+        restored = sum(sent.event == Event.TOLERANCE_RESTORED for sent in self._messages.values())
         if restored < self.number("outages"):
             missing.append("an outage and its end")
         waiting = [message.id for message in webhook.waiting]
@@ -128,8 +131,8 @@ class NotificationsWork(Work):
         if self._messages.setdefault(message.id, message) != message:
             self.wrong("H2 ambiguous notification", f"the ID {message.id} has two messages")
         if message.event in (*_OUTCOMES, Event.RECOVERED):
-            same = (each for each in self._messages.values() if each.run == message.run)
-            if len(ids := [each.id for each in same if each.event == message.event]) > 1:
+            same = (other for other in self._messages.values() if other.run == message.run)
+            if len(ids := [other.id for other in same if other.event == message.event]) > 1:
                 self.wrong("H2 doubled notification", f"{ids} all report {message.run}")
             phase = self._phases.get(message.run)
             is_true = (phase is JobPhase.READY) != (message.event == Event.FAILED)

@@ -1,4 +1,4 @@
-"""An operator who drains, removes and adds nodes, one at a time.
+"""A workload in which an operator drains, removes and adds nodes, one at a time.
 
 Draining moves data while other things fail. A node that is drained when the fault phase ends stays
 drained. A small cluster cannot spare a node: there, only a preview is requested.
@@ -18,15 +18,18 @@ from peerdisco_sim.run.schedule import Value
 from peerdisco_sim.workloads.work import API, Work
 
 DEFAULTS: Mapping[str, Value] = {"pause_s": 4.0, "nodes_min": 5}
-"""The default parameters. Of five nodes, one may be drained and one down, and three have copies."""
+"""The default parameters.
+
+With five nodes, three can hold copies while one drains and one is down.
+"""
 
 RETRY_FOR_S = 10.0
 
 AMBIGUOUS = 400
-"""The status when two nodes have the name: a machine that lost its disk is a new node."""
+"""The HTTP status for a name that two nodes share, which happens after a machine loses its disk."""
 
 TRIES = {LayoutAction.DRAIN: 1, LayoutAction.REMOVE: 5, LayoutAction.ADD: math.inf}
-"""The tries of each action, in order: moving data takes time, and a node must always return."""
+"""The actions in order, with their maximum tries. Moving data is slow, and nodes must return."""
 
 MARKS = {
     LayoutAction.DRAIN: "layout.drained",
@@ -36,7 +39,7 @@ MARKS = {
 
 
 class OperatorWork(Work):
-    """The workload `operator`."""
+    """Repeatedly drains a random node, removes it from the layout and adds it again."""
 
     def __init__(self, params: Mapping[str, Value]) -> None:
         super().__init__("operator", params, DEFAULTS)
@@ -44,7 +47,8 @@ class OperatorWork(Work):
 
     async def work(self) -> None:
         """Drain, remove and add a node, then the next."""
-        client, draws = self.client(), self.draws()
+        client = self.client()
+        draws = self.draws()
         names = [name for name in self.arena.cluster.names if self.arena.place(name).stores]
         is_real = len(names) >= self.number("nodes_min")
         while not self.stopping:

@@ -1,4 +1,4 @@
-"""Jobs while an operator pauses and resumes nodes, up to all but one at a time.
+"""A workload that runs jobs while an operator pauses and resumes up to all but one node.
 
 Whatever is paused, every job must have the correct result. A paused node must request no tasks; at
 the end, all are resumed.
@@ -23,7 +23,7 @@ GRACE_S = 1.0
 
 
 class PausedWork(BatchWork):
-    """The workload `paused`: word counts, and the operator."""
+    """Runs word counts while an operator pauses and resumes nodes."""
 
     def __init__(self, params: Mapping[str, Value]) -> None:
         super().__init__("wordcount", params)
@@ -40,7 +40,8 @@ class PausedWork(BatchWork):
             group.create_task(super().work())
 
     async def _operate(self) -> None:
-        client, draws = self.client(), self.draws("operator")
+        client = self.client()
+        draws = self.draws("operator")
         names = list(self.arena.cluster.names)
         while not self.stopping:
             name = draws.choice(names)

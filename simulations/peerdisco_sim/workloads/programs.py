@@ -82,14 +82,14 @@ class SampleProgram:
 
 
 def count_words(text: str, params: object) -> Iterator[tuple[str, int]]:
-    """Map: one pair for each occurrence of a word."""
+    """Yield `(word, 1)` for each word of a text. This is a map function."""
     del params
     for word in text.split():
         yield word, 1
 
 
 def add_up(pairs: Iterator[tuple[str, int]], params: object) -> Iterator[tuple[str, int]]:
-    """Reduce: the sum for each key."""
+    """Yield the sum of the values for each key. This is a reduce function."""
     del params
     totals: dict[str, int] = {}
     for word, number in pairs:
@@ -113,7 +113,7 @@ def word_count(draws: Stream, inputs: int = 6) -> SampleProgram:
 
 
 def keyed(text: str, params: object) -> Iterator[tuple[str, str]]:
-    """Map: lines of key and value."""
+    """Yield a key and a value for each line of a text. This is a map function."""
     del params
     for line in text.splitlines():
         key, _, value = line.partition(" ")
@@ -121,7 +121,7 @@ def keyed(text: str, params: object) -> Iterator[tuple[str, str]]:
 
 
 def same(pairs: Iterator[tuple[str, str]], params: object) -> Iterator[tuple[str, str]]:
-    """Reduce: everything in the given order."""
+    """Yield all pairs unchanged and in order. This is a reduce function."""
     del params
     yield from pairs
 
@@ -147,7 +147,7 @@ def sort(draws: Stream, inputs: int = 5) -> SampleProgram:
 
 
 def sides(text: str, params: object) -> Iterator[tuple[str, tuple[str, str]]]:
-    """Map: lines of side, key and value."""
+    """Yield `(key, (side, value))` for each line of a join's input. This is a map function."""
     del params
     for line in text.splitlines():
         side, key, value = line.split(" ")
@@ -157,7 +157,7 @@ def sides(text: str, params: object) -> Iterator[tuple[str, tuple[str, str]]]:
 def join(
     pairs: Iterator[tuple[str, tuple[str, str]]], params: object
 ) -> Iterator[tuple[str, tuple[str, str]]]:
-    """Reduce: the pairs of values that have the same key on both sides."""
+    """Yield each pair of left and right values with the same key. This is a reduce function."""
     del params
     left: dict[str, list[str]] = {}
     right: dict[str, list[str]] = {}
@@ -195,7 +195,7 @@ SCALE = 1_000_000
 
 
 def read_graph(text: str, params: object) -> Iterator[tuple[str, tuple[int, str]]]:
-    """The first map: lines of page and its links, each page with the same rank."""
+    """Parse lines of a page and its links, and spread equal initial ranks over the links."""
     del params
     for line in text.splitlines():
         page, _, links = line.partition(" ")
@@ -205,7 +205,7 @@ def read_graph(text: str, params: object) -> Iterator[tuple[str, tuple[int, str]
 def spread_rank(
     entry: tuple[str, tuple[int, str]], params: object
 ) -> Iterator[tuple[str, tuple[int, str]]]:
-    """Map: a page gives its rank to those it links to, and keeps its links."""
+    """Divide a page's rank among its link targets, and pass its links on. This is a map."""
     del params
     page, (rank, links) = entry
     yield page, (0, links)
@@ -217,7 +217,7 @@ def spread_rank(
 def gather_rank(
     pairs: Iterator[tuple[str, tuple[int, str]]], params: object
 ) -> Iterator[tuple[str, tuple[int, str]]]:
-    """Reduce: the new rank of each page. In integers, so that order does not matter."""
+    """Yield each page's new rank, computed with integers so that the order does not matter."""
     del params
     ranks: dict[str, int] = {}
     links: dict[str, str] = {}
@@ -229,7 +229,7 @@ def gather_rank(
 
 
 def graph(draws: Stream, inputs: int = 4) -> tuple[tuple[str, ...], Pairs]:
-    """Texts of a random graph, and its pages with their first ranks and links."""
+    """Generate a random graph. Return its input texts, and each page's initial rank and links."""
     pages = [f"p{number}" for number in range(draws.choice((6, 40)))]
     rows = [(page, " ".join(draws.sample(pages, draws.randint(1, 4)))) for page in pages]
     texts = tuple("\n".join(" ".join(row) for row in rows[i::inputs]) for i in range(inputs))
@@ -237,7 +237,7 @@ def graph(draws: Stream, inputs: int = 4) -> tuple[tuple[str, ...], Pairs]:
 
 
 def next_ranks(ranks: Pairs) -> Pairs:
-    """One round of PageRank in one process."""
+    """Compute one round of PageRank in this process."""
     spread = [pair for entry in ranks for pair in spread_rank(entry, None)]
     return list(gather_rank(iter(spread), None))
 
@@ -260,7 +260,7 @@ def _ask_server() -> None:
 
 
 def read_words(interface: Any, state: object, label: int, texts: Iterator[str]) -> None:
-    """The first stage: words under several labels, and their number as a side result."""
+    """Write each word under one of three labels, and store the word count as a side result."""
     del state, label
     _ask_server()
     words = [word for text in texts for word in text.split()]
@@ -270,14 +270,14 @@ def read_words(interface: Any, state: object, label: int, texts: Iterator[str]) 
 
 
 def double(interface: Any, state: object, label: int, pairs: Iterator[tuple[str, int]]) -> None:
-    """A stage that runs concurrently with the first."""
+    """Double each count. This stage runs concurrently with the first stage."""
     del state
     for word, number in pairs:
         interface.output(label).add(word, 2 * number)
 
 
 def total(interface: Any, state: object, label: int, pairs: Iterator[tuple[str, int]]) -> None:
-    """A stage that sums the numbers of each word in its input."""
+    """Sum the counts of each word in the task's input."""
     del state
     _ask_server()
     for record in add_up(pairs, None):
@@ -285,7 +285,7 @@ def total(interface: Any, state: object, label: int, pairs: Iterator[tuple[str, 
 
 
 def no_totals(interface: Any, params: object) -> Counter[str]:
-    """The state of a task that has read nothing."""
+    """Return the initial state of a summing task, which is an empty counter."""
     del interface, params
     return Counter()
 
@@ -293,7 +293,7 @@ def no_totals(interface: Any, params: object) -> Counter[str]:
 def count_in(
     interface: Any, totals: Counter[str], label: int, pairs: Iterator[tuple[str, int]]
 ) -> None:
-    """Add one input, as soon as it is available."""
+    """Add the counts of one input to the task's totals, as soon as the input is available."""
     del interface, label
     _ask_server()
     for word, number in pairs:
@@ -307,7 +307,7 @@ def write_totals(interface: Any, totals: Counter[str]) -> None:
 
 
 def pipeline(draws: Stream, inputs: int = 6) -> SampleProgram:
-    """Word counts in four stages, whose functions depend on a server."""
+    """Generate a four-stage word count whose functions call an unreliable server."""
     counted = word_count(draws, inputs)
     cores = draws.choice((None, 2, 5))
     plan = planned(
@@ -348,18 +348,18 @@ def pipeline(draws: Stream, inputs: int = 6) -> SampleProgram:
 
 
 def again(pair: tuple[str, int], params: object) -> Iterator[tuple[str, int]]:
-    """Map: each record of another job."""
+    """Yield a record of another job unchanged. This is a map function."""
     del params
     yield pair
 
 
 def reader(truth: Counter[Any]) -> SampleProgram:
-    """A program that reads the results of another one, which are sums by key."""
+    """Build a job that reads another job's results, which must be the sums in `truth`."""
     return SampleProgram({"map": again, "reduce": add_up}, (), 2, truth=truth)
 
 
 def foreign(draws: Stream) -> SampleProgram:
-    """Word counts by a worker in another language."""
+    """Generate a word count that is run by a worker in another language."""
     counted = word_count(draws)
     jobdict = {"prefix": "foreign", "owner": "", "worker": "job", "pipeline": [], "inputs": []}
     pack = build_disco(jobdict, {"job": b""}, {})
@@ -370,7 +370,7 @@ def foreign(draws: Stream) -> SampleProgram:
 
 
 def raise_on_poison(text: str, params: object) -> Iterator[tuple[str, int]]:
-    """Map: raises an exception on one record."""
+    """Count words, but raise ValueError at the word "poison". This is a faulty map."""
     del params
     for word in text.split():
         if word == "poison":
@@ -379,19 +379,19 @@ def raise_on_poison(text: str, params: object) -> Iterator[tuple[str, int]]:
 
 
 def yield_rubbish(text: str, params: object) -> Iterator[Any]:
-    """Map: what it yields is not a pair."""
+    """Yield words instead of key-value pairs. This is a faulty map."""
     del params
     yield from text.split()
 
 
 def stop_early(text: str, params: object) -> Iterator[tuple[str, int]]:
-    """Map: raises what would end its input silently."""
+    """Raise StopIteration, which must not silently end the input. This is a faulty map."""
     del text, params
     raise StopIteration
 
 
 def reduce_badly(pairs: Iterator[tuple[str, int]], params: object) -> Iterator[tuple[str, int]]:
-    """Reduce: reads everything, then divides by zero."""
+    """Read all pairs and then divide by zero. This is a faulty reduce."""
     del params
     total = sum(number for _, number in pairs)
     yield "mean", total // (total - total)

@@ -1,4 +1,4 @@
-"""An invented provider of paid calls, which simulated workers reach whatever the network does."""
+"""A mock of a paid API, which simulated workers can reach regardless of network faults."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from peerdisco_sim.world.call_loop import CallLoop
 from peerdisco_sim.world.world import World
 
 FLAKY, REFUSED, PAUSED = "flaky", "refused", "paused"
-"""The fates of items whose first call gets a broken connection, a 429, or one with Retry-After."""
+"""The fates of items whose first call fails: a broken connection, a 429, a 429 with Retry-After."""
 RETRY_AFTER_S = 1.5
 QUICK_S = (0.002, 0.05, 0.3)
 SLOW_S = (2.5, 7.0)
@@ -26,7 +26,7 @@ _PROVIDERS: WeakKeyDictionary[World, Provider] = WeakKeyDictionary()
 
 
 class TooManyCalls(Exception):
-    """A response of 429, as HTTP clients raise it."""
+    """The error for HTTP status 429, with the attributes that HTTP client libraries provide."""
 
     status_code = 429
 
@@ -71,13 +71,13 @@ class Provider:
             attempt.granted(asked_at, world.now, is_last=request.is_last)
 
         def stopped() -> None:
-            for call in [one for one in job.in_flight if one.attempt is attempt]:
+            for call in [other for other in job.in_flight if other.attempt is attempt]:
                 self.rules.ended(call, world.now, has_value=False)
 
         loop.on_grant, loop.on_stop = granted, stopped
 
     def explains(self, job: Job, item: Item, result: Any) -> bool:
-        """Whether a result is what the provider has responded for this item."""
+        """Return True if `result` is a response that the provider gave for this item."""
         if not isinstance(result, Failure):
             call = self.calls[result]
             source = call.attempt.job
@@ -112,7 +112,7 @@ ask.__code__ = ask.__code__.replace(co_filename="<provider>")
 
 
 def draw_questions(draws: Stream, tokens: Iterator[str], count: int, slow_max: int) -> list[Item]:
-    """New items: quick ones, among which a few are slow, fail, are refused, or have much data."""
+    """Generate random items: mostly quick, with a few slow, failing, throttled or large ones."""
     mean_s = draws.choice(QUICK_S)
     items = [Item(next(tokens), draws.uniform(0, 2 * mean_s), RETURNS, b"") for _ in range(count)]
 

@@ -1,4 +1,4 @@
-"""Jobs whose stages ask for slots, memory, GPUs and labels, from several clients at once.
+"""A workload whose concurrent jobs request slots, memory, GPUs and labels.
 
 `checkers/resources.py` judges what the nodes run. Here each job must end with the right result.
 """
@@ -27,7 +27,7 @@ TIMEOUT_S = 15.0
 
 
 def count_greedily(text: str, params: object) -> Iterator[tuple[str, int]]:
-    """Map: counts words with so much memory that the smallest machine has room for one."""
+    """Count words while holding so much memory that the smallest machine fits only one task."""
     process = computing()
     if not process.held_bytes:
         process.held_bytes = 3 * GIGABYTE // 2
@@ -36,7 +36,7 @@ def count_greedily(text: str, params: object) -> Iterator[tuple[str, int]]:
 
 
 def equipped_places(draws: Stream, count: int) -> tuple[Place, ...]:
-    """Machines in pairs, so that each job can finish although one machine stays broken."""
+    """Generate random machines in identical pairs, so that jobs can finish if one stays broken."""
     kinds = [
         Place(
             slots=draws.randint(1, 6),
@@ -50,7 +50,7 @@ def equipped_places(draws: Stream, count: int) -> tuple[Place, ...]:
 
 
 class ResourcesWork(Work):
-    """Each client runs jobs one after the other, until the fault phase ends."""
+    """Runs jobs with random resource needs from several clients, until the fault phase ends."""
 
     def __init__(self, params: Mapping[str, Value]) -> None:
         super().__init__("resources", params, DEFAULTS)
@@ -61,7 +61,8 @@ class ResourcesWork(Work):
                 group.create_task(self._run_jobs(user))
 
     async def _run_jobs(self, user: int) -> None:
-        draws, client = self.draws(user), self.client()
+        draws = self.draws(user)
+        client = self.client()
         for number in range(self.number("jobs_max")):
             await JobRunner(self, client).run(f"resources-{user}-{number}", self._program(draws))
             await self.pause(draws, self.seconds("pause_s"))

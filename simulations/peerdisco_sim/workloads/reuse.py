@@ -1,4 +1,4 @@
-"""Jobs that take stored outputs: from the cache, or from a job that has failed or was killed.
+"""A workload whose jobs reuse outputs from the cache, or from a failed or killed job.
 
 Each must have the result of a fresh run (J1), while inputs come and go, the code changes, entries
 expire, and the jobs that made them are purged. Every record has a unique number and the version of
@@ -44,7 +44,7 @@ def settings(interface: Any, params: Mapping[str, Any]) -> Mapping[str, Any]:
 
 
 def spread(interface: Any, params: Mapping[str, Any], label: int, entries: Iterable[Any]) -> None:
-    """Pass on numbers under random labels. The first stage adds the version, and puts its sum."""
+    """Write numbers under random labels. The first stage adds the code version and stores a sum."""
     del label
     # Read privately, so that the worker does not see the dependence.
     assert Task.unasked is not None
@@ -86,7 +86,7 @@ class _Project:
                 inputs.remove(changed)
 
     def change_code(self) -> None:
-        """Perhaps change what the first stage writes, also back to an earlier version."""
+        """Randomly change the code version that the first stage writes, possibly to an old one."""
         self._version = self._draws.choice((self._version, self._version, 0, 1))
 
     def program(self, *, is_broken: bool = False, is_cached: bool = False) -> SampleProgram:
@@ -105,7 +105,7 @@ class _Project:
             }
         )
         # Only the first stage's key has the version; later stages must notice it by their inputs.
-        keys = [f"{self._name} {version}", *(f"{self._name} {one.name}" for one in stages[1:])]
+        keys = [f"{self._name} {version}", *(f"{self._name} {later.name}" for later in stages[1:])]
         recipes = tuple(Recipe(key.encode().hex(), (("code", key),)) for key in keys)
         return SampleProgram(
             plan.functions,
@@ -123,7 +123,7 @@ class _Project:
 
 
 class ReuseWork(Work):
-    """Runs and changes projects, until the fault phase ends."""
+    """Runs pipelines with caching or resuming, while changing their inputs and code."""
 
     def __init__(self, params: Mapping[str, Value]) -> None:
         super().__init__("reuse", params, DEFAULTS)
@@ -147,7 +147,7 @@ class ReuseWork(Work):
                 return
 
     async def _resume(self, runner: JobRunner, name: str, project: _Project, draws: Stream) -> None:
-        """One or two jobs that fail or are killed, each resumed by the next."""
+        """Run one or two jobs that fail or are killed, and resume each with the next job."""
         last, broken = "", project.program(is_broken=True)
         for number in range(draws.randint(1, 2)):
             program = _resuming(broken, last, draws)

@@ -1,4 +1,4 @@
-"""Pipelines whose later stages scan inputs, by decisions that may flip when tasks run again.
+"""A workload whose later stages scan inputs according to decisions that may flip on reruns.
 
 Each attempt draws its labels and its contribution anew, yet every number of every input must be in
 the results once (J1). Its value shows the findings of its input, and how many numbers the first
@@ -40,9 +40,9 @@ NAMES = "abcd"
 GROUPED = FileGroups("a", 2), FileGroups("c", 2)
 """In some queries, one task reads several parts of these inputs."""
 DRAWN_MAX, LIMIT = 10, 10
-"""Each task contributes a size below the first, and about two of them reach the second."""
+"""Each task contributes a size below `DRAWN_MAX`, and about two such sizes reach `LIMIT`."""
 FOUND_EVERY = 23
-"""A multiple of this is a finding, which doubles the values of its whole input."""
+"""A number that is a multiple of this is a finding, which doubles the values of its whole input."""
 POISON = "cannot digest this stage"
 STAY_S, WORK_S = 3600.0, 0.05
 INPUTS_MAX = 3
@@ -51,7 +51,7 @@ NEW_SHAPE_SHARE = 0.3
 
 @dataclass(slots=True)
 class _State:
-    """What a task knows: the job's parameters, and how many numbers it has scanned."""
+    """A task's state: the job's parameters, and the count of numbers that it has scanned."""
 
     labels: int
     poisoned: str
@@ -75,7 +75,7 @@ def _stage() -> str:
 
 
 def pass_on(interface: Any, state: _State, label: int, entries: Iterable[Any]) -> None:
-    """Write the numbers of an input, or this task's share of earlier ones, half under label 0."""
+    """Write the numbers of a scanned input or an earlier stage, half of them under label 0."""
     del label
     name, (share, shares) = Task.input_name(), interface.share
     pairs = [pair for pair in entries if name or pair[0] % shares == share]
@@ -125,7 +125,7 @@ class _Query:
         return [next(self._numbers) for _ in range(self._draws.choice((1, 3, 3, 30)))]
 
     def change(self) -> None:
-        """Add a part to one input, which may lose its oldest for that."""
+        """Add a part to a random input, dropping its oldest part if it then has too many."""
         name = self._draws.choice(NAMES)
         self._inputs[name] = [*self._inputs[name], self._text()][-INPUTS_MAX:]
 
@@ -134,19 +134,19 @@ class _Query:
         return {name: sum(map(len, parts)) for name, parts in self._inputs.items()}
 
     def program(self, *, is_cached: bool, poisoned: str = "") -> SampleProgram:
-        pipeline = [(one, self._stage(number)) for number, one in enumerate(self._groupings)]
+        pipeline = [(step, self._stage(number)) for number, step in enumerate(self._groupings)]
         inputs = {name: ["raw://"] for name in NAMES}
         plan = planned({"pipeline": pipeline, "inputs": inputs, "params": (self._labels, poisoned)})
-        keys = (f"{self._name} {one.name}".encode().hex() for one in plan.stages)
-        parts = [(name, part) for name, some in self._inputs.items() for part in some]
-        found = [name for name, part in parts if any(n % FOUND_EVERY == 0 for n in part)]
+        keys = (f"{self._name} {step.name}".encode().hex() for step in plan.stages)
+        parts = [(name, part) for name, chunks in self._inputs.items() for part in chunks]
+        with_findings = [name for name, part in parts if any(n % FOUND_EVERY == 0 for n in part)]
         return SampleProgram(
             plan.functions,
             tuple(" ".join(map(str, part)) for _, part in parts),
             input_names=tuple(name for name, _ in parts),
             file_groups=GROUPED if self._is_auto else (),
             truth=Counter(
-                (number, _value(name, name in found, self.counts["a"]))
+                (number, _value(name, name in with_findings, self.counts["a"]))
                 for name, part in parts
                 for number in part
             ),
@@ -169,7 +169,7 @@ class _Query:
 
 
 class ScansWork(BatchWork):
-    """Runs and changes queries."""
+    """Runs pipelines that scan named inputs, and changes an input before each run."""
 
     def __init__(self, params: Mapping[str, Value]) -> None:
         super().__init__("scans", params)

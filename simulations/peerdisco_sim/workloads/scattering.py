@@ -1,4 +1,4 @@
-"""Programs whose outputs differ from attempt to attempt, checked by conservation of records.
+"""Programs whose outputs vary between attempts, but which must never lose or duplicate records.
 
 Every record has a unique number, and each stage passes it on under a label that the attempt
 draws. Whatever ran twice, each number must be in the results once. Some stages write plain text,
@@ -30,7 +30,7 @@ exempt: their many retries would make the pauses outlast the fault phase.
 
 
 def scatter(interface: Any, labels: int, label: int, entries: Iterable[Any]) -> None:
-    """Pass on the numbers of a text or an earlier stage. Even-numbered attempts draw alike."""
+    """Write each input number under a random label, which is fixed for even attempts."""
     del label
     if Task.attempt % FLAKY == 0 and labels < WIDE_LABELS:
         raise ConnectionResetError("the server has restarted")
@@ -58,20 +58,20 @@ class _Lines:
         self._stream.write(b"%d\n" % key)
 
     def close(self) -> None:
-        """Nothing is buffered."""
+        """Do nothing, because the stream has no buffer of its own."""
 
 
 def as_lines(stream: BinaryIO, label: int, url: str) -> _Lines:
-    """An output stream of plain text."""
+    """Wrap an output stream so that it writes each key as a line of plain text."""
     return _Lines(stream, label, url)
 
 
 def scattered(draws: Stream, output: str | None = None) -> SampleProgram:
-    """Two to four stages with random groupings. With few records, the set of labels varies."""
-    each = draws.choice((1, 3, 40))
+    """Generate a pipeline of two to four nondeterministic stages with random groupings."""
+    per_input = draws.choice((1, 3, 40))
     is_wide = draws.random() < WIDE_SHARE
     inputs = WIDE_INPUTS if is_wide else INPUTS
-    numbers = range(inputs * (draws.choice((20, 40)) if is_wide else each))
+    numbers = range(inputs * (draws.choice((20, 40)) if is_wide else per_input))
     texts = tuple(" ".join(map(str, numbers[first::inputs])) for first in range(inputs))
     count = draws.randint(2, 3 if is_wide else 4)
     groupings = WIDE_GROUPINGS if is_wide else list(Grouping)

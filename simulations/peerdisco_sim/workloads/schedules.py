@@ -1,4 +1,4 @@
-"""Two schedules run a small job: one by the clock, and one whenever a client changes a tag.
+"""A workload with two schedules: one runs by the clock, and one whenever a tag changes.
 
 The runs are observed in the Raft logs of their jobs, not in the scheduler's own records.
 
@@ -30,7 +30,8 @@ from peerdisco_sim.workloads.work import API, RECOVERY_TIMEOUT_S, Work
 
 DEFAULTS: Mapping[str, Value] = {"period_s": 4, "pause_s": 4.0}
 TAG = "sim:watched"
-BY_CLOCK, BY_TAG = "clock", "tag"
+BY_CLOCK = "clock"
+BY_TAG = "tag"
 POLL_S = 0.05
 REQUEST_S_MAX = 300.0
 
@@ -95,7 +96,8 @@ class SchedulesWork(Work):
     def _note(self, state: JobState) -> None:
         if state.spec is None or state.spec.run is None:
             return
-        name, info = state.spec.name, state.spec.run
+        name = state.spec.name
+        info = state.spec.run
         runs = self._runs.get(info.schedule)
         if runs is None:  # The schedule belongs to another workload.
             return

@@ -1,4 +1,4 @@
-"""Tags under concurrent clients: lists that only grow, and tags with all operations.
+"""A workload whose concurrent clients use append-only tags, and tags with all operations.
 
 Everything is recorded in `arena.histories` and judged by `checkers/tags.py`. Appends carry the
 client's session and number, so that repeating one after an unknown outcome must not duplicate it.
@@ -37,7 +37,7 @@ MIXED_OPERATIONS_MAX = 250
 
 
 class TagsWork(Work):
-    """The workload `tags`."""
+    """Runs concurrent tag operations, and records their histories for the tag checker."""
 
     def __init__(self, params: Mapping[str, Value]) -> None:
         super().__init__("tags", params, DEFAULTS)
@@ -46,7 +46,7 @@ class TagsWork(Work):
         self.marks: Counter[str] = Counter()
 
     async def work(self) -> None:
-        """Let all clients work, then read everything once more."""
+        """Run all clients, then read and list the append-only tags after the recovery."""
         for number in range(self.number("lists")):
             self._lists[f"sim:list{number}"] = AppendHistory()
         for number in range(self.number("mixed")):
@@ -99,7 +99,7 @@ class TagsWork(Work):
 
 
 class _TagClient:
-    """One client process."""
+    """One client that sends random tag operations and records their outcomes."""
 
     def __init__(self, work: TagsWork, number: int) -> None:
         self._work = work
@@ -134,7 +134,8 @@ class _TagClient:
     async def _append(self, name: str, history: AppendHistory) -> None:
         count = self._draws.choice(BIG_ENTRIES) if self._draws.random() < BIG_CHANCE else 1
         values = tuple(self._value() for _ in range(count))
-        call, place = self._work.now, len(history.appends)
+        call = self._work.now
+        place = len(history.appends)
         history.appends.append(Append(call, NEVER, values, self._name))
         session, sequence = self._operation_id()
         body = AppendBody(urls=entries_of(values), session=session, sequence=sequence)
@@ -282,10 +283,10 @@ class _TagClient:
 
 
 def entries_of(values: tuple[str, ...]) -> tuple[tuple[str, ...], ...]:
-    """Values, oldest first, as the entries of a request, newest first."""
+    """Convert values (oldest first) to the tag entries of a request (newest first)."""
     return tuple((raw_url(value),) for value in reversed(values))
 
 
 def values_of(view: TagView) -> tuple[str, ...]:
-    """The entries of a tag as values, oldest first."""
+    """Return the values in a tag's entries, oldest first."""
     return tuple(raw_text(urls[0]) for urls in reversed(view.urls))

@@ -1,7 +1,8 @@
-"""Tags that are deleted for good and created again, and purged jobs, while nodes forget them.
+"""A workload that permanently deletes tags and jobs, while nodes remove their tombstones.
 
-Its runs have `SHORT_TOMBSTONES`. No write is repeated, since these are far shorter than a client's
-patience. The rules are in `rules/lifetimes.py`; and a purged job must stay unknown (J16).
+Its runs use the settings in `SHORT_TOMBSTONES`. No write is retried, because these tombstones
+expire much sooner than a client would stop retrying. The rules for tags are in
+`rules/lifetimes.py`. In addition, a purged job must never reappear (J16).
 """
 
 from __future__ import annotations
@@ -33,7 +34,7 @@ WRITE_TIMEOUT_S = 4.0
 
 
 class TombstonesWork(Work):
-    """The workload `tombstones`."""
+    """Deletes and recreates tags, purges jobs, and checks that nothing deleted returns."""
 
     def __init__(self, params: Mapping[str, Value]) -> None:
         super().__init__("tombstones", params, DEFAULTS)
@@ -41,7 +42,7 @@ class TombstonesWork(Work):
         self._purged: list[str] = []
 
     async def work(self) -> None:
-        """Let all clients work, then look for all that was deleted."""
+        """Run all clients, then check after the recovery that nothing deleted has returned."""
         async with asyncio.TaskGroup() as group:
             group.create_task(self._run_jobs())
             for number in range(self.number("clients")):
@@ -54,7 +55,8 @@ class TombstonesWork(Work):
             self.timed_out("looking for what was deleted", error)
 
     async def _write(self, number: int) -> None:
-        client, draws = self.client(), self.draws(number)
+        client = self.client()
+        draws = self.draws(number)
         while not self.stopping:
             name = f"{PREFIX}{number}-{draws.randrange(self.number('tags'))}"
             tag = self._tags.setdefault(name, Lifetimes(name, self.wrong))
@@ -76,7 +78,8 @@ class TombstonesWork(Work):
             await self.pause(draws, self.seconds("pause_s"))
 
     async def _append(self, client: Client, name: str, value: str) -> None:
-        body, path = Append(urls=entries_of((value,))), f"{API}/tags/{name}"
+        body = Append(urls=entries_of((value,)))
+        path = f"{API}/tags/{name}"
         view = await client.call("POST", path, TagView, value=body, timeout_s=WRITE_TIMEOUT_S)
         self._tags[name].appended(value, view.version)
 
@@ -89,7 +92,8 @@ class TombstonesWork(Work):
         return view.version
 
     async def _run_jobs(self) -> None:
-        runner, draws = JobRunner(self, self.client()), self.draws("jobs")
+        runner = JobRunner(self, self.client())
+        draws = self.draws("jobs")
         for number in range(self.number("jobs_max")):
             await self.pause(draws, JOB_PAUSE_S)
             if self.stopping:

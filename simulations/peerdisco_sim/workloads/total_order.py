@@ -1,6 +1,6 @@
-"""Programs with `sort="total"`: the results, one after the other, must be sorted.
+"""Generates jobs with `sort="total"`, whose concatenated results must be sorted.
 
-A map that ran again with other ranges would put its keys out of order.
+If a map ran again with different key ranges, its keys would be out of order.
 """
 
 from __future__ import annotations
@@ -14,7 +14,10 @@ from peerdisco_sim.workloads.programs import SampleProgram, keyed, same
 
 
 def total_order(draws: Stream) -> SampleProgram:
-    """Random, skewed or sorted keys, in few inputs or in more than are sampled."""
+    """Generate a total-order sort of random, skewed or presorted keys.
+
+    Some jobs have more inputs than are sampled.
+    """
     inputs, longest = draws.choice(((1, 150), (5, 150), (5, 150), (5, 0), (70, 4)))
     sizes = [draws.randint(0, longest) for _ in range(inputs)]
     heavy = draws.choice((0.0, 0.6))

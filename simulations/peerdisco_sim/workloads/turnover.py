@@ -1,8 +1,8 @@
-"""Blobs that become garbage, in runs with leases of seconds instead of a day.
+"""A workload that creates garbage blobs, for runs with leases of seconds instead of a day.
 
-Blobs are named late or never. A tag that only grows keeps some of them: they must always be
-readable. Another one names its newest blob only; the earlier ones are garbage, unless the first tag
-names them after all, maybe just after a collection marked them for deletion.
+Blobs are added to a tag late or never. An append-only tag keeps some of them, and those must always
+be readable. A second tag references only its newest blob. Its earlier blobs become garbage, unless
+the first tag adds them after all, possibly just after they were marked for deletion.
 """
 
 from __future__ import annotations
@@ -33,14 +33,14 @@ KEPT, AGAIN = 0.3, 0.6
 
 
 class TurnoverWork(BlobsWork):
-    """The workload `turnover`."""
+    """Uploads blobs of which many become garbage, and checks that tagged blobs survive."""
 
     def __init__(self, params: Mapping[str, Value]) -> None:
         super().__init__(params, name="turnover")
         self._short_lived: list[str] = []
 
     def lasting(self) -> list[str]:
-        """Blobs that the growing tag certainly names."""
+        """List the blobs whose append to the append-only tag was acknowledged."""
         return [blob_id(url) for url in self._named]
 
     async def _put(self, client: Client, draws: Stream) -> None:

@@ -1,4 +1,4 @@
-"""Tags that are replaced, deleted and reverted, in runs with leases of seconds.
+"""A workload that replaces, deletes and reverts tags, for runs with leases of seconds.
 
 Each tag has one writer, which remembers the entries of every version that it has seen. In the end,
 each version that the history calls readable must have these entries, and their blobs must exist
@@ -32,7 +32,7 @@ Entries = tuple[tuple[str, ...], ...]
 
 
 class VersionsWork(Work):
-    """The workload `versions`."""
+    """Changes tags at random, and checks that their retained versions stay readable."""
 
     def __init__(self, params: Mapping[str, Value]) -> None:
         super().__init__("versions", params, DEFAULTS)
@@ -53,7 +53,8 @@ class VersionsWork(Work):
             stop(self, name)
 
     async def _use_tag(self, number: int) -> None:
-        client, draws = self.client(), self.draws(number)
+        client = self.client()
+        draws = self.draws(number)
         path = f"{API}/tags/sim:versioned{number}"
         seen: dict[int, Entries] = {}
         while not self.stopping:
@@ -122,7 +123,7 @@ class VersionsWork(Work):
             self.wrong("B10 version not kept", f"versions {lost} of {path}")
 
     def _must_keep_all(self) -> bool:
-        """Whether no earlier release, wrong clock or lack of space can end a version."""
+        """Return True if no earlier release, clock jump or full disk can make a version expire."""
         schedule = self.arena.schedule
         if any(fault.kind in ("clock_jump", "disk_low", "disk_full") for fault in schedule.faults):
             return False

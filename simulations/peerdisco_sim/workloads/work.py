@@ -1,4 +1,4 @@
-"""What all workloads share: clients, pacing, and timeouts that expire before the run's own."""
+"""The base class of workloads, with clients, pacing and the reporting of violations."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from peerdisco_sim.streams import Stream
 T = TypeVar("T")
 API = "/api/v1"
 RECOVERY_TIMEOUT_S = 120.0
-"""How long a request may take once the core is healed; then a missing response is a violation."""
+"""The time limit for a request after the cluster is repaired. Exceeding it is a violation."""
 
 
 class Work:
@@ -41,7 +41,7 @@ class Work:
 
     @property
     def arena(self) -> Arena:
-        """The arena; only after `run` has begun."""
+        """The arena of the current run. It is available only after `run` has started."""
         assert self._arena is not None
         return self._arena
 
@@ -60,7 +60,10 @@ class Work:
         raise NotImplementedError
 
     def verify(self) -> None:
-        """Does nothing by default: most workloads check results as they get them."""
+        """Run final checks.
+
+        The default does nothing, as most workloads check results on arrival.
+        """
 
     # -- helpers -----------------------------------------------------------------------------
 
@@ -73,7 +76,7 @@ class Work:
         return client
 
     def draws(self, *names: object) -> Stream:
-        """A random stream that belongs to this workload."""
+        """Return a new random stream that is determined by the seed, the workload and `names`."""
         return self.arena.world.stream("workload", self.name, *names)
 
     @property
@@ -85,13 +88,13 @@ class Work:
         return self.arena.stopping
 
     async def pause(self, draws: Stream, mean_s: float) -> None:
-        """Wait for a random time with this mean, or until it is time to stop."""
+        """Sleep for a random time with the mean `mean_s`, or until the workload must stop."""
         end = self.now + min(draws.expovariate(1.0 / mean_s), 10.0 * mean_s)
         while not self.stopping and (left := end - self.now) > 0.001:  # noqa: ASYNC110 - virtual time
             await asyncio.sleep(min(left, 0.25))
 
     async def recovered(self) -> None:
-        """Return when the core is healed: from now on everything must succeed."""
+        """Wait for the recovery phase, in which all requests must eventually succeed."""
         while self.arena.phase in (Phase.BOOT, Phase.FAULTS):  # noqa: ASYNC110 - virtual time
             await asyncio.sleep(0.1)
 
@@ -100,5 +103,5 @@ class Work:
         self.arena.fail(rule, f"{self.name}: {detail}", node)
 
     def timed_out(self, what: str, error: ClientError) -> None:
-        """Report that the healed core did not respond in time."""
+        """Report a violation because the repaired cluster did not respond in time (L1)."""
         self.wrong("L1 no response from a healed core", f"{what}: {error}")

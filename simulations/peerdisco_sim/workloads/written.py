@@ -1,4 +1,4 @@
-"""Jobs whose tasks write one tag, each in turn; their records differ from attempt to attempt.
+"""A workload whose jobs write to one tag in turn, with outputs that vary between attempts.
 
 J1  once a job is ready, the tag has each of its records once, in the parts that it names
 J1  a job that was killed or has failed leaves the tag as it was
@@ -33,7 +33,7 @@ KILL_AFTER_S = (0.02, 0.1, 0.3, 1.0)
 
 
 async def read_tag(client: Client, name: str) -> TagView | None:
-    """A tag, which is empty if it is missing; None if no node has responded."""
+    """Read a tag. Returns an empty tag if it does not exist, and None if the read fails."""
     try:
         path = f"{API}/tags/{name}"
         return await client.call("GET", path, TagView, retry_for_s=RECOVERY_TIMEOUT_S)
@@ -52,7 +52,8 @@ class WrittenWork(BatchWork):
 
     async def one(self, client: Client, draws: Stream, job: str) -> None:
         """Run one job, and look at the tag when it has ended."""
-        runner, began = JobRunner(self, client), self.now
+        runner = JobRunner(self, client)
+        began = self.now
         program = replace(scattered(draws, tag_url(TAG)), temporary=False)
         before, self._version = self._version, None
         if not (name := await runner.submit(job, program)):
@@ -63,9 +64,11 @@ class WrittenWork(BatchWork):
             await runner.end(name, purge=is_purged)
             if is_purged:  # after a purge, it is unknown whether the job replaced the tag
                 return
-        if (view := await runner.wait(name)) is None or (
-            tag := await read_tag(client, TAG)
-        ) is None:
+        view = await runner.wait(name)
+        if view is None:
+            return
+        tag = await read_tag(client, TAG)
+        if tag is None:
             return
         self.operations += 1
         self._version = tag.version
@@ -84,16 +87,16 @@ class WrittenWork(BatchWork):
     async def _judge(
         self, runner: JobRunner, view: JobView, tag: TagView, program: SampleProgram
     ) -> None:
-        found: Counter[tuple[int, ...]] = Counter()
+        actual: Counter[tuple[int, ...]] = Counter()
         parts = []
         for entry in tag.urls:
             if (body := await runner.blob(view.name, entry[0])) is None:
                 return
             _, *rows = csv.reader(body.decode().splitlines())
-            found.update(tuple(map(int, row)) for row in rows)
+            actual.update(tuple(map(int, row)) for row in rows)
             parts.append((str(file_name(entry)), len(rows)))
-        if found != program.truth:
-            detail = f"{view.name}: {found.total()} records for {program.truth.total()}"
+        if actual != program.truth:
+            detail = f"{view.name}: {actual.total()} records for {program.truth.total()}"
             self.wrong("J1 wrong output", detail)
         finished = await runner.fetch(view)
         if finished is not None and finished.records != (tuple(parts),):

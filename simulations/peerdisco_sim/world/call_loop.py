@@ -1,7 +1,7 @@
-"""`CallLoop`: the event loop of a simulated worker, on which it makes calls with limits.
+"""The event loop on which a simulated worker makes rate-limited calls.
 
-It is the worker's `CallHost`. As in a real process it is a loop of its own, so calls go on while
-the daemon is paused or the task's thread is busy, and stop for good with the process.
+It implements the worker's `CallHost`. As in a real process, it is a separate loop, so calls
+continue while the daemon is paused or the task's thread is busy. They stop when the process ends.
 """
 
 from __future__ import annotations
@@ -47,7 +47,8 @@ class CallLoop(NodeLoop):
         wait: Callable[[float], None],
     ) -> None:
         super().__init__(node)
-        self._ask, self._wait = ask, wait
+        self._ask = ask
+        self._wait = wait
         self.is_draining = False
         self.was_held_back = False
         self.on_grant: Callable[[CallRequest, float], None] | None = None
@@ -55,7 +56,9 @@ class CallLoop(NodeLoop):
 
     def start(self, work: Coroutine[Any, Any, None]) -> None:
         assert RUNNING.facts is not None
-        self.task, self.on_grant, self.on_stop = RUNNING.facts, None, None
+        self.task = RUNNING.facts
+        self.on_grant = None
+        self.on_stop = None
         self.is_draining = False
         self.was_held_back = False
         self.create_task(work, context=contextvars.Context())
@@ -86,7 +89,7 @@ class CallLoop(NodeLoop):
         """Do nothing: no simulated job has a `per_process` object to enter."""
 
     def bury(self) -> None:
-        """Run nothing any more, not even a `finally` block. Idempotent."""
+        """Stop the loop permanently, without running even `finally` blocks. Idempotent."""
         if not self.dead:
             self.world.graveyard.append((self, sorted(asyncio.all_tasks(self), key=hash)))
             self.dead = True
@@ -95,10 +98,14 @@ class CallLoop(NodeLoop):
 
 
 class _Signal:
-    """A `Signal` for a thread that cannot block: a wait takes all its time, unless it is set."""
+    """A `Signal` for a simulated thread, which cannot block.
+
+    Unless the signal is already set, `wait` spends its whole timeout in virtual time.
+    """
 
     def __init__(self, wait: Callable[[float], None]) -> None:
-        self._wait, self._is_set = wait, False
+        self._wait = wait
+        self._is_set = False
 
     def set(self) -> None:
         self._is_set = True

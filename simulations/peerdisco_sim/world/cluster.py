@@ -1,4 +1,4 @@
-"""A cluster of nodes that run one program, and its faults.
+"""A simulated cluster whose nodes all run one program, with methods to inject faults.
 
 The program is an async function; every boot calls it again with the arguments of its node, so a
 restarted node begins as a real daemon does: with its disk and nothing else. All methods may be
@@ -23,7 +23,7 @@ _SKEW_S_MAX = 2.0
 
 
 class Cluster:
-    """Nodes of one program in one world.
+    """A group of simulated machines that run the same program.
 
     Args:
         main: Called as `main(node, *arguments)` at every boot; the daemon's main coroutine.
@@ -54,12 +54,12 @@ class Cluster:
 
     @property
     def names(self) -> list[str]:
-        """All nodes of the cluster, in the order in which they were added."""
+        """The names of all nodes of the cluster, in the order in which they were added."""
         return list(self._arguments)
 
     @property
     def running(self) -> list[str]:
-        """The nodes whose process runs."""
+        """The names of the nodes whose process is running."""
         return [name for name in self._arguments if self.node(name).is_running]
 
     # -- faults ------------------------------------------------------------------------------
@@ -84,7 +84,7 @@ class Cluster:
         self._boot(node)
 
     def pause(self, name: str, seconds: float) -> None:
-        """Give a process no CPU for a while."""
+        """Freeze a node's process for `seconds` of virtual time."""
         self._count("pause")
         self.node(name).pause(seconds)
 
@@ -105,12 +105,12 @@ class Cluster:
         self.world.network.partition([self.node(name)], others)
 
     def clog(self, name: str, seconds: float) -> None:
-        """Hold back a node's traffic; it arrives in one burst."""
+        """Delay a node's traffic for `seconds`, then deliver it in one burst."""
         self._count("clog")
         self.world.network.clog(self.node(name), seconds)
 
     def degrade(self, conditions: Conditions) -> None:
-        """Change how all links behave."""
+        """Set the latency, loss and bandwidth of all links."""
         self._count("degradation")
         self.world.network.conditions = conditions
 

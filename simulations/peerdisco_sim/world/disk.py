@@ -1,4 +1,4 @@
-"""A node's disk: the `Disk` of `peerdisco.machine` over a simulated file system.
+"""A simulated disk, which implements `peerdisco.machine.Disk` on a simulated file system.
 
 Every primitive step (write, sync, rename, sync of a directory) takes virtual time, so a
 crash can fall between any two. `before_step` lets a scenario crash the node at the n-th step.
@@ -29,12 +29,13 @@ Step = tuple[str, str, int]
 """One primitive step of a disk: its operation, its path and its size in bytes."""
 
 Steps = Generator[Step, None, T]
-"""A disk call as a generator, which yields each step and gets that step's OSError thrown in."""
+"""A disk call as a generator that yields each step. A failing step's OSError is thrown into it."""
 
 _TEMPORARY_SUFFIX = ".new"
 _STEP_S = 30e-6
 _BYTE_S = 1 / 500e6
-_SYNC_S_MIN, _SYNC_S_MAX = 0.5e-3, 5e-3
+_SYNC_S_MIN = 0.5e-3
+_SYNC_S_MAX = 5e-3
 
 
 CAPACITY_BYTES = 32 << 30
@@ -206,14 +207,14 @@ class SimDisk:
             self._begin(call, step)
 
     def duration(self, operation: str, size: int = 0) -> float:
-        """How long a step takes now, in seconds."""
+        """Return the virtual seconds that a disk step takes, including any current slowdown."""
         base = _STEP_S
         if operation.startswith("sync"):
             base = self._durations.uniform(_SYNC_S_MIN, _SYNC_S_MAX)
         return (base + size * _BYTE_S) * self.faults.slowness
 
     def error(self, operation: str) -> int:
-        """The errno with which a step fails now, 0 for none. A full disk still allows removals."""
+        """Return the errno with which a step fails now, or 0. A full disk still allows removals."""
         faults = self.faults
         number = 0
         if operation == "read":
@@ -235,7 +236,7 @@ class SimDisk:
 
     @property
     def has_just_failed(self) -> bool:
-        """Whether an error on the machine may now be caused by its disk."""
+        """Whether the disk failed recently enough to explain an error on its machine."""
         return self.world.now - self.failed_at <= ERROR_GRACE_S
 
     def corrupt(self, path: str) -> None:
@@ -251,7 +252,7 @@ class SimDisk:
 
 
 class _Call:
-    """A call in progress, made by the process of `loop`."""
+    """A disk call in progress, with the event loop of the process that made it."""
 
     def __init__(self, steps: Steps[Any], loop: asyncio.AbstractEventLoop) -> None:
         self.steps = steps

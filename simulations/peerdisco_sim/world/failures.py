@@ -1,4 +1,4 @@
-"""Violations, recorded out of band: asyncio swallows an assertion that is raised in a callback."""
+"""Violations as recorded values, because asyncio would swallow assertions raised in callbacks."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from typing import Any
 
 @dataclass(frozen=True, slots=True)
 class Failure:
-    """A violation.
+    """One violation of a rule.
 
     Attributes:
         at: Virtual second.
@@ -30,12 +30,12 @@ class Failure:
 
     @property
     def gist(self) -> str:
-        """The last line of the detail: of a traceback, the exception itself."""
+        """The last line of the detail. For a traceback, this line contains the exception."""
         return (self.detail.strip().splitlines() or [""])[-1]
 
 
 def describe(context: Mapping[str, Any]) -> str:
-    """The message for asyncio's exception handler, with the traceback if there is one."""
+    """Format the context of asyncio's exception handler as a message with any traceback."""
     message = str(context.get("message", "unhandled exception"))
     error = context.get("exception")
     if not isinstance(error, BaseException):

@@ -39,7 +39,7 @@ class SimFiles:
         self.is_revoked = False
 
     def open_read(self, path: str) -> BinaryIO:
-        """Open a file for reading bytes; absolute paths name nothing in this world."""
+        """Open a file for reading bytes. Absolute paths raise FileNotFoundError."""
         if path.startswith("/"):
             raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), path)
         self.check("read", path)

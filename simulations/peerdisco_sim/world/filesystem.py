@@ -1,4 +1,4 @@
-"""A file system with a page cache, and what a power cut leaves of it.
+"""A simulated file system with a page cache, which loses unsynced data in a power cut.
 
 Bytes are durable once their file was synced, names once a directory was. At a power cut every
 write that was not synced is lost, kept or torn at a sector, each independently, and directory
@@ -46,7 +46,7 @@ class Inode:
         self.pending.clear()
 
     def fail_sync(self) -> None:
-        """The sync failed: the pages count as clean from now on, and are not on the disk."""
+        """Simulate a failed sync: mark the dirty pages as clean without writing them."""
         self.pending.clear()
 
     def lose_power(self, draws: random.Random) -> None:
@@ -87,16 +87,16 @@ class Tree:
         self._root: Directory = {}
 
     def find(self, path: str) -> Inode | Directory | None:
-        """The entry at a path; None if there is none."""
-        found: Inode | Directory = self._root
+        """Return the file or directory at a path, or None if there is none."""
+        entry: Inode | Directory = self._root
         for part in _parts(path):
-            if not isinstance(found, dict) or part not in found:
+            if not isinstance(entry, dict) or part not in entry:
                 return None
-            found = found[part]
-        return found
+            entry = entry[part]
+        return entry
 
     def link(self, path: str, entry: Inode | Directory) -> None:
-        """Give an entry a name, replacing a file that has it."""
+        """Store a file or directory at a path, replacing any file that is there."""
         *parents, name = _parts(path)
         directory = self._root
         for part in parents:
@@ -109,7 +109,7 @@ class Tree:
         directory[name] = entry
 
     def unlink(self, path: str) -> None:
-        """Remove a name with all below it; a missing one is not an error."""
+        """Remove a path and everything below it. A missing path is not an error."""
         *parents, name = _parts(path)
         directory = self.find("/".join(parents)) if parents else self._root
         if isinstance(directory, dict):
@@ -133,7 +133,7 @@ class Tree:
 
 
 class FileSystem:
-    """The tree that processes see, the one that is durable, and the journal between them."""
+    """A file system with a visible tree, a durable tree, and a journal of unsynced changes."""
 
     def __init__(self, draws: random.Random, capacity_bytes: int) -> None:
         self.capacity_bytes = capacity_bytes
@@ -151,7 +151,7 @@ class FileSystem:
 
     @property
     def free_bytes(self) -> int:
-        """How much more can be written."""
+        """The number of bytes that can still be written, excluding the reserve for metadata."""
         return max(0, self.unused_bytes - self.metadata_bytes)
 
     @property
@@ -161,17 +161,17 @@ class FileSystem:
         return max(0, self.capacity_bytes - used)
 
     def file(self, path: str) -> Inode | None:
-        found = self._tree.find(path)
-        return None if isinstance(found, dict) else found
+        entry = self._tree.find(path)
+        return None if isinstance(entry, dict) else entry
 
     def open(self, path: str) -> Inode:
-        """The file of that name; raises OSError when there is none."""
-        found = self._tree.find(path)
-        if found is None:
+        """Return the file at a path. Raises OSError if it is missing or a directory."""
+        entry = self._tree.find(path)
+        if entry is None:
             _fail(errno.ENOENT, path)
-        if isinstance(found, dict):
+        if isinstance(entry, dict):
             _fail(errno.EISDIR, path)
-        return found
+        return entry
 
     def create(self, path: str) -> Inode:
         before = self.file(path)
@@ -182,7 +182,7 @@ class FileSystem:
         return inode
 
     def write(self, inode: Inode, offset: int, data: bytes, *, is_metadata: bool = False) -> None:
-        """Write what fits; then raise OSError (ENOSPC) if that was not everything."""
+        """Write as much of `data` as fits, and raise OSError (ENOSPC) if the disk fills up."""
         available = self.unused_bytes if is_metadata else self.free_bytes
         growth = max(0, offset + len(data) - len(inode.data))
         missing = growth - available
@@ -205,7 +205,7 @@ class FileSystem:
             self._used_bytes -= len(replaced.data)
 
     def link(self, source: str, target: str) -> None:
-        """Give a file a second name. Unlike on a real disk, its bytes count for each."""
+        """Create a hard link. Unlike on a real disk, the file's size counts once per name."""
         inode = self.open(source)
         if self._tree.find(target) is not None:
             _fail(errno.EEXIST, target)
@@ -214,24 +214,24 @@ class FileSystem:
 
     def remove(self, path: str) -> None:
         """Remove a file or a whole directory; a missing one is not an error."""
-        found = self._tree.find(path)
-        if found is None:
+        entry = self._tree.find(path)
+        if entry is None:
             return
-        gone = _inodes(found) if isinstance(found, dict) else [found]
+        gone = _inodes(entry) if isinstance(entry, dict) else [entry]
         self._change(lambda tree: tree.unlink(path))
         self._used_bytes -= sum(len(inode.data) for inode in gone)
 
     def paths(self, directory: str) -> list[str]:
-        """Sorted paths of all files below a directory."""
-        found = self._tree.find(directory)
-        return sorted(_paths(directory, found)) if isinstance(found, dict) else []
+        """Return the sorted paths of all files below a directory."""
+        entry = self._tree.find(directory)
+        return sorted(_paths(directory, entry)) if isinstance(entry, dict) else []
 
     def list(self, path: str) -> list[str]:
-        """Sorted names in a directory."""
-        found = self._tree.find(path)
-        if isinstance(found, Inode):
+        """Return the sorted names in a directory."""
+        entry = self._tree.find(path)
+        if isinstance(entry, Inode):
             _fail(errno.ENOTDIR, path)
-        return sorted(found or {})
+        return sorted(entry or {})
 
     def sync_names(self) -> None:
         """Make all directory changes so far durable: the journal is written in order."""
@@ -240,7 +240,7 @@ class FileSystem:
         self._journal.clear()
 
     def lose_power(self) -> None:
-        """Keep what is durable, and a random part of the rest."""
+        """Simulate a power cut: keep all durable data and a random part of the unsynced data."""
         for change in self._journal[: self._draws.randint(0, len(self._journal))]:
             _replay(change, self._durable)
         self._journal.clear()
@@ -289,18 +289,18 @@ def _replay(change: Change, tree: Tree) -> None:
 
 
 def _inodes(directory: Directory) -> list[Inode]:
-    found: list[Inode] = []
+    inodes: list[Inode] = []
     for entry in directory.values():
-        found += _inodes(entry) if isinstance(entry, dict) else [entry]
-    return found
+        inodes += _inodes(entry) if isinstance(entry, dict) else [entry]
+    return inodes
 
 
 def _paths(path: str, directory: Directory) -> list[str]:
-    found: list[str] = []
+    paths: list[str] = []
     for name, entry in directory.items():
         below = f"{path}/{name}"
-        found += _paths(below, entry) if isinstance(entry, dict) else [below]
-    return found
+        paths += _paths(below, entry) if isinstance(entry, dict) else [below]
+    return paths
 
 
 def _copy(directory: Directory) -> Directory:

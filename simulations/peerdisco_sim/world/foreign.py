@@ -1,4 +1,4 @@
-"""A worker in another language inside the world: its conversation with the node, without a process.
+"""Simulates a worker in another language, by speaking its protocol without a real process.
 
 It counts words. The first stage gets texts, and writes the counts of each to labels; all others add
 up what they get, label by label. Between stages the counts are plain text. The real task is in
@@ -44,15 +44,18 @@ class SimForeignTask(Task):
         self._given: list[LocalInput] = []
 
     def run(self) -> Generator[None, None, list[Segment]]:
-        assignment, segments = self._assignment, list[Segment]()
+        assignment = self._assignment
+        segments = list[Segment]()
 
         def take(output: ForeignOutput) -> None:
             segments.append(Segment(output.label, output.location, output.size, 0, opaque=True))
 
-        facts, inputs = {"stage": assignment.stage_name}, WorkerInputs()
+        facts = {"stage": assignment.stage_name}
+        inputs = WorkerInputs()
         self._give(inputs)
         conversation = Conversation(facts, inputs, print, take)
-        frames, worker = FrameReader(), self._worker()
+        frames = FrameReader()
+        worker = self._worker()
         written = next(worker)
         while True:
             frames.feed(written)
@@ -76,15 +79,17 @@ class SimForeignTask(Task):
         for label, local in self.arrived:
             inputs.known.append(ForeignInput(label, (str(len(self._given)),)))
             self._given.append(local)
-        self.arrived, inputs.complete = [], not self.lacks_inputs
+        self.arrived = []
+        inputs.complete = not self.lacks_inputs
 
     def _worker(self) -> Generator[bytes, object, None]:
-        """Yields the frames that the worker writes, and is sent the payloads of the responses."""
+        """Act as the worker: yield the frames that it writes, and receive the response payloads."""
         yield encode_frame("WORKER", {"version": VERSION, "pid": 1})
         task = yield encode_frame("TASK")
         assert isinstance(task, dict)
         counts: dict[int, Counter[str]] = defaultdict(Counter)
-        flag, seen = "more", list[int]()
+        flag = "more"
+        seen = list[int]()
         while flag == "more":
             inputs = yield encode_frame("INPUT", ["exclude", seen])
             assert isinstance(inputs, list)

@@ -1,8 +1,8 @@
-"""Where the code is installed, which must not matter to a run.
+"""Hides the installation's paths, so that a run is the same in every checkout.
 
-The size of a message decides its timing, so a path in a traceback would make the same seed another
-run in each checkout. Workers therefore report files by their places in the installation, and N8
-checks that no path is sent in another way.
+The size of a message determines its timing, so a path in a traceback would make the same seed
+behave differently in each checkout. Workers therefore report files relative to the installation.
+The hygiene checker verifies that no path is sent in any other way (N8).
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ def _folders() -> dict[str, str]:
 
 
 def path_in(data: bytes | bytearray) -> str:
-    """A folder of the installation that the data names; empty if there is none."""
+    """Return an installation folder whose path occurs in `data`, or "" if there is none."""
     return next((folder for folder in _folders() if os.fsencode(folder) in data), "")
 
 
@@ -44,7 +44,7 @@ def portable(text: str) -> str:
 
 
 def portable_response(frame: bytes) -> bytes:
-    """A worker's response, with a `portable` traceback if it reports a failure."""
+    """Return a worker's response frame, with installation paths removed from any traceback."""
     response = decode_response(frame) if path_in(frame) else None
     if not isinstance(response, Completed) or not isinstance(failed := response.outcome, Failed):
         return frame

@@ -1,7 +1,8 @@
-"""The libraries and the environments of a simulated node, which are only names.
+"""Simulates a node's installed libraries and environments, which exist only as names.
 
-A name says what becomes of it: `not_on_n1` is missing on n1, `other_on_n1` has another version
-there, and `all` stands for every node. An environment whose lock names `not_on_n1` fails on n1.
+The name determines the outcome: `not_on_n1` is missing on n1, and `other_on_n1` has a different
+version there. `all` stands for every node. An environment whose lock file contains `not_on_n1`
+fails to build on n1.
 """
 
 from __future__ import annotations
@@ -14,7 +15,9 @@ from peerdisco.machine import NoEnvironment, OnProgress, Prepared, Processes, Re
 from peerdisco.messages import Environment, Library
 from peerdisco_sim.world.node import SimNode
 
-MISSING, OTHER, ALL = "not_on_", "other_on_", "all"
+MISSING = "not_on_"
+OTHER = "other_on_"
+ALL = "all"
 OTHER_VERSION = "0.1"
 LOOKUP_S = (0.0002, 0.0002, 0.05, 1.0)
 BUILD_STEP_S = (0.1, 0.1, 1.0, 6.0)
@@ -32,9 +35,11 @@ class SimInstallation:
     async def find(self, libraries: Sequence[Library]) -> Mapping[str, str]:
         await self._take(LOOKUP_S, "lookup")
         return {
-            one.module: OTHER_VERSION if self._is_named(OTHER, one.module) else one.version
-            for one in libraries
-            if not self._is_named(MISSING, one.module)
+            library.module: OTHER_VERSION
+            if self._is_named(OTHER, library.module)
+            else library.version
+            for library in libraries
+            if not self._is_named(MISSING, library.module)
         }
 
     async def versions(self, libraries: Sequence[Library]) -> Mapping[str, str]:
@@ -57,7 +62,9 @@ class SimInstallation:
                 if self._is_named(MISSING, name):
                     raise NoEnvironment(f"there is no wheel of {name}")
             self._built[environment.lock] = None
-        yield Prepared(self._processes, environment.python, {name: one for name, _, one in pins})
+        yield Prepared(
+            self._processes, environment.python, {name: version for name, _, version in pins}
+        )
 
     def states(self) -> tuple[()]:
         return ()

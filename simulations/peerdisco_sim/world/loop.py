@@ -30,7 +30,8 @@ if TYPE_CHECKING:
     from peerdisco_sim.world.node import SimNode
 
 T = TypeVar("T")
-_EXECUTOR_S_MIN, _EXECUTOR_S_MAX = 50e-6, 500e-6
+_EXECUTOR_S_MIN = 50e-6
+_EXECUTOR_S_MAX = 500e-6
 
 AnyCoroutine = Generator[Any, None, T] | Coroutine[Any, Any, T]
 
@@ -61,7 +62,7 @@ class NodeLoop(base_events.BaseEventLoop):
     # -- scheduling --------------------------------------------------------------------------
 
     def time(self) -> float:
-        """Seconds on this node's monotonic clock, which drifts."""
+        """Return the time on this node's monotonic clock, which drifts from the world's clock."""
         node = self.node
         return self.world.now * node.clock_rate + node.clock_offset
 
@@ -71,7 +72,7 @@ class NodeLoop(base_events.BaseEventLoop):
         *args: Any,
         context: contextvars.Context | None = None,
     ) -> asyncio.Handle:
-        """Queue a handle behind all that are ready in the world."""
+        """Schedule a callback after all callbacks that are already ready on any node."""
         handle = asyncio.Handle(callback, args, self, context)
         self.world.ready.append(handle)
         return handle
@@ -85,9 +86,10 @@ class NodeLoop(base_events.BaseEventLoop):
         *args: Any,
         context: contextvars.Context | None = None,
     ) -> asyncio.TimerHandle:
-        """Queue a timer. When it fires, `time()` is not less than `when`."""
+        """Schedule a callback for the time `when` on this node's clock. It never fires early."""
         timer = asyncio.TimerHandle(when, callback, args, self, context)
-        node, now = self.node, self.world.now
+        node = self.node
+        now = self.world.now
         at = (when - node.clock_offset) / node.clock_rate
         # Rounding must not let the timer fire slightly early: a caller that waits again for the
         # rest would spin at one instant forever.
@@ -104,7 +106,7 @@ class NodeLoop(base_events.BaseEventLoop):
         *args: Any,
         context: contextvars.Context | None = None,
     ) -> asyncio.TimerHandle:
-        """Queue a timer that far from now on this node's clock."""
+        """Schedule a callback after `delay` seconds on this node's clock."""
         if delay is None:
             raise TypeError("delay must not be None")
         return self.call_at(self.time() + delay, callback, *args, context=context)
@@ -121,7 +123,10 @@ class NodeLoop(base_events.BaseEventLoop):
         context: contextvars.Context | None = None,
         **_: Any,
     ) -> asyncio.Task[T]:
-        """A task with a serial number; never eager, so that all versions run in the same order."""
+        """Create a task with a reproducible hash.
+
+        Tasks never start eagerly, so that all Python versions run them in the same order.
+        """
         order = self.world.next_order()
         name = name or f"{self.node.name}#{order}"
         task = SimTask(coro, order=order, loop=self, name=name, context=context)
@@ -138,7 +143,7 @@ class NodeLoop(base_events.BaseEventLoop):
     def run_in_executor(  # type: ignore[override]  # typeshed's variadic signature
         self, executor: Any, func: Callable[..., T], *args: Any
     ) -> asyncio.Future[T]:
-        """Run the function inline, a little later: there are no threads in the world."""
+        """Run the function on this thread after a short delay, as threads are not simulated."""
         del executor
         future: asyncio.Future[T] = self.create_future()
         context = contextvars.copy_context()
@@ -162,16 +167,16 @@ class NodeLoop(base_events.BaseEventLoop):
         return future
 
     async def shutdown_default_executor(self, timeout: float | None = None) -> None:
-        """Nothing to do: there are no threads."""
+        """Do nothing, because the simulated loop has no threads."""
 
     # -- lifecycle ---------------------------------------------------------------------------
 
     def is_running(self) -> bool:
-        """Whether this loop's handle is being executed."""
+        """Return True if one of this loop's callbacks is being executed."""
         return asyncio._get_running_loop() is self
 
     def is_closed(self) -> bool:
-        """Whether the process is gone."""
+        """Return True if the loop's process has ended."""
         return self.dead
 
     def _check_closed(self) -> None:
@@ -179,10 +184,10 @@ class NodeLoop(base_events.BaseEventLoop):
             raise RuntimeError("Event loop is closed")
 
     def close(self) -> None:
-        """Does nothing: only the world ends loops."""
+        """Do nothing, because only the world may close a node's loop."""
 
     def stop(self) -> None:
-        """Refused: a node ends by returning from its main coroutine."""
+        """Raise EscapedSimulation. A node must end by returning from its main coroutine."""
         self.world.escaped("loop.stop")
 
     def get_debug(self) -> bool:
@@ -190,11 +195,11 @@ class NodeLoop(base_events.BaseEventLoop):
         return False
 
     def run_forever(self) -> None:
-        """Refused: the world drives all loops."""
+        """Raise EscapedSimulation, because only the world may run a node's loop."""
         self.world.escaped("loop.run_forever")
 
     def run_until_complete(self, future: Any) -> NoReturn:
-        """Refused: the world drives all loops."""
+        """Raise EscapedSimulation, because only the world may run a node's loop."""
         del future
         self.world.escaped("loop.run_until_complete")
 
@@ -206,14 +211,14 @@ class NodeLoop(base_events.BaseEventLoop):
     def add_signal_handler(  # type: ignore[override]  # typeshed's variadic signature
         self, sig: int, callback: Callable[..., object], *args: Any
     ) -> None:
-        """Remember the handler: `SimNode.signal` calls it."""
+        """Register a signal handler, which `SimNode.signal` calls."""
         self.signal_handlers[sig] = (callback, args)
 
     def remove_signal_handler(self, sig: int) -> bool:
         return self.signal_handlers.pop(sig, None) is not None
 
     def __del__(self) -> None:
-        """Nothing to warn about: no file descriptor is open."""
+        """Suppress asyncio's warning about unclosed loops, as this loop has no file descriptors."""
 
     # -- names and sockets -------------------------------------------------------------------
 
@@ -227,7 +232,7 @@ class NodeLoop(base_events.BaseEventLoop):
         proto: int = 0,
         flags: int = 0,
     ) -> list[tuple[Any, ...]]:
-        """IPv4 addresses of node names, of literals and of the node itself."""
+        """Resolve a node name, an IPv4 literal or `localhost` to a simulated address."""
         del family, flags
         await asyncio.sleep(0)
         ip = addresses.resolve(self.world, host)
@@ -240,7 +245,7 @@ class NodeLoop(base_events.BaseEventLoop):
         return str(sockaddr[0]), str(sockaddr[1])
 
     async def sock_connect(self, sock: Any, address: Any) -> None:
-        """Connect a simulated socket: a handshake for TCP, a note of the peer for UDP."""
+        """Connect a simulated socket. TCP performs a handshake, and UDP only records the peer."""
         ip = addresses.resolve(self.world, address[0])
         if sock.type == socket.SOCK_DGRAM:
             sock.connect_datagrams((ip, address[1]))

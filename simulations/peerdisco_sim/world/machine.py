@@ -26,9 +26,10 @@ def sim_machine(
     setting: SettingLookup = default_setting,
     memory_bytes: int = 0,
 ) -> Machine:
-    """The environment of a process on this node; call it once per boot, after the boot began.
+    """Build the `Machine` for a process on this node. Call it once at the start of each boot.
 
-    `service` creates the code inside a worker process, and `costs` is its virtual running time.
+    `service` creates the code that runs inside a worker process, and `costs` determines how much
+    virtual time that code takes.
     """
     disk = disk_of(node)
     if "processes" not in node.devices:
@@ -57,7 +58,7 @@ def sim_machine(
 
 
 def disk_of(node: SimNode) -> SimDisk:
-    """The node's disk, created on first use."""
+    """Return the node's disk, creating it on first use."""
     if "disk" not in node.devices:
         node.devices["disk"] = SimDisk(node)
     disk = node.devices["disk"]
@@ -66,7 +67,7 @@ def disk_of(node: SimNode) -> SimDisk:
 
 
 def mover_faults_of(node: SimNode) -> MoverFaults:
-    """The faults of the node's movers, created on first use."""
+    """Return the fault settings of the node's movers, creating them on first use."""
     if "movers" not in node.devices:
         node.devices["movers"] = MoverFaults(node.world.stream(node.name, "movers").random)
     faults = node.devices["movers"]
@@ -75,7 +76,7 @@ def mover_faults_of(node: SimNode) -> MoverFaults:
 
 
 def open_store(node: SimNode, name: str) -> MetadataStore:
-    """The node's store of that name, created on first use."""
+    """Open the node's metadata store with the given name, creating it on first use."""
     key = f"store {name}"
     if key not in node.devices:
         node.devices[key] = StoreFile(node, disk_of(node), name)

@@ -1,7 +1,8 @@
-"""The `Movers` of `peerdisco.machine`, on a node's own loop, disk and peer streams.
+"""Simulates movers, the daemon's data transfer processes, on the node's own loop and disk.
 
-So a transfer meets every fault of the simulated network and disks, and those in `MoverFaults`.
-`tests/peerdisco/host/test_movers.py` runs the same tests on these and on the real ones.
+A transfer is therefore subject to all simulated network and disk faults, and to the faults in
+`MoverFaults`. `tests/peerdisco/host/test_movers.py` runs the same tests on simulated and real
+movers.
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ READ = "movers/read"
 
 @dataclass(slots=True)
 class MoverFaults:
-    """What happens to the movers of one machine; a device, as it outlives their daemon.
+    """The fault settings of a machine's movers. They are a `Device`, so they survive restarts.
 
     Attributes:
         crash, hang: The chance of each, for every piece that a mover reads or writes.
@@ -82,7 +83,7 @@ class SimMovers(NoMovers):
     async def _pieces(
         self, node: str, ranges: Sequence[FileRange]
     ) -> AsyncGenerator[tuple[int, bytes, bytes], None]:
-        """Yield the number of a range, a piece of it, and with its last piece its hash."""
+        """Yield `(range index, piece, hash)`. The hash is empty except for a range's last piece."""
         held = bytearray()
         source = self._read(ranges) if node == self._peers.me else self._fetch(node, ranges)
         async with aclosing(source):
@@ -103,9 +104,9 @@ class SimMovers(NoMovers):
                 yield piece
 
     async def _serve(self, _peer: str, body: bytes) -> AsyncGenerator[bytes, None]:
-        for one in decode(body, tuple[FileRange, ...]):
-            check_served(one[0])
-            async with aclosing(self._read([one])) as pieces:
+        for file_range in decode(body, tuple[FileRange, ...]):
+            check_served(file_range[0])
+            async with aclosing(self._read([file_range])) as pieces:
                 async for piece in pieces:
                     await self._survive()
                     yield piece
@@ -117,7 +118,7 @@ class SimMovers(NoMovers):
                     yield piece
 
     async def _survive(self) -> None:
-        """Raises OSError if the mover dies now, or hangs until its daemon ends it."""
+        """Raise OSError if a fault crashes the mover now. A hang raises it after the timeout."""
         faults = self.faults
         if (chance := faults.hang + faults.crash) and (drawn := faults.draw()) < chance:
             faults.marks["mover.lost"] += 1

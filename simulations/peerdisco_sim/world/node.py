@@ -31,14 +31,14 @@ class Device(Protocol):
     """A part of the machine that outlives processes: a disk, stores, the process table."""
 
     def process_died(self) -> None:
-        """The process has ended; the kernel still runs."""
+        """Handle the end of the machine's process, while the kernel keeps running."""
 
     def power_failed(self) -> None:
-        """Everything volatile is lost."""
+        """Handle a power cut by discarding all volatile state."""
 
 
 class SimNode:
-    """One machine of the world.
+    """One simulated machine.
 
     Attributes:
         name: Host name, unique in the world.
@@ -78,7 +78,7 @@ class SimNode:
 
     @property
     def is_running(self) -> bool:
-        """Whether a process runs here."""
+        """Whether a process is running on this machine."""
         return self.loop is not None and not self.loop.dead
 
     # -- clocks and randomness ---------------------------------------------------------------
@@ -87,28 +87,28 @@ class SimNode:
         return self.world.now * self.clock_rate + self.clock_offset
 
     def wall_time(self) -> float:
-        """This machine's wall clock, in seconds since the epoch."""
+        """Return this machine's wall-clock time, in seconds since the epoch."""
         return self.world.epoch + self.world.now + self.wall_skew_s
 
     def stream(self, name: str) -> Stream:
-        """The random stream `seed/node/boot/name`; cached for this boot."""
+        """Return the random stream `seed/node/boot/name`, which is cached until the next boot."""
         key = f"{self.boot_number}/{name}"
-        found = self._streams_of_boot.get(key)
-        if found is None:
-            found = self._streams_of_boot[key] = self.world.stream(
+        draws = self._streams_of_boot.get(key)
+        if draws is None:
+            draws = self._streams_of_boot[key] = self.world.stream(
                 self.name, self.boot_number, name
             )
-        return found
+        return draws
 
     @property
     def ambient(self) -> Stream:
-        """What libraries get when they ask the operating system for randomness."""
+        """The random stream that replaces the operating system's randomness for libraries."""
         return self.stream("ambient")
 
     # -- processes ---------------------------------------------------------------------------
 
     def boot(self, main: Callable[[], Coroutine[Any, Any, T]]) -> asyncio.Task[T]:
-        """Start a process; when it exits, normally or not, everything that it has open is closed.
+        """Start a process that runs `main`. When it exits, its sockets and workers are closed.
 
         An unhandled exception in `main` is a failure of the world.
         """
@@ -128,11 +128,11 @@ class SimNode:
         return task
 
     def run(self, function: Callable[[], Coroutine[Any, Any, T]]) -> asyncio.Task[T]:
-        """Like `boot`, but an exception goes to whoever awaits the task, not to the world."""
+        """Start a process like `boot`, but pass any exception to the caller of the task."""
         return self._start_process(function)
 
     def spawn(self, coroutine: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
-        """Start a task in the running process, from outside."""
+        """Start a task in the machine's running process, from outside that process."""
         assert self.loop is not None
         assert not self.loop.dead, f"{self.name} is down"
         return contextvars.Context().run(self.loop.create_task, coroutine)
@@ -160,7 +160,7 @@ class SimNode:
             self.loop.busy_until = max(self.loop.busy_until, self.world.now + seconds)
 
     def slow_down(self, seconds_per_step: float) -> None:
-        """Make every step of the process cost CPU time; 0 ends it."""
+        """Make every callback of the process take this much virtual time. Pass 0 to undo that."""
         if self.loop is not None:
             self.loop.cost_s = seconds_per_step
 

@@ -1,4 +1,4 @@
-"""Task processes inside the world: the real worker's code, run in process, in virtual time.
+"""Simulates worker processes by running the real worker's code in this process, in virtual time.
 
 A worker is a `Service`: one request frame in, response frames out, synchronously. Each response
 leaves after a modelled cost: a base, plus a cost per byte of the request and of the files that
@@ -42,7 +42,7 @@ class WorkerService(Protocol):
     """The code inside a worker (`peerdisco.worker.service.Service`)."""
 
     def handle(self, frame: bytes) -> Generator[bytes, bytes | None, None]:
-        """Handle a request frame: yields the response frames."""
+        """Handle a request frame, and yield the response frames."""
 
 
 ServiceFactory = Callable[[SimFiles], WorkerService]
@@ -99,7 +99,7 @@ class SimProcesses:
         self.costs = costs or WorkerCosts()
         self.faults = WorkerFaults()
         self.memory_bytes = self.foreign_bytes = self.swap_bytes = 0
-        """The machine's memory, if it is known; what other programs have of it; its swap."""
+        """The machine's memory (0 if unknown), the part that other programs use, and its swap."""
         self.running: dict[int, SimProcess] = {}
         """The running workers by process id, among which faults choose their victims."""
         self.on_task: Callable[[bytes], None] | None = None
@@ -121,7 +121,7 @@ class SimProcesses:
         pass
 
     async def close(self) -> None:
-        """Nothing to do: the pool has already stopped the workers."""
+        """Do nothing, because the pool has already stopped the workers."""
 
     async def start_worker(
         self, pack: str, path: str, variables: Variables = (), inherited: Variables = ()
@@ -136,14 +136,14 @@ class SimProcesses:
     def memory_levels(self) -> list[MemoryLevel]:
         if not self.memory_bytes:
             return []
-        used = self.foreign_bytes + sum(one.memory_bytes() for one in self.running.values())
+        used = self.foreign_bytes + sum(process.memory_bytes() for process in self.running.values())
         free = self.memory_bytes - used
         return [
             MemoryLevel(self.memory_bytes, max(0, free), max(0, self.swap_bytes + min(0, free)))
         ]
 
     def duration(self, size: int) -> float:
-        """The time of a response for which `size` bytes were handled."""
+        """Return the virtual seconds that a worker needs to handle `size` bytes and respond."""
         return self._jittered(self.costs.frame_s + size * self.costs.byte_s)
 
     def fate(self) -> str:
@@ -155,12 +155,12 @@ class SimProcesses:
         return "run"
 
     def lies(self) -> Iterator[bytes]:
-        """False progress frames that a worker sends before its next response."""
+        """Yield a false progress frame at random, if the `lie` fault is active."""
         if self.faults.lie and self._draws.random() < self.faults.lie:
             yield encode(Progress(self._draws.choice(_LIES), self._draws.choice(_LIES)))
 
     def process_died(self) -> None:
-        """Workers see their standard input close and end with the daemon."""
+        """End all workers, because real workers exit when their daemon does."""
         for process in list(self.running.values()):
             process.kill()
 
@@ -173,13 +173,13 @@ class SimProcesses:
 
 
 class _Computing:
-    """The process whose code runs now."""
+    """Holds the simulated worker process whose code is currently running."""
 
     process: SimProcess | None = None
 
 
 def computing() -> SimProcess:
-    """The process in which the caller runs."""
+    """Return the simulated worker process in which the calling job function runs."""
     assert _Computing.process is not None
     return _Computing.process
 
@@ -209,7 +209,8 @@ class SimProcess:
         self._outbox: collections.deque[bytes] = collections.deque()
         self._responses: Generator[bytes, bytes | None, None] | None = None
         self.request = self.response = b""
-        self.spent_s, self.is_doomed = 0.0, False
+        self.spent_s = 0.0
+        self.is_doomed = False
         self.held_bytes = self._request_bytes = 0
         self._wants_input = False
         self._computing = False
@@ -270,7 +271,7 @@ class SimProcess:
     # -- faults ------------------------------------------------------------------------------
 
     def hang(self) -> None:
-        """Stop responding, without ending."""
+        """Make the worker stop responding without exiting."""
         self._hanging = True
         self._stop_calls()
 
@@ -281,7 +282,7 @@ class SimProcess:
     # -- computing ---------------------------------------------------------------------------
 
     def spend(self, seconds: float) -> None:
-        """Let the process's code take some seconds, which delays its next response."""
+        """Simulate `seconds` of computation, which delays the process's next response."""
         self.spent_s += seconds * self._processes.faults.slowness
 
     def _continue(self) -> None:
@@ -302,7 +303,8 @@ class SimProcess:
             if self._processes.on_task is not None:
                 self._processes.on_task(self._inbox[0])
             self.request = self._inbox[0]
-        before, spent_before = self._files.traffic_bytes, self.spent_s
+        before = self._files.traffic_bytes
+        spent_before = self.spent_s
         _Computing.process = self
         call_host, RUNNING.call_host = RUNNING.call_host, self._call_host
         printed = self._printed
@@ -318,7 +320,8 @@ class SimProcess:
                 self._end(1)
                 return
             finally:
-                _Computing.process, RUNNING.call_host = None, call_host
+                _Computing.process = None
+                RUNNING.call_host = call_host
         size = self._files.traffic_bytes - before + self._request_bytes
         self._request_bytes = 0
         delay = self._processes.duration(size) if response is not None else 0.0
@@ -326,7 +329,7 @@ class SimProcess:
         self.world.push(self.world.now + delay, self._emit, response)
 
     def _respond(self) -> bytes | None:
-        """The next response of the worker's code; None when it has handled its request."""
+        """Run the worker's code and return its next response, or None if it has finished."""
         if self._service is None:
             self._service = self._factory(self._files)
         next_input = None
@@ -362,7 +365,9 @@ class SimProcess:
         if self._hanging:
             return
         if response is None:
-            self._responses, self.request, self.response = None, b"", b""
+            self._responses = None
+            self.request = b""
+            self.response = b""
         else:
             self.response = response
             self._outbox += (*self._processes.lies(), response)
@@ -373,12 +378,12 @@ class SimProcess:
 
     @property
     def is_draining(self) -> bool:
-        """Whether its task only waits for calls in flight, and has said so."""
+        """Whether the task has reported that it is only waiting for calls in flight."""
         return self._call_loop is not None and self._call_loop.is_draining
 
     @property
     def was_held_back(self) -> bool:
-        """Whether its task has had to wait for the call limits of its job."""
+        """Whether the task has had to wait because of its job's call limits."""
         return self._call_loop is not None and self._call_loop.was_held_back
 
     def _call_host(self) -> CallLoop:
@@ -431,7 +436,7 @@ class SimProcess:
 
 
 class _Printed(io.TextIOBase):
-    """What a worker's code prints, on its way to the node."""
+    """A text stream that forwards a worker's printed output to its node."""
 
     def __init__(self) -> None:
         super().__init__()

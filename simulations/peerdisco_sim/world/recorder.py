@@ -1,4 +1,4 @@
-"""The events of a run, in order, for the timeline and the checkers.
+"""Records the events of a run in order, for the timeline and the checkers.
 
 Append-only, in virtual time. Network messages are not recorded here (`timeline/watch.py` samples
 those), only important events: faults, elections, changes of members, phases of jobs, operations and
@@ -20,7 +20,7 @@ Data = dict[str, float | int | str | bool]
 
 @dataclass(frozen=True, slots=True)
 class TimedEvent:
-    """One event.
+    """One recorded event of a run.
 
     Attributes:
         at: Virtual second, from the world's beginning.
@@ -58,7 +58,7 @@ class Recorder:
             subscriber(event)
 
     def subscribe(self, callback: Callable[[TimedEvent], None]) -> None:
-        """Call back after each event."""
+        """Register a callback that receives each new event."""
         self._subscribers.append(callback)
 
 
@@ -81,10 +81,11 @@ class _RecordingHandler(logging.Handler):
 
 
 @contextlib.contextmanager
-def recorded(world: World, recorder: Recorder, level: int) -> Iterator[None]:
-    """Record what is logged at that level or above, instead of writing it anywhere."""
+def record_logs(world: World, recorder: Recorder, level: int) -> Iterator[None]:
+    """Record log messages of `level` and above as events, instead of writing them anywhere."""
     root = logging.getLogger()
-    before, handlers = root.level, root.handlers
+    before = root.level
+    handlers = root.handlers
     root.handlers = [_RecordingHandler(world, recorder, level)]
     root.setLevel(level)
     try:

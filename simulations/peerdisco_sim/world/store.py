@@ -1,4 +1,4 @@
-"""The `MetadataStore` of `peerdisco.machine`, simulated with commits that take time.
+"""A simulated `peerdisco.machine.MetadataStore`, whose commits take virtual time.
 
 What `StoreFile` holds is on the disk and outlives processes. A commit that returned is durable;
 the group that was being synced during a crash or power cut is applied entirely or not at all, at
@@ -27,7 +27,7 @@ _PENDING_BATCHES_MAX = 100_000
 
 @dataclass(frozen=True, slots=True)
 class WriteBatch:
-    """The pairs of one call of `commit`, and its future."""
+    """The writes of one `commit` call, and the future that completes when they are durable."""
 
     writes: tuple[Write, ...]
     done: asyncio.Future[None]
@@ -38,7 +38,7 @@ class WriteBatch:
 
 
 class StoreFile:
-    """One store on a node's disk."""
+    """The contents of one metadata store on a node's disk, which survive restarts."""
 
     def __init__(self, node: SimNode, disk: SimDisk, name: str) -> None:
         self.disk = disk
@@ -50,7 +50,10 @@ class StoreFile:
         self._opened: SimStore | None = None
 
     def open(self) -> SimStore:
-        """The store as a process sees it; only one at a time, as with SQLite's lock."""
+        """Open the store for a process.
+
+        Raises OSError if it is already open, like SQLite's lock.
+        """
         if self._opened is not None and not self._opened.is_closed:
             raise OSError(errno.EBUSY, os.strerror(errno.EBUSY), self.name)
         self._decide()
@@ -63,7 +66,7 @@ class StoreFile:
     def scan(
         self, start: bytes, end: bytes, limit: int, reverse: bool
     ) -> list[tuple[bytes, bytes]]:
-        """Committed pairs in the range."""
+        """Return up to `limit` committed key-value pairs with `start <= key < end`."""
         first = bisect.bisect_left(self._keys, start)
         last = bisect.bisect_left(self._keys, end)
         keys = self._keys[max(first, last - limit) : last] if reverse else self._keys[first:last]
@@ -83,12 +86,12 @@ class StoreFile:
                 self._apply(key, value)
 
     def process_died(self) -> None:
-        """Keep or lose the commit in flight."""
+        """Close the store, and decide at random whether the commit in flight survives."""
         self._opened = None
         self._decide()
 
     def power_failed(self) -> None:
-        """No further loss: committed data was synced."""
+        """Do nothing, because committed data was synced and `process_died` handles the rest."""
 
     def _decide(self) -> None:
         if self._undecided and self._draws.random() < 0.5:
@@ -157,7 +160,7 @@ class SimStore:
             await self._idle
 
     def _start(self) -> None:
-        """Sync everything that waits as one group, unless a sync is under way."""
+        """Start syncing all pending batches as one group, unless a sync is already in progress."""
         if self._in_flight:
             return
         if not self._pending:
@@ -202,7 +205,8 @@ class SimStore:
         """Fail the current commit and all later ones, since the disk's state is unknown."""
         self._failure = failure
         batches = self._in_flight + self._pending
-        self._in_flight, self._pending = [], []
+        self._in_flight = []
+        self._pending = []
         for batch in batches:
             if not batch.done.done():
                 batch.done.set_exception(failure)

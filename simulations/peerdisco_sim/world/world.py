@@ -1,4 +1,4 @@
-"""The world: one clock, one heap of events, one ready queue, one seed.
+"""The simulated world, which runs all nodes on one virtual clock and one event queue.
 
 Every node has its own event loop, but all loops put their handles into this world's queues,
 so a whole cluster runs on one thread in one order. Time is virtual: it jumps to the next event.
@@ -57,7 +57,7 @@ _CLOSES_MAX = 10
 
 
 class World:
-    """A deterministic universe for nodes.
+    """A deterministic simulation of time, networking and scheduling for a set of machines.
 
     Use it as a context manager: it controls garbage collection while it is open, and leaving it
     ends every task inside.
@@ -96,8 +96,10 @@ class World:
         self._entered: NodeLoop | None = None
         self._cancelled_timers = 0
         self._is_purge_due = False
-        self._order, self._order_digest = array("H"), hashlib.blake2b()
-        self._wire, self._wire_digest = bytearray(), hashlib.blake2b()
+        self._order = array("H")
+        self._order_digest = hashlib.blake2b()
+        self._wire = bytearray()
+        self._wire_digest = hashlib.blake2b()
         self._ordered = 0
         self._final_digest: str | None = None
         self._outside = self.stream("outside")
@@ -108,19 +110,19 @@ class World:
     # -- what scenarios use ------------------------------------------------------------------
 
     def stream(self, *names: object) -> Stream:
-        """The random stream `seed/names...`."""
+        """Return a new random stream that is determined by the world's seed and `names`."""
         return stream(self.seed, *names)
 
     def at(self, when: float, callback: Callable[[], object]) -> None:
-        """Call back at a virtual time, outside of every node."""
+        """Call `callback` at the virtual time `when`, outside any node's event loop."""
         self.push(max(when, self.now), self._outside_call, callback)
 
     def after(self, delay: float, callback: Callable[[], object]) -> None:
-        """Call back `delay` virtual seconds from now, outside of every node."""
+        """Call `callback` after `delay` virtual seconds, outside any node's event loop."""
         self.at(self.now + delay, callback)
 
     def run_until(self, when: float) -> None:
-        """Let virtual time pass; returns early when a failure is recorded."""
+        """Run the simulation until the virtual time `when`, or until a failure is recorded."""
         self._run(when)
         if not self._halted:
             self.now = max(self.now, when)
@@ -130,10 +132,10 @@ class World:
         self.run_until(self.now + seconds)
 
     def run_until_done(self, future: asyncio.Future[T], timeout: float) -> T:
-        """The future's result, or its exception.
+        """Run the simulation until `future` is done, and return its result or raise its exception.
 
-        Raises TimeoutError when virtual time is up first, and Deadlock when nothing is left that
-        could complete it. A recorded failure also ends the run: see `failures`.
+        Raises TimeoutError after `timeout` virtual seconds, and Deadlock if no event is left that
+        could complete the future. Raises AssertionError if a recorded failure stops the run first.
         """
         deadline = self.now + timeout
         if not future.done():
@@ -159,7 +161,7 @@ class World:
 
     @property
     def digest(self) -> str:
-        """Hex digest of everything that happened on the wire, when, and in which order."""
+        """A hex digest of all network traffic, its timing, and the order in which nodes ran."""
         if self._final_digest is None:
             self._digest_all()
             both = self._order_digest.digest() + self._wire_digest.digest()
@@ -169,7 +171,7 @@ class World:
     # -- what the engine uses ----------------------------------------------------------------
 
     def push(self, when: float, function: Callable[[Any], None], argument: Any) -> None:
-        """Queue an engine event. The running loop is unspecified while it is executed."""
+        """Schedule `function(argument)` at a virtual time. It must not rely on a running loop."""
         self._serial = serial = self._serial + 1
         heapq.heappush(self._heap, (when, serial, function, argument))
 
@@ -179,25 +181,29 @@ class World:
         heapq.heappush(self._heap, (when, serial, None, handle))
 
     def timer_cancelled(self) -> None:
-        """Keep the heap from filling with cancelled timers, as deadlines leave thousands."""
+        """Count a cancelled timer, and request a cleanup once such timers fill half of the heap."""
         self._cancelled_timers += 1
         if self._cancelled_timers >= max(_CANCELLED_TIMERS_MIN, len(self._heap) // 2):
             self._is_purge_due = True
 
     def _purge_timers(self) -> None:
-        """Drop the cancelled timers of all nodes; between callbacks, so that none pays for it."""
-        self._cancelled_timers, self._is_purge_due = 0, False
+        """Remove cancelled timers from the heap.
+
+        This runs between callbacks, so none is charged.
+        """
+        self._cancelled_timers = 0
+        self._is_purge_due = False
         # Filter in place, since the main loop holds a reference. (when, serial) is a total order,
         # so the rebuilt heap pops in exactly the same order.
         self._heap[:] = [e for e in self._heap if e[2] is not None or not e[3]._cancelled]
         heapq.heapify(self._heap)
 
     def next_order(self) -> int:
-        """The next serial number for objects whose hash must not be their address."""
+        """Return the next serial number, which objects use as a hash instead of their address."""
         return next(self._orders)
 
     def enter(self, loop: NodeLoop | None) -> None:
-        """Make a node's loop the running one, or none."""
+        """Make `loop` asyncio's running loop, or clear the running loop if it is None."""
         if loop is self._entered:
             return
         self._entered = loop
@@ -208,7 +214,7 @@ class World:
 
     @contextmanager
     def acting(self, node: SimNode) -> Iterator[None]:
-        """Run code of a node's machine outside its event loop, as a worker process is."""
+        """Attribute the enclosed code to a machine without entering its loop, as for a worker."""
         self.enter(None)
         self.current = node
         try:
@@ -231,22 +237,22 @@ class World:
             self._digest_all()
 
     def escaped(self, what: str) -> NoReturn:
-        """Refuse to touch the real world on behalf of a node."""
+        """Record a failure and raise EscapedSimulation, because a node used `what`."""
         node = self.current.name if self.current is not None else ""
         self.fail("escaped", f"{what} is not simulated", node)
         raise EscapedSimulation(f"{what} is not simulated")
 
     def wall_time(self) -> float:
-        """Wall-clock time of the node that is being executed."""
+        """Return the wall-clock time of the node whose code is running."""
         skew = 0.0 if self.current is None else self.current.wall_skew_s
         return self.epoch + self.now + skew
 
     def local_time(self) -> float:
-        """Monotonic time of the node that is being executed."""
+        """Return the monotonic time of the node whose code is running."""
         return self.now if self.current is None else self.current.monotonic()
 
     def ambient_bytes(self, size: int) -> bytes:
-        """What the operating system's generator would give the node that is being executed."""
+        """Return reproducible bytes that replace `os.urandom` for the running node."""
         source = self._outside if self.current is None else self.current.ambient
         return source.randbytes(size)
 
@@ -261,14 +267,18 @@ class World:
             try:
                 self._drive(until)
             finally:
-                self._entered, self.current = None, None
+                self._entered = None
+                self.current = None
                 _set_running_loop(outer_loop)
                 sys.set_asyncgen_hooks(*outer_hooks)
 
     def _drive(self, until: float) -> None:
-        """Dispatch in order until time is up, nothing is left, or the world is halted."""
-        ready, heap, pop = self.ready, self._heap, heapq.heappop
-        order, run_handle = self._order, self.run_handle
+        """Dispatch callbacks and events until the time `until`, a halt, or the queues are empty."""
+        ready = self.ready
+        heap = self._heap
+        pop = heapq.heappop
+        order = self._order
+        run_handle = self.run_handle
         next_collection = self.steps + _COLLECT_YOUNG_STEPS
         while not self._halted:
             if ready:
@@ -299,7 +309,8 @@ class World:
                     return
                 when, _, function, argument = pop(heap)
                 if when > self.now:
-                    self.now, self._instant_steps = when, self.steps
+                    self.now = when
+                    self._instant_steps = self.steps
                 if function is None:
                     if not argument._cancelled:
                         argument._scheduled = False
@@ -318,7 +329,7 @@ class World:
         loop.held.append(handle)
 
     def _release(self, loop: NodeLoop) -> None:
-        """Give a held process the CPU: for one handle if each costs time, else for all."""
+        """Let a paused process run its waiting callbacks: one if each costs time, otherwise all."""
         held = loop.held
         if loop.dead:
             held.clear()
@@ -369,7 +380,7 @@ class World:
             gc.freeze()
 
     def close(self) -> None:
-        """End every task, without checking what they do meanwhile. Idempotent."""
+        """Cancel all tasks and release the world, ignoring any further failures. Idempotent."""
         if self.closing:
             return
         self._final_digest = self.digest
@@ -390,7 +401,7 @@ class World:
                 gc.enable()
 
     def abandon(self) -> None:
-        """Leave everything as it is: for a process that ends now, without running finalizers."""
+        """Close the world without any cleanup, for a process that is about to exit."""
         self._final_digest = self.digest
         self.closing = True
 
@@ -443,9 +454,9 @@ def tear_down(world: World, run: Callable[[float], None]) -> None:
 
 
 def _tasks(world: World, loops: list[NodeLoop]) -> list[asyncio.Task[Any]]:
-    """The unfinished tasks, loop by loop, oldest first.
+    """List the unfinished tasks, grouped by loop and oldest first.
 
-    Last come those of processes that were started during the teardown, as by a scheduled restart.
+    Tasks of processes that started during the teardown, such as scheduled restarts, come last.
     """
     rank: dict[object, int] = {loop: number for number, loop in enumerate(loops)}
     left = [
