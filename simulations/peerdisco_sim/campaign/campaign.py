@@ -44,7 +44,7 @@ CORPUS = _PACKED if _PACKED.is_dir() else Path(__file__).parents[2] / "corpus"
 
 @dataclass(slots=True)
 class Campaign:
-    """The result of a campaign.
+    """The results of all runs of a campaign, and the problems of the campaign as a whole.
 
     Attributes:
         results: The results of the runs, in order of completion.

@@ -64,7 +64,7 @@ class Settling(Protocol):
 
 @dataclass(slots=True)
 class RunOutcome:
-    """The result of a run.
+    """Everything that one simulated run produced: violations, events, counters and its digest.
 
     Attributes:
         fired: The number of injected faults, by kind.

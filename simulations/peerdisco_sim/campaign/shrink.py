@@ -1,8 +1,9 @@
-"""Shrinks a failing schedule to the parts that the failure needs.
+"""Shrinks a failing schedule to the parts that are needed to reproduce the failure.
 
-Faults go first, by delta debugging; then workloads, duration, nodes, settings and the network. A
-smaller schedule is accepted only if it violates the same rule: another failure may be another bug.
-Every candidate runs in its own process, so that no run affects the next, and several run at once.
+Faults are removed first, by delta debugging. Workloads, duration, nodes, settings and network
+conditions follow. A smaller schedule is accepted only if it violates the same rule, because a
+different failure may be a different bug. Each candidate runs in its own process, so that no run
+affects the next, and several candidates run in parallel.
 """
 
 from __future__ import annotations

@@ -44,7 +44,7 @@ CAMPAIGNING = (Role.CANDIDATE, Role.LEADER)
 
 @dataclass(slots=True)
 class _Member:
-    """A member of a group in one process.
+    """One node's member of a Raft group, with what the checker last observed of it.
 
     Attributes:
         name: The name of its machine.

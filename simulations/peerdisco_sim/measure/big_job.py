@@ -1,9 +1,10 @@
 """Measures one large job on a large simulated cluster, with callbacks that cost CPU time.
 
-All daemons start and agree on a layout at no cost. Then the meter runs, one node accepts the job,
-and a client on another follows its status. The tasks only take time: no worker code runs. Some
-machines that do not hold the job's log may be killed meanwhile; their ports then refuse
-connections. With partitions the job has reduces, too, and its shuffle is a model (`shuffle.py`).
+All daemons first start and agree on a layout, at no cost. Then the meter starts, one node accepts
+the job, and a client on another node follows its status. The tasks only take time, and run no
+worker code. Machines that do not hold the job's log may be killed during the job, and their ports
+then refuse connections. With `partitions`, the job also has reduce tasks, whose shuffle is only
+modelled (`shuffle.py`).
 """
 
 from __future__ import annotations
@@ -90,7 +91,7 @@ class Recording(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class Measurements(msgspec.Struct, frozen=True):
-    """The measurements of a job.
+    """The duration, CPU time and memory that a measured job needed.
 
     Attributes:
         makespan_s: From the submission to its end, as a client sees it.

@@ -1,12 +1,11 @@
 """Charges each simulated callback the CPU time that it uses, according to the thread's clock.
 
-For the duration of a callback's cost, its node handles nothing else. The costs are recorded, since
-no second run would measure the same ones: a replay charges the recorded costs and is exact. One
-byte holds a cost, on a logarithmic scale with steps of 7 %.
+A node handles nothing else until the callback's cost has elapsed in virtual time. The costs are
+recorded, because a second run would measure different ones. A replay charges the recorded costs,
+and is therefore exact. Each cost is stored in one byte, on a logarithmic scale with steps of 7 %.
 
-What a callback sends leaves when the callback begins, not when it ends, so latencies are slightly
-too low; throughput is accurate. The garbage collector is off: the simulator collects between
-callbacks.
+Messages leave when a callback begins rather than when it ends, so latencies are slightly too low,
+but throughput is accurate. Garbage collection is not charged, because it runs between callbacks.
 """
 
 from __future__ import annotations

@@ -32,7 +32,7 @@ POLL_S = 0.25
 
 
 class ModelWorker:
-    """A worker whose maps only report outputs, and whose reduces have none."""
+    """A model worker whose map tasks only report outputs, and whose reduce tasks have none."""
 
     def __init__(self, files: SimFiles) -> None:
         del files

@@ -1,13 +1,13 @@
 """Replaces the process-wide clocks, randomness and sockets while a simulated world runs.
 
-Unmodified libraries read `time.monotonic`, `os.urandom`, the module-level `random` functions or
-generators that they made at import, and they create sockets. While a world runs, all of these are
-served by the world and by the node that is being executed. The replacements stay harmless when they
-outlive a run (a module imported inside the world keeps them): without a running world they call the
-real thing.
+Unmodified libraries call `time.monotonic`, `os.urandom` and the module-level `random` functions,
+use generators that they created at import, and open sockets. While a world runs, the world and the
+currently executing node serve all of these. A module that is imported during a run keeps the
+replacements afterwards. That is harmless, because without a running world they call the originals.
 
-Not covered, because C code does not call Python: `datetime.now()` and OpenSSL's generator. The
-architecture test bans the first; the second is why peers speak authenticated plaintext here.
+`datetime.now()` and OpenSSL's random generator cannot be replaced, because their C code does not
+call Python. The architecture test bans `datetime.now()`, and simulated peers avoid OpenSSL by using
+authenticated plaintext.
 """
 
 from __future__ import annotations

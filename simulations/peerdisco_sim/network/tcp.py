@@ -1,14 +1,14 @@
 """Simulates a TCP connection between two kernels, including the ways in which it can fail.
 
-Loss costs retransmission time. A cut stalls; after a quarter of an hour without progress the
-sender's side ends with ETIMEDOUT, as on Linux: a caller without a timeout waits that long.
-A killed process resets its connections; a node without power is silent, and once it is back it
-resets old connections. When only the reverse direction is cut, data arrives but its acknowledgement
-does not: the sender times out although the receiver has everything.
+Packet loss costs retransmission time. A cut link stalls the connection, and after about 15 minutes
+without progress the sender fails with ETIMEDOUT, as on Linux. A killed process resets its
+connections. A node without power is silent, and resets its old connections once it is back. If only
+the reverse direction is cut, data arrives but acknowledgements do not, so the sender times out
+although the receiver has everything.
 
-Between them the two kernels hold at most `PIPE_BYTES` per direction: a receiver that does not read
-stops the sender. Simplified: window updates use no bandwidth, and there is no congestion control.
-The asyncio side is `tcp_transport.py`.
+The two kernels together buffer at most `PIPE_BYTES` per direction, so a receiver that does not read
+blocks the sender. Window updates use no bandwidth, and there is no congestion control. The asyncio
+transport is in `tcp_transport.py`.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ _WIRE_TCP = 2
 
 
 class Flag(enum.Enum):
-    """A segment without data."""
+    """The flag of a TCP segment that carries no data."""
 
     ACK = b"ack"
     FIN = b"fin"
@@ -49,7 +49,7 @@ Item = bytes | Flag
 
 
 class End:
-    """One kernel's half of a connection.
+    """One endpoint of a simulated TCP connection, as its machine's kernel sees it.
 
     Attributes:
         address: Own address as the peer sees it.

@@ -1,7 +1,8 @@
 """The asyncio transport for simulated TCP: reading, writing, flow control and closing.
 
-It follows the stock selector transport call by call (what is called when, with which arguments,
-and what an exception in a callback does); the conformance suite compares the two.
+It behaves like asyncio's selector transport: it calls the same protocol methods in the same order
+with the same arguments, and handles their exceptions in the same way. The conformance suite
+compares the two transports.
 """
 
 from __future__ import annotations

@@ -19,7 +19,7 @@ NO_FAULTS = ("none",)
 
 @dataclass(frozen=True, slots=True)
 class Bug:
-    """A planted bug.
+    """A deliberate bug, with the rules that must detect it and a schedule that exposes it.
 
     Attributes:
         expected: Prefixes of the rules that may report it.

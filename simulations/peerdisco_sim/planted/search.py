@@ -34,7 +34,7 @@ product makes such a seed pass, the search continues with all the others."""
 
 @dataclass(frozen=True, slots=True)
 class SearchResult:
-    """The result of a search.
+    """The result of searching for the seed that exposes a planted bug.
 
     Attributes:
         seeds: The seed that found the bug; otherwise the number of seeds that were run.

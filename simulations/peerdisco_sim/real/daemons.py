@@ -53,7 +53,7 @@ _TRACEBACK = re.compile(r"(Exception Group )?Traceback \(most recent call last\)
 
 
 class Daemon:
-    """One node of a real cluster.
+    """The daemon process of one node in a real cluster.
 
     Args:
         name: The node's name in schedules, such as "n1".

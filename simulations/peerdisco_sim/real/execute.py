@@ -40,7 +40,7 @@ Log = Callable[[str], None]
 
 @dataclass(slots=True)
 class RealReport:
-    """The result of one run.
+    """The faults, operations and violations of one run on real daemons.
 
     Attributes:
         nodes: The initial size of the cluster.

@@ -103,14 +103,14 @@ say DONE '""'
 
 
 def count(line: str, params: object) -> Iterator[tuple[str, int]]:
-    """The map function."""
+    """Yield `(word, 1)` for each word of a line. This is the map function."""
     del params
     for word in line.split():
         yield word, 1
 
 
 def add(pairs: Any, params: object) -> Iterator[tuple[str, int]]:
-    """The reduce function."""
+    """Yield the total count of each word, sorted by word. This is the reduce function."""
     del params
     totals: dict[str, int] = {}
     for word, number in pairs:
@@ -119,7 +119,7 @@ def add(pairs: Any, params: object) -> Iterator[tuple[str, int]]:
 
 
 def scatter(line: str, params: object) -> Iterator[tuple[int, str]]:
-    """A nondeterministic map: each word goes to a random partition."""
+    """Yield each word under a random key, so that the map's output is nondeterministic."""
     del params
     draws = random.Random(os.urandom(8))
     for word in line.split():
@@ -127,16 +127,19 @@ def scatter(line: str, params: object) -> Iterator[tuple[int, str]]:
 
 
 def gather(pairs: Any, params: object) -> Iterator[tuple[str, int]]:
-    """The reduce of `scatter`. Partitions vary in duration, so some are done when a node dies."""
+    """Count the words that `scatter` produced, after a delay that depends on the partition.
+
+    Because of the different delays, some partitions are finished when a node dies.
+    """
     del params
     time.sleep(NAP_S * this_partition())
     yield from Counter(word for _, word in pairs).items()
 
 
 def be_a_burden(entries: Any, params: object) -> None:
-    """Before a task, print, start an orphan process that would outlive the task, and sleep.
+    """Print a line, start an orphan process that would outlive the task, and sleep.
 
-    The orphan has its own session.
+    This runs before a map task. The orphan process has its own session.
     """
     del entries, params
     print("a task begins")
@@ -150,7 +153,7 @@ def be_a_burden(entries: Any, params: object) -> None:
 
 
 class Clients:
-    """All clients of one run.
+    """The client threads of one run on real daemons, and the data that they have stored.
 
     Args:
         fail: Called with rule and detail of each violation.

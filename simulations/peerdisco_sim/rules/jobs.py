@@ -3,10 +3,12 @@
 The events are log entries that a job's group has committed, attempts that nodes run, and responses
 to clients. `checkers/jobs.py` observes real events; tests construct them.
 
-    F1  a node runs what was committed as assigned to it; only one may run ahead of a new log
+    F1  a node runs only committed assignments, except that one node may start a new job early
     J2  an attempt runs at most once, and reads exactly the records that its producers wrote
-    J3  a job fails only for a reason   J4  time goes forward, and an end is final
-    J5  an acknowledged job survives    J6  nothing of a job starts long after its end
+    J3  a failed job has a cause
+J4  a job's status never goes back, and its end is final
+    J5  an acknowledged job survives
+J6  no attempt starts long after its job has ended
     J7  slots and attempts are bounded, and retries are paced
     J8  a task has a few backups at most, and none if its job has turned them off
     J9  no status, event or list says that a job is ready before its results are stored

@@ -30,7 +30,7 @@ STATES_MAX = 200_000
 
 @dataclass(frozen=True, slots=True)
 class Operation:
-    """One operation of a history.
+    """One client operation in a history, with its start and end times and its result.
 
     Attributes:
         call: When the operation was invoked.
@@ -65,7 +65,7 @@ class Model(Protocol):
 
 
 class Linearizability(enum.StrEnum):
-    """The verdict on a history."""
+    """The verdict on whether a history is linearizable."""
 
     LINEARIZABLE = "linearizable"
     VIOLATION = "violation"

@@ -1,8 +1,9 @@
 """The rules for membership (SWIM with generations). Pure, O(1) per event.
 
-`checkers/membership.py` observes the real ledgers; tests construct the events.
+`checkers/membership.py` observes the nodes' real member lists; tests construct the events.
 
-    M4  numbers never decrease, only their owner raises them, and a restart exceeds all earlier ones
+    M4  a node's generation and incarnation numbers never decrease, only that node raises them, and a
+    restart exceeds all earlier numbers
     M5  dead nodes and those that left do not return with the same numbers
     M6  each gossip update is sent a bounded number of times
     M7  no node outside the cluster appears in any view

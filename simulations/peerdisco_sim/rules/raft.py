@@ -84,7 +84,7 @@ class RaftRules:
         self._groups: dict[str, _Group] = {}
         self._seen: dict[tuple[str, str], tuple[int, int]] = {}
         self.leaders = 0
-        """How many leaders were elected, for statistics."""
+        """The number of leaders that were elected, for statistics."""
         self.commits = 0
 
     def group(self, name: str) -> _Group:

@@ -20,7 +20,7 @@ class AcceptorRules:
         self._promised: dict[tuple[str, str], Ballot] = {}
         self._epochs: dict[str, int] = {}
         self.accepted = 0
-        """The number of granted Accepts."""
+        """The number of Accept requests that acceptors have granted."""
 
     def asked(self, node: str, epoch: int) -> None:
         """Check that an acceptor does not respond under an older layout than before (T2)."""

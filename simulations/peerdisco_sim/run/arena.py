@@ -29,7 +29,7 @@ SEEDS_MAX = 3
 
 
 class Phase(enum.StrEnum):
-    """The phase of a run."""
+    """The phases of a simulated run, in order."""
 
     BOOT = "boot"
     FAULTS = "faults"

@@ -40,7 +40,7 @@ class ClientError(Exception):
 
 
 class Refused(ClientError):
-    """A node refused the request with a status from 400 to 499; nothing was changed."""
+    """Raised when a node refuses a request with a 4xx status, which means that nothing changed."""
 
     def __init__(self, status: int, body: bytes) -> None:
         super().__init__(f"{status}: {body[:300].decode(errors='replace')}")
@@ -53,7 +53,7 @@ class Unavailable(ClientError):
 
 
 class Unknown(ClientError):
-    """The request may or may not have been carried out, or may still be."""
+    """Raised when a request may or may not have taken effect, or may still do so."""
 
 
 @dataclass(frozen=True, slots=True)

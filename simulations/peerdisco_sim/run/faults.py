@@ -43,7 +43,7 @@ class NothingToDo(Exception):
 
 @dataclass(frozen=True, slots=True)
 class FaultKind:
-    """One kind of fault.
+    """The definition of one kind of fault: its function and its parameters.
 
     Attributes:
         summary: A human-readable description.

@@ -1,9 +1,9 @@
 """Injects a schedule's faults into a simulated cluster, and later repairs the cluster.
 
-A fault fires at its time, or a little later when its selector finds no node yet; it is undone
-`for_s` after. Machines that went down come back after `back_s`, and a daemon that exits is
-restarted, as by a supervisor. `recover` heals the core and leaves every other machine permanently
-broken. Everything is recorded, with the victims' names.
+A fault fires at its scheduled time, or a little later if its selector matches no node yet. It is
+reverted after `for_s` seconds. Machines that went down return after `back_s` seconds, and a daemon
+that exits is restarted, as if by a supervisor. `recover` repairs the core, and leaves every other
+machine permanently broken. Each step is recorded with the names of its victims.
 """
 
 from __future__ import annotations

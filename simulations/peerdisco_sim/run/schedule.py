@@ -32,7 +32,7 @@ SHARES = frozenset(("loss", "duplicate", "reorder", "chance", "free_share"))
 
 
 class BadSchedule(ValueError):
-    """An invalid schedule; the message names the field. Nothing was run."""
+    """Raised for an invalid schedule, before anything runs. The message names the field."""
 
 
 class Fault(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True):

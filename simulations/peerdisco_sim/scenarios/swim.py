@@ -1,9 +1,9 @@
 """Tests how quickly a thousand nodes that run only the membership protocol notice a crash.
 
-Every node runs the real membership over simulated datagrams, and nothing else of the daemon. The
-datagrams are not encrypted, which would take a sixth of the time; other scenarios encrypt them, and
-let nodes join one by one. Here all know each other from the start. Then a few nodes lose power: all
-others must notice in time and must not declare any other node dead.
+Every node runs the real membership code over simulated datagrams. The datagrams are not encrypted,
+which saves a sixth of the time, and all nodes know each other from the start. Other scenarios test
+encryption and joining. A few nodes then lose power. All other nodes must notice in time, and must
+not declare any running node dead.
 """
 
 from __future__ import annotations

@@ -34,7 +34,7 @@ Source = type[Job] | Job | Callable[..., Any] | str | Path | Mapping[str, Any]
 
 @dataclass(frozen=True, slots=True)
 class Piece:
-    """One input of a task.
+    """A piece of a job's input data, which one task reads.
 
     Attributes:
         name: The file's name, for messages, or the `raw://` URL.

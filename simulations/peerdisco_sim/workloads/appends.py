@@ -3,9 +3,9 @@
 Both append to the shared partitions, and each replaces only its own. So whatever the order of their
 commits, each knows which of its records the tag must have.
 
-J1  the tag has once each record of the ready jobs that no later one has replaced, in its folder
+J1  each record of a ready job is in its partition's folder once, unless a later job replaced it
 J1  a job that was killed or has failed changes nothing
-J1  of the other writer's records, a reader sees all of a write or none
+J1  a reader sees each of the other writer's writes completely or not at all
 """
 
 from __future__ import annotations

@@ -1,15 +1,15 @@
 """Workloads in which nodes join, restart, and go through a rolling upgrade.
 
-`churn` stops daemons with SIGTERM, which a supervisor restarts, and adds machines.
+`churn` adds machines, and stops daemons with SIGTERM so that the supervisor restarts them.
 
-`upgrade` does so in turn to every node, which returns with the next version: each message and each
-row that it encodes, and each message within them, has one more field at its end than this version
-knows. Half of the nodes are rolled back later. Both versions must interoperate throughout, on the
-wire and on disk. The field is added where `msgspec` turns messages into plain values, which all
-packages use; this is undone when the world closes. Where the cluster began with an older wire
-version (`coordination.wire`), each node uses the newest from its upgrade on, even after a rollback:
-jobs of both run side by side, and those of the older one start again when its last node is
-upgraded.
+`upgrade` restarts each node in turn with a simulated next version, and later rolls half of the
+nodes back. The next version appends one unknown field to every message and stored row, including
+nested messages. Both versions must interoperate throughout, on the wire and on disk. The field is
+added by patching `msgspec.to_builtins`, which all packages use, until the run ends.
+
+If the cluster began with an older wire version (`coordination.wire`), an upgraded node uses the
+newest wire version, even after a rollback. Jobs of both wire versions then run side by side, and
+jobs of the older version restart when its last node is upgraded.
 """
 
 from __future__ import annotations

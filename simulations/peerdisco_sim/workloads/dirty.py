@@ -36,7 +36,7 @@ from peerdisco_sim.world.processes import computing
 LINES = (*['{"n": %d, "size": 2}'] * 6, '{"n": %d}', '{"n": %d, "si')
 """Line templates: six valid ones, one that makes the map raise, and one that is not valid JSON."""
 STAGES = (StageSpec("map", Grouping.SPLIT), StageSpec("reduce", Grouping.GROUP_LABEL))
-RECIPES = tuple(Recipe(f"dirty {one.name}".encode().hex(), ()) for one in STAGES)
+RECIPES = tuple(Recipe(f"dirty {stage.name}".encode().hex(), ()) for stage in STAGES)
 STAY_S = 3600.0
 INPUTS_MAX = 6
 FAILING_ATTEMPTS = (2, 5)

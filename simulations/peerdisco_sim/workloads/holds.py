@@ -44,7 +44,7 @@ POLL_S = 0.25
 
 @dataclass(slots=True)
 class _Run:
-    """What is known of a run, from its Raft log and from this workload's own requests.
+    """The state of a scheduled run, as seen in its Raft log and this workload's requests.
 
     Attributes:
         is_marked: Whether the markers of an append were sent to the run's journal.

@@ -108,7 +108,7 @@ class JobRunner:
         return await self.submit_pack(name, pack)
 
     async def submit_pack(self, name: str, pack_for: Callable[[str], Awaitable[bytes]]) -> str:
-        """Like `submit`, with a function that makes the pack of a job with a given name."""
+        """Submit a job like `submit`, calling `pack_for(name)` to build its job pack."""
         for number in range(NAMES_MAX):
             alias = f"{name}-again{number}" if number else name
             pack = await pack_for(alias)

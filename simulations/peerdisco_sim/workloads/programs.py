@@ -164,9 +164,9 @@ def join(
     for key, (side, value) in pairs:
         (left if side == "L" else right).setdefault(key, []).append(value)
     for key, values in left.items():
-        for one in values:
-            for other in right.get(key, ()):
-                yield key, (one, other)
+        for left_value in values:
+            for right_value in right.get(key, ()):
+                yield key, (left_value, right_value)
 
 
 def inner_join(draws: Stream, inputs: int = 4) -> SampleProgram:

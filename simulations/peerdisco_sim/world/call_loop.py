@@ -24,7 +24,7 @@ T = TypeVar("T")
 
 
 class CallLoop(NodeLoop):
-    """The loop of one worker process.
+    """The event loop on which one simulated worker process makes its calls.
 
     Args:
         ask: Sends a frame to the node, and returns the response.

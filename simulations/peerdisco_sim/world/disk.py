@@ -1,10 +1,10 @@
 """A simulated disk, which implements `peerdisco.machine.Disk` on a simulated file system.
 
-Every primitive step (write, sync, rename, sync of a directory) takes virtual time, so a
-crash can fall between any two. `before_step` lets a scenario crash the node at the n-th step.
-A call continues when its caller was cancelled, as in the threads of `peerdisco.host.storage.disk`,
-and ends with its process. Errors are switched on and off in `faults`. The disk outlives its
-processes.
+Every primitive step (write, sync, rename, directory sync) takes virtual time, so a crash can fall
+between any two steps. `before_step` lets a scenario crash the node at the n-th step. A call
+continues even if its caller is cancelled, as in the threads of `peerdisco.host.storage.disk`, and
+stops only when its process ends. Errors are switched on and off in `faults`. The disk's contents
+survive process restarts.
 """
 
 from __future__ import annotations

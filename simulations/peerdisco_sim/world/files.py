@@ -26,7 +26,7 @@ _BUFFER_BYTES = 64 * 1024
 
 
 class SimFiles:
-    """The files of one worker process.
+    """A simulated worker process's synchronous access to the files on its node's disk.
 
     Attributes:
         traffic_bytes: Read and written so far.

@@ -1,9 +1,9 @@
-"""One node's event loop: the stock asyncio loop on the world's clock, queues and network.
+"""A simulated node's event loop: asyncio's own loop on the world's clock, queues and network.
 
-Everything above the operating system is inherited from `BaseEventLoop` (servers, connecting,
-name resolution order, TLS, sendfile fallback, argument checks), so it cannot drift from what runs
-in production. Only the clock, the queues, and the few private methods by which a stock loop reaches
-sockets are replaced. What is not simulated raises `EscapedSimulation`.
+Everything above the operating system is inherited from `BaseEventLoop` (servers, connecting, name
+resolution order, TLS, the sendfile fallback and argument checks), so it cannot diverge from
+production. Only the clock, the queues and the few private methods that access sockets are replaced.
+Operations that are not simulated raise `EscapedSimulation`.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ AnyCoroutine = Generator[Any, None, T] | Coroutine[Any, Any, T]
 
 
 class NodeLoop(base_events.BaseEventLoop):
-    """The event loop of one boot of one node.
+    """The asyncio event loop of one process on a simulated machine.
 
     Attributes:
         dead: The process is gone: no handle of this loop will ever run again.

@@ -45,7 +45,7 @@ class MoverFaults:
 
 
 class SimMovers(NoMovers):
-    """The movers of one simulated node."""
+    """Transfers data for one simulated node, in place of real mover processes."""
 
     def __init__(
         self, disk: Disk, faults: MoverFaults, peers: PeerPort, config: MoversConfig

@@ -1,11 +1,10 @@
 """Simulates worker processes by running the real worker's code in this process, in virtual time.
 
-A worker is a `Service`: one request frame in, response frames out, synchronously. Each response
-leaves after a modelled cost: a base, plus a cost per byte of the request and of the files that
-were read and written for it, plus the time that the job's functions `spend`. A worker can be
-killed, hang or crash, and it ends with its node's daemon. Between response and pipe nothing is
-lost: what was written before a kill can still be read, as from a real pipe. Calls with
-limits run beside all that, on a `CallLoop`.
+A worker is a `Service`, which synchronously turns one request frame into response frames. Each
+response is delayed by a modelled cost: a base cost, a cost per byte of the request and of the files
+read and written, and the time that the job's functions `spend`. A worker can be killed, hang or
+crash, and it exits with its node's daemon. As with a real pipe, responses that were written before
+a kill can still be read. Rate-limited calls run concurrently, on a `CallLoop`.
 """
 
 from __future__ import annotations
@@ -50,7 +49,7 @@ ServiceFactory = Callable[[SimFiles], WorkerService]
 
 @dataclass(frozen=True, slots=True)
 class WorkerCosts:
-    """How long a worker takes, in virtual seconds.
+    """The virtual seconds that a simulated worker needs to start and to respond.
 
     Attributes:
         start_s: From start to ready.
@@ -67,7 +66,7 @@ class WorkerCosts:
 
 @dataclass(slots=True)
 class WorkerFaults:
-    """The faults of a node's workers, drawn before each response frame.
+    """The probabilities of faults in a node's workers, which apply to each response frame.
 
     Attributes:
         hang: Probability that the worker stops responding.
@@ -111,7 +110,7 @@ class SimProcesses:
 
     @property
     def started(self) -> range:
-        """The process ids of all workers so far, also of those that have ended."""
+        """The process IDs of all workers started so far, including those that have exited."""
         return range(_FIRST_PID + 1, self._next_pid + 1)
 
     async def prepare(self) -> None:

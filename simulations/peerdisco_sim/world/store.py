@@ -1,9 +1,9 @@
 """A simulated `peerdisco.machine.MetadataStore`, whose commits take virtual time.
 
-What `StoreFile` holds is on the disk and outlives processes. A commit that returned is durable;
-the group that was being synced during a crash or power cut is applied entirely or not at all, at
-random. The same holds for a group whose commit failed, and the store then fails until it is
-reopened.
+The contents of a `StoreFile` are on the disk, and survive restarts. A commit that has returned is
+durable. A group of commits that was being synced during a crash or power cut is applied entirely or
+not at all, at random. The same holds for a group whose commit failed, and the store then fails
+until it is reopened.
 """
 
 from __future__ import annotations

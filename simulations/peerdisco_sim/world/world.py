@@ -1,12 +1,14 @@
 """The simulated world, which runs all nodes on one virtual clock and one event queue.
 
-Every node has its own event loop, but all loops put their handles into this world's queues,
-so a whole cluster runs on one thread in one order. Time is virtual: it jumps to the next event.
-Everything random comes from streams named after the seed. The digest covers all wire bytes, their
-times and the order in which nodes were dispatched; equal seeds must give equal digests.
+Every node has its own event loop, but all loops put their callbacks into the world's queues, so a
+whole cluster runs on one thread in a single order. Time is virtual, and jumps to the next event.
+For example, if all nodes are idle and the earliest timer is due in 30 seconds, the clock advances
+by 30 seconds immediately. All randomness comes from named streams that are derived from the seed.
+The digest covers all network traffic, its timing, and the order in which nodes ran. Equal seeds
+must produce equal digests.
 
 The world does not depend on disks, processes or peerdisco. Read `loop.py` next, then `node.py` and
-`network/network.py`; `cluster.py` is what scenarios use.
+`network/network.py`. Scenarios use the interface in `cluster.py`.
 """
 
 from __future__ import annotations
