@@ -3,6 +3,10 @@
 import re
 from pathlib import Path
 
+import pytest
+
+pytestmark = pytest.mark.quick
+
 SIMULATIONS = Path(__file__).parents[2] / "simulations"
 PACKAGE = SIMULATIONS / "peerdisco_sim"
 TABLE = (SIMULATIONS / "RULES.md").read_text()

@@ -6,9 +6,9 @@ to clients. `checkers/jobs.py` observes real events; tests construct them.
     F1  a node runs only committed assignments, except that one node may start a new job early
     J2  an attempt runs at most once, and reads exactly the records that its producers wrote
     J3  a failed job has a cause
-J4  a job's status never goes back, and its end is final
+    J4  a job's status never goes back, and its end is final
     J5  an acknowledged job survives
-J6  no attempt starts long after its job has ended
+    J6  no attempt starts long after its job has ended
     J7  slots and attempts are bounded, and retries are paced
     J8  a task has a few backups at most, and none if its job has turned them off
     J9  no status, event or list says that a job is ready before its results are stored

@@ -2,8 +2,8 @@
 
 `checkers/membership.py` observes the nodes' real member lists; tests construct the events.
 
-    M4  a node's generation and incarnation numbers never decrease, only that node raises them, and a
-    restart exceeds all earlier numbers
+    M4  a node's generation and incarnation numbers never decrease, only that node raises them, and
+        a restart exceeds all earlier numbers
     M5  dead nodes and those that left do not return with the same numbers
     M6  each gossip update is sent a bounded number of times
     M7  no node outside the cluster appears in any view

@@ -141,6 +141,7 @@ def _slow(injector: Injector, names: list[str], params: Params) -> Undo:
 
 
 def _jump_clock(injector: Injector, names: list[str], params: Params) -> None:
+    """Shift the wall clocks by `by_s`, to test that no rule depends on correct clocks (N4)."""
     for name in names:
         injector.cluster.node(name).wall_skew_s += float(params["by_s"])
 
