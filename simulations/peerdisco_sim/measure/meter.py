@@ -1,12 +1,11 @@
-"""`Meter`: charges each callback its CPU time, by the thread's clock.
+"""Charges each simulated callback the CPU time that it uses, according to the thread's clock.
 
-For the duration of a callback's cost, its node handles nothing else. The costs are recorded, since
-no second run would measure the same ones: a replay charges the recorded costs and is exact. One
-byte holds a cost, on a logarithmic scale with steps of 7 %.
+A node handles nothing else until the callback's cost has elapsed in virtual time. The costs are
+recorded, because a second run would measure different ones. A replay charges the recorded costs,
+and is therefore exact. Each cost is stored in one byte, on a logarithmic scale with steps of 7 %.
 
-What a callback sends leaves when the callback begins, not when it ends, so latencies are slightly
-too low; throughput is accurate. The garbage collector is off: the simulator collects between
-callbacks.
+Messages leave when a callback begins rather than when it ends, so latencies are slightly too low,
+but throughput is accurate. Garbage collection is not charged, because it runs between callbacks.
 """
 
 from __future__ import annotations
@@ -30,12 +29,12 @@ SLOWEST_KEPT = 10
 
 
 class CostsExhausted(Exception):
-    """A replay ran more callbacks than were recorded: it has diverged."""
+    """Raised when a replay runs more callbacks than were recorded, which means that it diverged."""
 
 
 @dataclass(order=True, slots=True)
 class Callback:
-    """One of the slowest callbacks: seconds, when it ran, on which node, and what it was."""
+    """A slow callback: its CPU seconds, its virtual time, its node and its name."""
 
     cost_s: float
     at: float
@@ -45,7 +44,7 @@ class Callback:
 
 @dataclass(slots=True)
 class Meter:
-    """Charges callbacks of a world from `start` on.
+    """Charges virtual time for each of a world's callbacks, once `start` has been called.
 
     Attributes:
         recorded: The costs of an earlier run, to replay; empty to measure them.
@@ -93,7 +92,7 @@ class Meter:
 
 
 def _name(handle: asyncio.Handle) -> str:
-    """The function of a callback, or the coroutine stack of a task after its step."""
+    """Return the name of a callback's function, or its coroutine stack if it runs a task."""
     callback = handle._callback  # type: ignore[attr-defined]  # private to asyncio
     owner = getattr(callback, "__self__", None)
     if not isinstance(owner, asyncio.Task):

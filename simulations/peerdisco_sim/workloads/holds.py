@@ -44,7 +44,7 @@ POLL_S = 0.25
 
 @dataclass(slots=True)
 class _Run:
-    """What is known of a run, from its Raft log and from this workload's own requests.
+    """The state of a scheduled run, as seen in its Raft log and this workload's requests.
 
     Attributes:
         is_marked: Whether the markers of an append were sent to the run's journal.
@@ -59,7 +59,7 @@ class _Run:
 
 
 def count_slowly(text: str, params: object) -> Iterator[tuple[str, int]]:
-    """Map: counts words, but takes long enough for the workload to append in the run's name."""
+    """Count words slowly enough that the workload can append in the run's name. This is the map."""
     computing().spend(RUN_S)
     return count_words(text, params)
 

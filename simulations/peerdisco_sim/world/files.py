@@ -26,7 +26,7 @@ _BUFFER_BYTES = 64 * 1024
 
 
 class SimFiles:
-    """The files of one worker process.
+    """A simulated worker process's synchronous access to the files on its node's disk.
 
     Attributes:
         traffic_bytes: Read and written so far.
@@ -39,7 +39,7 @@ class SimFiles:
         self.is_revoked = False
 
     def open_read(self, path: str) -> BinaryIO:
-        """Open a file for reading bytes; absolute paths name nothing in this world."""
+        """Open a file for reading bytes. Absolute paths raise FileNotFoundError."""
         if path.startswith("/"):
             raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), path)
         self.check("read", path)
