@@ -25,10 +25,13 @@ _LINES = re.compile(rf'^{re.escape(_COMMENT)}\npeer = "(.*)"\n', re.MULTILINE)
 
 
 def saved() -> str:
-    """The client string that a deployment has made the default, if that is in effect."""
+    """Return the client string that `peerdisco deploy` saved as the user's default cluster.
+
+    Return "" if none was saved, or if an environment variable overrides the saved default.
+    """
     with suppress(OSError):
-        if _is_in_effect() and (found := _LINES.search(_file().read_text())):
-            return found[1]
+        if _is_in_effect() and (match := _LINES.search(_file().read_text())):
+            return match[1]
     return ""
 
 

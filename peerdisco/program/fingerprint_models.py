@@ -17,21 +17,26 @@ _OF_PROGRAM = ("default", "expected", "members", "metadata", "custom_error_conte
 
 
 def has_schema(kind: type) -> bool:
-    """Whether this is a pydantic class whose pickles contain schema references."""
+    """Return True if `kind` is a pydantic class whose pickles contain schema references."""
     package = str(kind.__module__).partition(".")[0]
     return package in ("pydantic", "pydantic_core") and kind.__name__ in _HOLDERS
 
 
 def without_addresses(part: Any, numbers: dict[str, int]) -> Any:
-    """A copy of a schema with a number for each reference. New ones are added to `numbers`."""
+    """Return a copy of a pydantic schema in which each class reference is replaced by a number.
+
+    `numbers` maps references to their numbers. New references are added to it.
+    """
     if type(part) in (list, tuple):
-        return type(part)(without_addresses(one, numbers) for one in part)
+        return type(part)(without_addresses(item, numbers) for item in part)
     if type(part) is not dict:
         return part
-    copy, is_schema = dict(part), type(part.get("type")) is str  # else it may map fields by name
-    for name, one in part.items():
-        if name in _REFERENCES and type(one) is str:
-            copy[name] = numbers.setdefault(one, len(numbers))
+    copy = dict(part)
+    # A dict without a "type" string may map field names, such as "default", to their schemas.
+    is_schema = type(part.get("type")) is str
+    for name, value in part.items():
+        if name in _REFERENCES and type(value) is str:
+            copy[name] = numbers.setdefault(value, len(numbers))
         elif not (is_schema and name in _OF_PROGRAM):
-            copy[name] = without_addresses(one, numbers)
+            copy[name] = without_addresses(value, numbers)
     return copy

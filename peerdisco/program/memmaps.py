@@ -31,5 +31,5 @@ def reduced_memmap(array: Any) -> tuple[Any, ...] | None:
 
 
 def is_refused_write(error: BaseException) -> bool:
-    """Whether an error may come from a write to such a read-only copy."""
+    """Return True if the error may come from writing to a read-only copy of a NumPy array."""
     return type(error) is ValueError and "read-only" in str(error)

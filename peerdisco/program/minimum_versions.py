@@ -1,4 +1,4 @@
-"""Whether libraries are as recent as this package requires, here or in a job's environment."""
+"""Finds libraries that are too old for peerdisco, locally or in a job's environment."""
 
 from __future__ import annotations
 
@@ -15,20 +15,20 @@ WORKERS_NEED = ("blake3", "cbor2", "cloudpickle", "lz4", "msgspec", "zstandard")
 
 def outdated(version_of: Callable[[str], str | None]) -> list[tuple[str, str, str]]:
     """List (name, minimum, installed version) for libraries older than peerdisco requires."""
-    found = []
+    too_old = []
     try:
         requirements = metadata.requires("peerdisco") or []
     except metadata.PackageNotFoundError:  # peerdisco runs from its source folder
         requirements = []
     for match in filter(None, map(_AT_LEAST.fullmatch, requirements)):
-        name, least = match.groups()
-        if (installed := version_of(name)) is not None and _numbers(installed) < _numbers(least):
-            found.append((name, least, installed))
-    return found
+        name, minimum = match.groups()
+        if (installed := version_of(name)) is not None and _numbers(installed) < _numbers(minimum):
+            too_old.append((name, minimum, installed))
+    return too_old
 
 
 def installed_here(name: str) -> str | None:
-    """The version of a library in this installation."""
+    """Return the locally installed version of a library, or None if it is not installed."""
     try:
         return metadata.version(name)
     except metadata.PackageNotFoundError:  # omitted on purpose, or its import fails

@@ -23,7 +23,7 @@ PUBLIC = ("client", "dataflow", "disco", "functions", "joblib", "util")
 def drop_internal(slots: dict[str, Any]) -> None:
     """Remove our internal modules from the submodules in the state of a function."""
     modules = slots[internals.SUBMODULES]
-    modules[:] = [one for one in modules if not _is_internal(getattr(one, "__name__", ""))]
+    modules[:] = [module for module in modules if not _is_internal(getattr(module, "__name__", ""))]
 
 
 class Unpickler(pickle.Unpickler):
