@@ -78,25 +78,30 @@ class Build:
         self.id = f"{__version__}-{own_build()}-{digest.hexdigest()[:REST_CHARACTERS]}"
 
     def fits(self, python: str, system: str) -> bool:
-        """Whether this machine's libraries may work on a host; only importing them proves it."""
-        is_listed = all(one.files for one in self._libraries.values())
+        """Return True if the local libraries may work on a host with this Python and system.
+
+        Only importing the libraries on the host proves that they work.
+        """
+        is_listed = all(library.files for library in self._libraries.values())
         return is_listed and python == PYTHON and system.split() == own_platform().split()[:2]
 
     def own_archive(self) -> Path:
+        """Return the path of an archive of peerdisco's own files, creating it on first use."""
         record = next(name for name in self._own if name.endswith(".dist-info/METADATA"))
         record = record.replace("METADATA", "RECORD")
         listed = "".join(f"{name.removeprefix('site/')},,\n" for name in (*self._own, record))
         return self._archive("own", self._own, {record: listed.encode()})
 
     def library_archive(self) -> Path:
-        files = dict(pair for one in self._libraries.values() for pair in _files(one))
+        """Return the path of an archive of the required libraries, as installed locally."""
+        files = dict(pair for library in self._libraries.values() for pair in _files(library))
         return self._archive("libraries", files, {})
 
     def fetched_archive(self, requirements: Sequence[str], python: str, platform: str) -> Path:
         """Fetch libraries for a host from this machine's index, and return their archive."""
         site = self._fetcher.install(requirements, self.pins, python, platform)
-        found = metadata.distributions(path=[str(site)])
-        files = dict(pair for one in found for pair in _files(one))
+        libraries = metadata.distributions(path=[str(site)])
+        files = dict(pair for library in libraries for pair in _files(library))
         return self._archive(site.relative_to(self._folder).parts[0], files, {})
 
     def _archive(self, name: str, files: Files, texts: Mapping[str, bytes]) -> Path:
@@ -116,50 +121,53 @@ class Build:
 def _requirements(own: metadata.Distribution) -> dict[str, list[str]]:
     by_extra: dict[str, list[str]] = {}
     for line in own.requires or ():
-        found = _EXTRA.search(line)
-        by_extra.setdefault(found[1] if found else "", []).append(_EXTRA.sub("", line).strip("; "))
+        match = _EXTRA.search(line)
+        by_extra.setdefault(match[1] if match else "", []).append(_EXTRA.sub("", line).strip("; "))
     return by_extra
 
 
 def _checked(extras: Sequence[str] | None, by_extra: Mapping[str, list[str]]) -> tuple[str, ...]:
-    here = [
+    installed_extras = [
         extra
         for extra, lines in by_extra.items()
         if extra and all(_installed(package_name(line)) for line in lines)
     ]
-    if missing := [extra for extra in extras or () if extra not in here]:
+    if missing := [extra for extra in extras or () if extra not in installed_extras]:
         raise PeerdiscoError(
             f"the extra {missing[0]!r} is not installed here, so it cannot be sent; these are: "
-            f"{', '.join(here) or 'none'}"
+            f"{', '.join(installed_extras) or 'none'}"
         )
-    return tuple(sorted(here if extras is None else extras))
+    return tuple(sorted(installed_extras if extras is None else extras))
 
 
 def _closure(requirements: Iterable[str]) -> dict[str, metadata.Distribution]:
-    """Find the installed packages that the requirements need, recursively. It may find too many."""
-    found: dict[str, metadata.Distribution] = {}
+    """Return the installed distributions that `requirements` need, directly or indirectly.
+
+    The result may include distributions that are not really needed.
+    """
+    needed: dict[str, metadata.Distribution] = {}
     waiting = list(map(package_name, requirements))
     while waiting:
         name = waiting.pop()
-        if name not in (*found, "peerdisco") and (one := _installed(name)) is not None:
-            found[name] = one
+        if name not in (*needed, "peerdisco") and (library := _installed(name)) is not None:
+            needed[name] = library
             waiting += [
-                package_name(line) for line in one.requires or () if not _EXTRA.search(line)
+                package_name(line) for line in library.requires or () if not _EXTRA.search(line)
             ]
-    return found
+    return needed
 
 
 def _pin(requirement: str) -> str:
     """Pin a bare package name to the version installed here; "" if that is a local build."""
-    one = _installed(package_name(requirement))
-    if one is None or re.search("[<=>]", requirement):
+    library = _installed(package_name(requirement))
+    if library is None or re.search("[<=>]", requirement):
         return ""
-    is_own = "+" in one.version or one.read_text("direct_url.json")
-    return "" if is_own else f"{package_name(requirement)}=={one.version}"
+    is_local_build = "+" in library.version or library.read_text("direct_url.json")
+    return "" if is_local_build else f"{package_name(requirement)}=={library.version}"
 
 
 def package_name(requirement: str) -> str:
-    """The normalized name of a requirement's package."""
+    """Return the normalized package name in a requirement: `Foo_Bar>=1` becomes `foo-bar`."""
     return re.sub(r"[-_.]+", "-", re.split(r"[^\w.-]", requirement)[0]).lower()
 
 
@@ -209,7 +217,9 @@ def _add(archive: tarfile.TarFile, name: str, data: bytes, file: Path | None = N
     entry = tarfile.TarInfo(name)
     entry.size = len(data)
     if file is not None:
-        about = file.stat()
-        entry.mtime = int(about.st_mtime)  # byte code is valid only for a source with the same time
-        entry.mode = 0o755 if about.st_mode & 0o100 else 0o644
+        status = file.stat()
+        entry.mtime = int(
+            status.st_mtime
+        )  # byte code is valid only for a source with the same time
+        entry.mode = 0o755 if status.st_mode & 0o100 else 0o644
     archive.addfile(entry, io.BytesIO(data))

@@ -1,7 +1,7 @@
-"""`Fetcher`: gets libraries from this machine's index for a host that cannot get them itself.
+"""Downloads libraries from this machine's package index for hosts that cannot download them.
 
-uv unpacks the wheels here, so the host needs no installer. pip cannot do that: it judges what
-a package requires by the Python that runs it.
+uv unpacks the wheels locally, so the host needs no installer. pip is unsuitable because it resolves
+dependencies for the Python that runs pip, not for the host's Python.
 """
 
 from __future__ import annotations
@@ -56,17 +56,17 @@ class Fetcher:
         (prefix / "excluded").write_text("peerdisco")
         settings = uv.Settings(prefix)
         options, variables = settings.options, settings.variables
-        words = [self._uv(), "pip", "install", "--quiet", "--no-python-downloads", *options]
-        words += ["--python", sys.executable, "--python-version", python, *target.options]
-        words += ["--prefix", str(prefix), "--constraints", str(prefix / "pins")]
-        words += ["--excludes", str(prefix / "excluded"), "--color", "never", *requirements]
+        command = [self._uv(), "pip", "install", "--quiet", "--no-python-downloads", *options]
+        command += ["--python", sys.executable, "--python-version", python, *target.options]
+        command += ["--prefix", str(prefix), "--constraints", str(prefix / "pins")]
+        command += ["--excludes", str(prefix / "excluded"), "--color", "never", *requirements]
         # Keep uv from wrapping lines: credentials are redacted only from a URL on one line.
-        _run("uv", words, {**variables, **target.variables, "UV_NO_WRAP": "1"})
+        _run("uv", command, {**variables, **target.variables, "UV_NO_WRAP": "1"})
         return next(prefix.glob("lib/*/site-packages"))
 
     def _uv(self) -> str:
-        if found := uv.find_uv():
-            return found
+        if executable := uv.find_uv():
+            return executable
         folder = self._folder / "tools"
         if not (folder / "bin/uv").exists():
             pip = [sys.executable, "-m", "pip", "install", "--quiet", "--target", str(folder)]
@@ -74,10 +74,10 @@ class Fetcher:
         return str(folder / "bin/uv")
 
 
-def _run(name: str, words: Sequence[str], variables: Mapping[str, str]) -> None:
+def _run(name: str, command: Sequence[str], variables: Mapping[str, str]) -> None:
     try:
-        done = subprocess.run(  # noqa: S603 - no shell
-            words,
+        process = subprocess.run(  # noqa: S603 - no shell
+            command,
             stdin=subprocess.DEVNULL,
             capture_output=True,
             errors="replace",
@@ -87,6 +87,6 @@ def _run(name: str, words: Sequence[str], variables: Mapping[str, str]) -> None:
         )
     except subprocess.TimeoutExpired:
         raise PeerdiscoError(f"{name} has not ended within {TIMEOUT_S:.0f} s") from None
-    if done.returncode:
-        lines = done.stderr.strip().splitlines()[-LINES_MAX:]
+    if process.returncode:
+        lines = process.stderr.strip().splitlines()[-LINES_MAX:]
         raise PeerdiscoError("\n  ".join([f"{name} has failed:", *map(redact, lines)]))

@@ -1,6 +1,6 @@
-"""The text of a node's systemd unit, for `peerdisco deploy` and for the files in `deploy/systemd/`.
+"""Generates a node's systemd unit, for `peerdisco deploy` and the files in `deploy/systemd/`.
 
-It only makes text: whoever installs a unit creates its user, and the join file for that user.
+This module only returns text. The caller must create the unit's user and that user's join file.
 """
 
 from __future__ import annotations
@@ -63,9 +63,10 @@ StateDirectoryMode=0700
 def node_command(
     executable: str, data: str, options: Sequence[str] = (), join_file: str | None = None
 ) -> list[str]:
-    """The command line of a node, also for machines without systemd.
+    """Return the command line that starts a node, with or without systemd.
 
-    Without a join file a new node founds a cluster. A member no longer needs the file.
+    Without a join file, a new node creates a new cluster. A node that has already joined a cluster
+    no longer needs the file.
     """
     joining = ["--join-file", join_file] if join_file else []
     return [executable, "--data", data, *joining, *options]
@@ -79,9 +80,10 @@ def system_unit(
     user: str = SYSTEM_USER,
     variables_file: str = "",
 ) -> str:
-    """A unit for /etc/systemd/system. The user must exist, and be able to read the join file.
+    """Return the text of a systemd unit for /etc/systemd/system that runs a node.
 
-    Raises ConfigurationError for what a unit cannot express.
+    `user` must exist and be able to read the join file. Raise ConfigurationError if an argument
+    cannot be written in a unit file.
     """
     if not re.fullmatch(r"\w[\w.@-]*", user, re.ASCII):
         raise ConfigurationError(f"a service cannot run as {user!r}: choose a plain user name")
@@ -103,9 +105,10 @@ def user_unit(
     join_file: str | None = None,
     variables_file: str = "",
 ) -> str:
-    """A unit for ~/.config/systemd/user. It outlives logins only after `loginctl enable-linger`.
+    """Return the text of a systemd unit for ~/.config/systemd/user that runs a node.
 
-    Raises ConfigurationError for what a unit cannot express.
+    The node keeps running after logout only if `loginctl enable-linger` has been run. Raise
+    ConfigurationError if an argument cannot be written in a unit file.
     """
     return _UNIT.format(
         ordering="",

@@ -1,4 +1,4 @@
-"""`ByValue`: pickles the program's definitions repeatedly, with all that they need."""
+"""Pickles the user's functions and classes repeatedly, together with their dependencies."""
 
 from __future__ import annotations
 
@@ -61,7 +61,10 @@ class ByValue:
         return merged(self._imports, named_imports(self._named.copy()))
 
     def contents(self, *, of_data: bool = False) -> Contents:
-        """Return empty `Contents` for a pickler; `of_data` if that leaves out all definitions."""
+        """Return an empty `Contents`, in which a pickler records what it encounters.
+
+        Pass `of_data=True` for a pickler that writes only data, and no functions or classes.
+        """
         imports = self._named if of_data else {}
         return Contents(
             imports=imports,
@@ -72,7 +75,10 @@ class ByValue:
 
     @contextmanager
     def active(self) -> Iterator[None]:
-        """Pickle own modules by value. Must not span the program's iterable: it may submit jobs."""
+        """Return a context in which the program's own modules are pickled by value.
+
+        Do not advance the user's input iterable inside this context, because it may submit jobs.
+        """
         if self.is_active:
             yield
             return
@@ -89,17 +95,21 @@ class ByValue:
     def dumped(
         self, named: Mapping[str, Any], contents: Contents, dump: Callable[[object], T]
     ) -> tuple[T, tuple[Package, ...]]:
-        """Pickle with `dump`, within `active`; returns its result and the packages needed."""
+        """Pickle `named` by calling `dump`, and return the result and the packages that it needs.
+
+        Call this method inside an `active()` block.
+        """
         dumped = dumped_with_extras(named, contents, self.warnings.setdefault, dump)
         if contents.generators:
             self.warnings[contents.about_generators()] = None
         self.recent_imports = merged(self.recent_imports, imports_of(contents))
         self._imports = merged(self._imports, self.recent_imports)
         functions = contents.own_functions()
-        self.redefinitions += any([self._is_redefined(one) for one in functions])  # noqa: C419 - all are noted
+        self.redefinitions += any([self._is_redefined(function) for function in functions])  # noqa: C419 - all are noted
         return dumped, needed_packages(functions, self.warnings.setdefault, self._packages)
 
     def _is_redefined(self, function: FunctionType) -> bool:
+        """Record a function's code, and return True if it is new code for a name seen before."""
         if not (home := home_of(function)):
             return False
         earlier = self._codes.setdefault(f"{home}:{function.__qualname__}", set())

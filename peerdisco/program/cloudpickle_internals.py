@@ -51,18 +51,21 @@ def load() -> ModuleType:
 
 
 def function(name: str) -> Callable[..., Any]:
-    """The private function of cloudpickle with this name."""
+    """Return the private cloudpickle function called `name`."""
     found: Callable[..., Any] = getattr(load(), name)
     return found
 
 
 def classes() -> MutableMapping[str, type]:
-    """The classes that were pickled by value, by their ids: one id unpickles to one class."""
+    """Return cloudpickle's mapping from class ids to the classes that were pickled by value.
+
+    All pickles with the same class id unpickle to the same class object.
+    """
     found: MutableMapping[str, type] = getattr(load(), _CLASSES)
     return found
 
 
 def class_ids() -> MutableMapping[type, str]:
-    """The reverse of `classes`."""
+    """Return cloudpickle's mapping from classes that were pickled by value to their ids."""
     found: MutableMapping[type, str] = getattr(load(), _IDS)
     return found

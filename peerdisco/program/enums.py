@@ -1,7 +1,8 @@
-"""What cloudpickle loses of an Enum that it pickles by value.
+"""Preserves the parts of an Enum that cloudpickle loses when it pickles the class by value.
 
-It omits aliases and flags that are not one bit, and makes the other members without their
-constructor. Records get all members; programs get the rest too (`pickling.py`).
+cloudpickle omits aliases and flags that are not a single bit, and it creates the other members
+without calling their constructor. Pickles of records only restore the missing members. Pickles of
+programs also restore the rest (see `pickling.py`).
 """
 
 from __future__ import annotations
@@ -21,7 +22,7 @@ _MIXED_IN = (int, float, complex, str, bytes)
 
 
 def add_members(kind: type[Enum], reduced: tuple[Any, ...]) -> None:
-    """Complete cloudpickle's reduction of an Enum."""
+    """Add all members, including aliases, to cloudpickle's reduce tuple for an Enum, in place."""
     members, attributes = reduced[1][3], reduced[2][0]
     members.clear()
     for name, member in kind.__members__.items():
@@ -75,7 +76,7 @@ def set_attributes(kind: Any, attributes: dict[tuple[str, str], Any]) -> None:
 
 
 class Pickler(cloudpickle.Pickler):  # type: ignore[misc]  # it has no types
-    """cloudpickle, with all members of Enums."""
+    """A cloudpickle pickler that keeps all members of an Enum, including aliases."""
 
     def reducer_override(self, value: Any) -> Any:
         reduced = cloudpickle.Pickler.reducer_override(self, value)

@@ -37,23 +37,28 @@ IMPORTED_BY_OURS = {
 
 
 def imports_of(contents: Contents) -> Imports:
-    """What the pickles of a job import. Call it within `own_modules_by_value`."""
+    """Return the library modules that a job needs, both to unpickle its functions and to run them.
+
+    Call this function inside an `own_modules_by_value` block.
+    """
     inner = [name for function in contents.own_functions() for name in inner_imports(function)]
-    for one in contents.definitions.values():
-        if one.__name__ in IMPORTED_BY_OURS and str(one.__module__).startswith("peerdisco."):
-            inner += IMPORTED_BY_OURS[one.__name__]
+    for definition in contents.definitions.values():
+        if definition.__name__ in IMPORTED_BY_OURS and str(definition.__module__).startswith(
+            "peerdisco."
+        ):
+            inner += IMPORTED_BY_OURS[definition.__name__]
     own = set(map(_top, own_names()))
     imports = dict.fromkeys(inner, Need.RUN) | named_imports(contents.imports)
     return {name: need for name, need in imports.items() if _top(name) not in own}
 
 
 def named_imports(found: Mapping[str, bool]) -> Imports:
-    """The `Imports` that correspond to `Contents.imports`."""
+    """Convert `Contents.imports` to `Imports`: True becomes `Need.LOAD`, False `Need.RUN`."""
     return {name: Need.LOAD if is_sure else Need.RUN for name, is_sure in found.items()}
 
 
 def merged(*parts: Imports) -> Imports:
-    """The union of imports, each with its highest need."""
+    """Merge several `Imports` mappings, keeping the highest `Need` of each module."""
     pairs = (pair for part in parts for pair in part.items())
     return dict(sorted(pairs, key=lambda pair: pair[1]))
 
@@ -61,15 +66,16 @@ def merged(*parts: Imports) -> Imports:
 def libraries_of(
     imports: Mapping[str, Need], options: Mapping[str, Any] = {}
 ) -> tuple[Library, ...]:
-    """The libraries behind these imports and the job's `options` for workers, by module.
+    """Return the libraries that `imports` and the worker `options` require, sorted by module.
 
-    Those of a whole job are in the spec of its pack: `jobpack.parse(pack).spec.libraries`.
+    At most `LIBRARIES_MAX` are returned, preferring the most needed. The libraries of a whole job
+    are stored in its job pack: `jobpack.parse(pack).spec.libraries`.
     """
     wanted = dict.fromkeys(_imports_of_options(options), Need.RUN) | dict(imports)
-    tops = installed_among(set(map(_top, wanted)) - ALWAYS_THERE)
+    installed_packages = installed_among(set(map(_top, wanted)) - ALWAYS_THERE)
     libraries: dict[str, Library] = {}
     for name, need in wanted.items():
-        if _top(name) not in tops:
+        if _top(name) not in installed_packages:
             continue
         found = find(name)
         if found is None and _top(name) not in sys.modules:  # only nodes may have it
@@ -79,12 +85,12 @@ def libraries_of(
             need = need if _is_plain(found, options) else Need.RUN
             if known is None or need > known.need:
                 libraries[found.module] = Library(found.module, *found.distribution[:2], need)
-    most_needed = sorted(libraries.values(), key=lambda one: -one.need)[:LIBRARIES_MAX]
-    return tuple(sorted(most_needed, key=lambda one: one.module))
+    most_needed = sorted(libraries.values(), key=lambda library: -library.need)[:LIBRARIES_MAX]
+    return tuple(sorted(most_needed, key=lambda library: library.module))
 
 
 def libraries_of_schemes(schemes: Collection[str]) -> tuple[Library, ...]:
-    """The libraries with which workers open URLs that have these schemes of fsspec."""
+    """Return the libraries that workers need to open URLs with the given fsspec schemes."""
     imports = {"fsspec": Need.RUN} if schemes else {}
     for scheme in schemes:
         with suppress(ImportError, ValueError):  # a task says what is missing
@@ -95,23 +101,25 @@ def libraries_of_schemes(schemes: Collection[str]) -> tuple[Library, ...]:
 
 
 def with_requirements(libraries: Iterable[Library]) -> dict[str, str]:
-    """Map the libraries and all their requirements to the versions here. It reads many files.
+    """Map the libraries and all their dependencies to their locally installed versions.
 
-    `Installation.versions` has the same for a node.
+    This reads many files. `Installation.versions` holds the same mapping for a node.
     """
-    return versions_with_requirements(one.module for one in libraries)
+    return versions_with_requirements(library.module for library in libraries)
 
 
 def lacking_in(lock: str, libraries: Iterable[Library]) -> list[Library]:
-    """The libraries that the functions need to load and that this lock is sure to lack.
+    """Return the libraries that are needed for unpickling but certainly missing from a lock.
 
-    Several packages may have one module, as `psycopg2` and `psycopg2-binary` do. So nothing is sure
-    if the lock has a package of a similar name, or one whose modules are unknown here.
+    `lock` contains one `name==version` line per package. Different packages can provide the same
+    module, as `psycopg2` and `psycopg2-binary` do. A library is therefore not reported if the lock
+    contains a package with a similar name, or any package whose modules are unknown on this
+    machine.
     """
-    needed = [one for one in libraries if one.need is Need.LOAD and one.name]
+    needed = [library for library in libraries if library.need is Need.LOAD and library.name]
     locked = [line.partition("==")[0] for line in lock.splitlines()] if needed else []
     words = {word for name in locked for word in name.split("-")}
-    lacking = [one for one in needed if words.isdisjoint(one.name.split("-"))]
+    lacking = [library for library in needed if words.isdisjoint(library.name.split("-"))]
     return lacking if lacking and all(named(name).name for name in locked) else []
 
 

@@ -26,7 +26,7 @@ _ON_EVERY_NODE = frozenset({*sys.stdlib_module_names, "cloudpickle", "peerdisco"
 
 
 def may_fail_to_load(value: object, own_modules: Collection[str]) -> bool:
-    """Whether loading a value imports a library, or runs code of the program."""
+    """Return True if unpickling `value` would import a library or run the user's own code."""
     module = _module_of(value)
     package = module.partition(".")[0]
     if package in _ON_EVERY_NODE:
@@ -51,7 +51,11 @@ def _module_of(value: Any) -> str:
 def reduce_guarded(
     value: object, own_modules: Collection[str], make_pickler: MakePickler
 ) -> tuple[Any, ...]:
-    """Reduce a value to a pickle of its own. The program's definitions stay in the outer one."""
+    """Return a reduce tuple that stores `value` as a nested pickle.
+
+    If a node cannot load the nested pickle, it substitutes a placeholder that raises on use. The
+    program's functions and classes stay in the outer pickle.
+    """
     outer: list[object] = []
 
     def reference(part: object) -> int | None:
@@ -90,9 +94,10 @@ def _load_or_stand_in(data: bytes, outer: tuple[object, ...]) -> object:
 
 
 def has_bad_cycle(value: object, own_modules: Collection[str]) -> bool:
-    """Whether loading fails because an object is hashed before its attributes are restored.
+    """Return True if unpickling would hash an object before restoring its attributes, and fail.
 
-    That happens in a cycle through a set. The trial copies only containers and plain objects.
+    This happens when a reference cycle passes through a set. The check pickles and unpickles
+    `value`, copying only containers and plain objects.
     """
     uncopied: list[object] = []
 
@@ -122,6 +127,6 @@ def has_bad_cycle(value: object, own_modules: Collection[str]) -> bool:
 
 
 def _is_plain_object(value: object) -> bool:
-    """Whether a value is an instance, but neither of an Enum nor of a standard class."""
+    """Return True for an instance of a user or third-party class that is not an Enum."""
     is_standard = _module_of(value).partition(".")[0] in _ON_EVERY_NODE
     return not (is_standard or _is_definition(value) or isinstance(value, Enum))
