@@ -24,7 +24,7 @@ _IMPORT = dis.opmap["IMPORT_NAME"]
 
 
 def codes(code: CodeType) -> Iterator[CodeType]:
-    """The code of a function and of the functions and classes within it."""
+    """Yield a code object and, recursively, the code of the functions and classes inside it."""
     yield code
     for part in code.co_consts:
         if isinstance(part, CodeType):
@@ -32,13 +32,18 @@ def codes(code: CodeType) -> Iterator[CodeType]:
 
 
 def code_names(function: FunctionType) -> list[str]:
-    """The global names, attributes and imported modules in a function's code, each once."""
+    """Return the distinct global, attribute and imported names in a function's code."""
     return list({name: None for code in codes(function.__code__) for name in code.co_names})
 
 
 def code_texts(function: FunctionType) -> list[str]:
-    """The strings in a function's code."""
-    return [one for code in codes(function.__code__) for one in code.co_consts if type(one) is str]
+    """Return the string constants in a function's code, including its nested functions."""
+    return [
+        constant
+        for code in codes(function.__code__)
+        for constant in code.co_consts
+        if type(constant) is str
+    ]
 
 
 def code_parts(code: CodeType) -> tuple[object, ...]:
@@ -64,7 +69,7 @@ def _class_steps(code: CodeType) -> Iterator[object]:
 
 
 def variables(function: FunctionType) -> Iterator[tuple[str, object]]:
-    """The closure variables and globals that a function refers to, as (description, value)."""
+    """Yield (description, value) for each closure variable and global that a function uses."""
     for name, cell in zip(function.__code__.co_freevars, function.__closure__ or (), strict=True):
         with suppress(ValueError):  # not assigned yet
             yield f"closure variable {name!r}", cell.cell_contents
@@ -73,9 +78,10 @@ def variables(function: FunctionType) -> Iterator[tuple[str, object]]:
 
 
 def import_statements(function: FunctionType) -> Iterator[tuple[str, tuple[str, ...]]]:
-    """The imports in a function, as (module, names after `from module import`).
+    """Yield (module, imported names) for each import statement inside a function.
 
-    The module of a relative import has its leading dots.
+    `from a import b` yields `('a', ('b',))`, and `import a` yields `('a', ())`. A relative import
+    keeps its leading dots.
     """
     for code in codes(function.__code__):
         if _IMPORT not in code.co_code[::2]:  # decoding is slow
@@ -91,26 +97,27 @@ def import_statements(function: FunctionType) -> Iterator[tuple[str, tuple[str, 
 
 
 def global_uses(code: CodeType, *, only_reads: bool = False) -> list[tuple[str, ...]]:
-    """Each use of a global, with the attributes that are then read: `a.b.c()` is (a, b, c).
+    """Return each use of a global in `code`, with the attributes that are read from it.
 
-    `only_reads` leaves out assignments, and the names in class bodies, which may be local.
+    For example, `a.b.c()` results in `('a', 'b', 'c')`. `only_reads` excludes assignments, and
+    names in class bodies, which may be local.
     """
     opcodes = {"LOAD_GLOBAL"} if only_reads else _GLOBAL_OPCODES
     uses: dict[tuple[str, ...], None] = {}
-    for one in codes(code):
-        steps = _steps(one)
-        for at, step in enumerate(steps):
+    for block in codes(code):
+        steps = _steps(block)
+        for index, step in enumerate(steps):
             if step.opname in opcodes:
-                later = map(steps.__getitem__, range(at + 1, len(steps)))
+                later = map(steps.__getitem__, range(index + 1, len(steps)))
                 reads = takewhile(_reads_attribute, later if step.opname[:4] == "LOAD" else ())
                 uses[step.argval, *(read.argval for read in reads)] = None
     return list(uses)
 
 
 def may_use_argument(function: object, place: int, *, any_mention: bool = False) -> bool:
-    """Whether a callable may use the positional argument at this place; true if that is unknown.
+    """Return False only if `function` certainly ignores its positional argument number `place`.
 
-    With `any_mention`, a `del` of the argument and a string with its name count too.
+    With `any_mention`, deleting the argument or a string equal to its name also counts as a use.
     """
     if not isinstance(function, FunctionType) or function.__code__.co_argcount <= place:
         return True
@@ -120,20 +127,20 @@ def may_use_argument(function: object, place: int, *, any_mention: bool = False)
 
 
 def attributes_read(code: CodeType, variable: str) -> Iterator[str]:
-    """The names that follow `variable.` in some code."""
-    for one in codes(code):
-        for load, then in pairwise(_steps(one)):
-            if _reads_attribute(then) and _operands(load)[-1:] == (variable,):
-                yield then.argval
+    """Yield the names of the attributes that `code` reads from `variable`."""
+    for block in codes(code):
+        for load, following in pairwise(_steps(block)):
+            if _reads_attribute(following) and _operands(load)[-1:] == (variable,):
+                yield following.argval
 
 
 def attributes_assigned(code: CodeType) -> list[str]:
-    """The attributes that some code sets, on any object."""
+    """Return the names of the attributes that `code` assigns, on any object."""
     return [step.argval for step in _steps(code) if step.opname == "STORE_ATTR"]
 
 
 def passes_self_on(method: FunctionType) -> bool:
-    """Whether a method uses `self` other than for an attribute, as in `self(...)` or `f(self)`."""
+    """Return True if a method uses `self` itself, as in `f(self)`, not just its attributes."""
     name = method.__code__.co_varnames[:1]
     for code in codes(method.__code__):
         for step, following in pairwise(_steps(code)):
@@ -153,10 +160,12 @@ def compares_with_none(code: CodeType, variable: str) -> bool:
         if ("LOAD_FAST" in load.opname or load.opname == "LOAD_DEREF")
         and _operands(load)[-1] == variable
     ]
-    inner = (one for one in code.co_consts if isinstance(one, CodeType))
+    inner = (nested for nested in code.co_consts if isinstance(nested, CodeType))
     return any(
         use == "none" and following != "truth" for use, following in pairwise([*uses, "other"])
-    ) or any(variable in one.co_freevars and compares_with_none(one, variable) for one in inner)
+    ) or any(
+        variable in nested.co_freevars and compares_with_none(nested, variable) for nested in inner
+    )
 
 
 def _use(step: dis.Instruction, following: dis.Instruction) -> Literal["none", "truth", "other"]:
@@ -171,7 +180,7 @@ def _use(step: dis.Instruction, following: dis.Instruction) -> Literal["none", "
 
 
 def loop_variables(call: TracebackType) -> Iterator[str]:
-    """The targets of the `for` statements around a failed instruction, the outermost first."""
+    """Yield the variables of the `for` loops around a failed instruction, outermost first."""
     steps = _steps(call.tb_frame.f_code)
     for number, step in enumerate(steps):
         if step.opname == "FOR_ITER" and step.offset < call.tb_lasti < step.argval:

@@ -50,7 +50,7 @@ class Found(NamedTuple):
 
 
 def find(module: str) -> Found | None:
-    """Where an import of that dotted name would begin; None if it would certainly fail."""
+    """Locate a dotted module name without importing it; return None if it is surely missing."""
     top, *inner = module.split(".")
     try:
         spec = find_spec(top)
@@ -87,15 +87,15 @@ def versions_with_requirements(modules: Iterable[str]) -> dict[str, str]:
         elif found.file:
             versions[found.module] = f"crc32:{zlib.crc32(_content(found.file)):08x}"
     while pending:
-        one = pending.pop()
-        if one.name and one.name not in versions:
-            versions[one.name] = one.version
-            pending += map(named, one.requires)
+        distribution = pending.pop()
+        if distribution.name and distribution.name not in versions:
+            versions[distribution.name] = distribution.version
+            pending += map(named, distribution.requires)
     return dict(sorted(versions.items()))
 
 
 def named(name: str) -> Distribution:
-    """The first distribution of that name on `sys.path`."""
+    """Return the first distribution called `name` on `sys.path`, or an empty `Distribution`."""
     for folder in map(str, sys.path):
         if entries := _entries(folder, stamp_of(folder)).get(normalised(name)):
             return _read(os.path.join(folder, entries[-1]))
@@ -114,8 +114,12 @@ def local_build(name: str) -> str:
                 _content(f"{path}/RECORD") if os.path.exists(f"{path}/direct_url.json") else b""
             )
             lines = record.decode(errors="replace").splitlines()
-            of_install = ("..", entries[-1])  # scripts and metadata have paths of this machine
-            return " ".join(sorted(x for x in lines if "=" in x and not x.startswith(of_install)))
+            local_prefixes = ("..", entries[-1])  # scripts and metadata have paths of this machine
+            return " ".join(
+                sorted(
+                    line for line in lines if "=" in line and not line.startswith(local_prefixes)
+                )
+            )
     return ""
 
 
@@ -125,7 +129,10 @@ def normalised(name: str) -> str:
 
 
 def stamp_of(folder: str) -> int:
-    """A number that changes when something is installed into a folder, or removed from it."""
+    """Return a folder's ctime, which changes when a package is installed or removed there.
+
+    Return 0 if the folder cannot be accessed.
+    """
     try:
         return os.stat(folder or os.curdir).st_ctime_ns
     except (OSError, ValueError):
@@ -141,11 +148,16 @@ def _found(module: str, file: str) -> Found:
 
 @functools.lru_cache(LOOKUPS_REMEMBERED_MAX)
 def _owner(module: str, file: str, folder: str, stamp: int) -> Distribution:
-    """The distribution that has installed a file. Those with a similar name are tried first."""
+    """Return the distribution that installed `file`, trying names similar to `module` first."""
     wanted, entries = normalised(module), _entries(folder, stamp)
     line = os.fsencode(f"\n{file[len(folder) + 1 :]},")
     for name in sorted(
-        entries, key=lambda one: (one != wanted, wanted not in one, one[0] != wanted[0])
+        entries,
+        key=lambda candidate: (
+            candidate != wanted,
+            wanted not in candidate,
+            candidate[0] != wanted[0],
+        ),
     ):
         for path in (os.path.join(folder, entry) for entry in reversed(entries[name])):
             if record := _content(os.path.join(path, "RECORD")):
@@ -167,8 +179,10 @@ def _entries(folder: str, stamp: int) -> dict[str, list[str]]:
             if entry.endswith(_METADATA_FOLDERS) and _NAME.match(entry):
                 name = entry.rpartition(".")[0].partition("-")[0]
                 entries.setdefault(normalised(name), []).append(entry)
-    for several in (one for one in entries.values() if len(one) > 1):  # `--target` leaves old ones
-        several.sort(key=lambda entry: stamp_of(os.path.join(folder, entry)))
+    for duplicates in (
+        versions for versions in entries.values() if len(versions) > 1
+    ):  # `--target` leaves old ones
+        duplicates.sort(key=lambda entry: stamp_of(os.path.join(folder, entry)))
     return entries
 
 
@@ -179,11 +193,11 @@ def _read(path: str) -> Distribution:
     listed = _content(f"{path}/requires.txt").decode(errors="replace")
     lines = [*_values(head, "Requires-Dist"), *_SECTION_OF_EXTRA.sub("", listed).splitlines()]
     names = (_NAME.match(line) for line in lines if not _FOR_EXTRA.search(line))
-    return Distribution(normalised(name), version, tuple(one[0] for one in names if one))
+    return Distribution(normalised(name), version, tuple(match[0] for match in names if match))
 
 
 def _values(head: str, key: str) -> Iterator[str]:
-    return (one[1].strip() for one in re.finditer(rf"^{key}:(.*)$", head, re.MULTILINE))
+    return (match[1].strip() for match in re.finditer(rf"^{key}:(.*)$", head, re.MULTILINE))
 
 
 def _content(file: str) -> bytes:

@@ -1,11 +1,12 @@
-"""A hash of a value and of all own code that it reaches, which is the same in every process.
+"""Hashes a value and all of the user's code that it reaches, identically in every process.
 
-A pickle will not do: it varies with paths, line numbers, hash seeds and random ids of classes. So
-this walks through what a pickle would hold, by the same reducers (`pickling.py`), and leaves out
-only what no function should depend on. What a pickle only names, the libraries, is named here too,
-and noted for its version. Equal hashes must mean equal behaviour; the reverse is only desirable.
+Hashing a pickle would not work, because pickles vary with paths, line numbers, hash seeds and
+random class ids. This module instead walks through what a pickle would contain, using the same
+reducers (`pickling.py`), and omits only what no function should depend on. Libraries are hashed by
+name, as in a pickle, and are recorded so that their versions can be checked.
 
-Next: `client/jobs/recipes.py`, which says what is hashed for each stage of a job.
+Equal hashes must imply equal behaviour. The reverse is desirable but not required.
+`client/jobs/recipes.py` decides what is hashed for each stage of a job.
 """
 
 from __future__ import annotations
@@ -151,12 +152,12 @@ class Fingerprint(ValueHash):
     def _extras(self) -> list[object]:
         """Return what the hashed code can find without referring to it; see `extras.py`."""
         unread = self.unread().names
-        is_located = not self._names.isdisjoint(LOCATIONS)
+        reads_file_location = not self._names.isdisjoint(LOCATIONS)
         return [
             *hinted_classes(list(self.contents.definitions.values())),
             *filter(is_picklable, own_subclasses(self.contents)),
             *(one for one in self._put_off if one[0] not in unread),
-            *(vars(one).get("__file__") for one in self._whole_modules if is_located),
+            *(vars(one).get("__file__") for one in self._whole_modules if reads_file_location),
         ]
 
     def _digest(self, value: object) -> bytes:
@@ -170,7 +171,7 @@ class Fingerprint(ValueHash):
         if kind is CodeType:
             self._names.update(value.co_names)
             self._names.update(
-                *(_FIELD.findall(one) for one in value.co_consts if type(one) is str)
+                *(_FIELD.findall(constant) for constant in value.co_consts if type(constant) is str)
             )
             yield from ("code", *code_parts(value))
         elif kind is FunctionType:
@@ -259,20 +260,20 @@ class Fingerprint(ValueHash):
         return vars(function)
 
     def _globals(self, function: FunctionType) -> Iterator[Any]:
-        space = function.__globals__
-        yield self._number(-id(space))  # identifies the globals without hashing them
+        namespace = function.__globals__
+        yield self._number(-id(namespace))  # identifies the globals without hashing them
         uses = global_uses(function.__code__)
         for name, *attributes in uses:
-            if name in space:
+            if name in namespace:
                 yield name
-                yield from self._reached(space[name], attributes, name)
+                yield from self._reached(namespace[name], attributes, name)
         if _IMPORTERS.intersection(code_names(function)):
-            self.modules.update(one for one in texts_of(function) if _DOTTED.fullmatch(one))
+            self.modules.update(text for text in texts_of(function) if _DOTTED.fullmatch(text))
         self.is_open |= any(name in _FINDS_GLOBALS for name, *_ in uses)
         self.is_open |= bool(self._names & _FINDS_CODE) or {"sys", "modules"} <= self._names
 
     def _imports(self, function: FunctionType) -> Iterator[Any]:
-        """What a function gets by its own `import` statements."""
+        """Yield the parts to hash for the `import` statements inside a function."""
         if list(imported_modules([function], ())):
             self._pickler = _pickler()  # a new pickler sees the newly registered modules
         own = own_names()
@@ -282,12 +283,20 @@ class Fingerprint(ValueHash):
                 written = resolve_name(written, function.__globals__.get("__package__"))
             self.modules.update([written, *(f"{written}.{name}" for name in names)])
             bound = [] if names else [written.partition(".")[0]]  # `import a.b` binds `a`
-            for module in (sys.modules.get(one) for one in (written, *bound) if one in own):
+            for module in (
+                sys.modules.get(module_name)
+                for module_name in (written, *bound)
+                if module_name in own
+            ):
                 for attributes in [[name] for name in names] or [[]]:
                     yield from self._reached(module, attributes, written)
 
     def _reached(self, value: Any, attributes: Sequence[str], shown: str) -> Iterator[Any]:
-        """Yield what an attribute chain reads: of an own module only that variable, if certain."""
+        """Yield the parts to hash for an attribute chain such as `config.limits.size`.
+
+        If the chain reads a variable of one of the program's own modules, only that variable is
+        hashed, not the whole module. `shown` is the name under which `value` is reported.
+        """
         if type(value) is ModuleType:
             self.modules.add(".".join([value.__name__, *attributes]))
         for name in attributes:
@@ -299,6 +308,7 @@ class Fingerprint(ValueHash):
         yield (value,)
 
     def _is_sent(self, module: ModuleType) -> bool:
+        """Return True if a module is pickled by value instead of by name."""
         _, arguments = self._pickler.dispatch_table[ModuleType](module)
         return len(arguments) > 1
 
@@ -318,7 +328,7 @@ class Fingerprint(ValueHash):
         if reduced is NotImplemented or len(reduced) == 2 or not self._with_code:
             return
         _, (*arguments, _random_id, _), (state, _), *_ = reduced
-        state = {name: one for name, one in state.items() if name not in _OF_CLASSES}
+        state = {name: attribute for name, attribute in state.items() if name not in _OF_CLASSES}
         if SCHEMA in state:
             state[SCHEMA] = without_addresses(state[SCHEMA], self._refs)
         if "_abc_impl" in state:  # its virtual subclasses
@@ -333,7 +343,7 @@ class Fingerprint(ValueHash):
 
     def _without_spare(self, state: dict[str, Any]) -> dict[str, Any]:
         self._put_off += (item for item in state.items() if item[0] in self._spare.names)
-        return {name: one for name, one in state.items() if name not in self._spare.names}
+        return {name: value for name, value in state.items() if name not in self._spare.names}
 
 
 class LastingFingerprint(Fingerprint):
@@ -348,14 +358,14 @@ class LastingFingerprint(Fingerprint):
         super().__init__(value, with_code=with_code)
 
     def versions(self) -> dict[str, str]:
-        """The versions of Python and of the libraries on whose internals the hash may depend."""
-        found = {"Python": f"{sys.version_info.major}.{sys.version_info.minor}"}
+        """Return the versions of Python and of the libraries that may affect the hash."""
+        versions = {"Python": f"{sys.version_info.major}.{sys.version_info.minor}"}
         for package in sorted({module.partition(".")[0] for module in self.modules}):
             version = getattr(sys.modules.get(package), "__dict__", {}).get("__version__")
             is_library = package not in (*OURS, "__main__", "cloudpickle")
             if is_library and package not in sys.stdlib_module_names and isinstance(version, str):
-                found[package] = str(version)
-        return found
+                versions[package] = str(version)
+        return versions
 
     def _object(self, value: Any) -> Parts:
         if issubclass(type(value), Path):
@@ -369,6 +379,10 @@ class LastingFingerprint(Fingerprint):
         return attributes
 
     def _named(self, module: str, name: str) -> Parts:
+        """Return the parts to hash for an object that is pickled by its module and name.
+
+        For a compiled module of the user's program, the parts include the content of its file.
+        """
         is_ours = module.partition(".")[0] in OURS
         return super()._named("peerdisco" if is_ours else module, name)
 
@@ -376,10 +390,10 @@ class LastingFingerprint(Fingerprint):
 def shared_objects(fingerprints: Sequence[Fingerprint]) -> list[tuple[int, int, int, int]]:
     """List the objects that several values share, since one function sees another's changes."""
     return sorted(
-        (at, one.numbers[key], earlier_at, earlier.numbers[key])
-        for at, one in enumerate(fingerprints)
-        for earlier_at, earlier in enumerate(fingerprints[:at])
-        for key in one.numbers.keys() & earlier.numbers.keys()
+        (later_index, later.numbers[key], earlier_index, earlier.numbers[key])
+        for later_index, later in enumerate(fingerprints)
+        for earlier_index, earlier in enumerate(fingerprints[:later_index])
+        for key in later.numbers.keys() & earlier.numbers.keys()
     )
 
 
@@ -402,10 +416,14 @@ def _annotations(kind: type) -> object:
 
 
 def _explained(path: Sequence[Any], error: Exception) -> str:
-    """Names the last function or class on the way to a value, and its variable that leads there."""
+    """Return a message that explains why the last value in `path` could not be hashed.
+
+    The message names the nearest function or class on the path, and its variable that leads to the
+    value.
+    """
     what = f"a {type(path[-1]).__qualname__}"
-    for at in reversed(range(len(path) - 1)):
-        owner, below = path[at], set(map(id, path[at + 1 :]))
+    for index in reversed(range(len(path) - 1)):
+        owner, below = path[index], set(map(id, path[index + 1 :]))
         for label, value in _variables(owner):
             if id(value) in below:
                 return f"the {label} of {owner.__qualname__} holds {what} ({error})"

@@ -1,6 +1,7 @@
-"""The modules of a user's program: which they are, and which of them a job's functions need.
+"""Distinguishes the user's own modules from libraries, and finds the modules that a job needs.
 
-Installed modules must be installed on the nodes, too. All others are sent with the functions.
+Installed libraries must also be installed on the nodes. All other modules are the user's own, and
+are sent with the job's functions.
 """
 
 from __future__ import annotations
@@ -34,7 +35,10 @@ _provided: ContextVar[Collection[str]] = ContextVar("provided", default=())
 
 @contextmanager
 def as_libraries(tops: Collection[str]) -> Iterator[None]:
-    """Within this context these top-level modules, of a job's packages, count as installed."""
+    """Return a context in which the top-level modules `tops` count as installed libraries.
+
+    This is used for the modules that a job's packages provide.
+    """
     token = _provided.set(tops)
     try:
         yield
@@ -61,7 +65,7 @@ def own_modules_by_value(found: Iterable[ModuleType] | None = None) -> Iterator[
 
 
 def find_own_modules() -> list[ModuleType]:
-    """The user's own modules among those that are loaded."""
+    """Return the loaded modules that belong to the user's program, sorted by name."""
     libraries = _library_directories()
     own = {
         name: module
@@ -87,14 +91,14 @@ def is_library_module(name: str) -> bool:
 
 
 def own_names() -> set[str]:
-    """The names of the program's own modules, within `own_modules_by_value`."""
+    """Return the names of the user's own modules. Call this inside `own_modules_by_value`."""
     import cloudpickle
 
     return {"__main__", *cloudpickle.list_registry_pickle_by_value()}
 
 
 def own_package_folder(top: str) -> str:
-    """The folder of the program's top-level package of that name; empty if there is none."""
+    """Return the folder of the user's top-level package `top`, or an empty string if none."""
     with suppress(ImportError, ValueError):  # a module without a spec, such as `__main__`
         if top.isidentifier() and _is_own_package(top, _library_directories()):
             spec = find_spec(top)
@@ -105,7 +109,10 @@ def own_package_folder(top: str) -> str:
 
 
 def installed_among(tops: Collection[str]) -> set[str]:
-    """The top-level modules that are not the program's own, also those that are missing here."""
+    """Return the top-level modules in `tops` that are not part of the user's program.
+
+    The result includes modules that are missing on this machine.
+    """
     libraries, installed = _library_directories() if tops else (), set()
     for top in sorted(tops):
         with suppress(Exception):  # a module without a spec, or the import hook of a library
@@ -117,16 +124,19 @@ def installed_among(tops: Collection[str]) -> set[str]:
 def imported_modules(
     definitions: Iterable[object], required: Iterable[str]
 ) -> Iterator[ModuleType]:
-    """The program's modules that these functions import when they run, and those that are required.
+    """Import and yield the user's own modules that a job's functions import when they run.
 
-    They are registered to be pickled by value, until `own_modules_by_value` exits.
+    The user's modules named in `required` are included. All yielded modules are registered to be
+    pickled by value until `own_modules_by_value` exits.
     """
     import cloudpickle
 
     libraries = _library_directories()
     own = own_names()
     functions = [
-        one for one in definitions if isinstance(one, FunctionType) and one.__module__ in own
+        definition
+        for definition in definitions
+        if isinstance(definition, FunctionType) and definition.__module__ in own
     ]
     for name in dict.fromkeys(chain(required, *map(inner_imports, functions))):
         is_new = name not in sys.modules
@@ -144,7 +154,7 @@ def imported_modules(
 
 
 def _is_own_package(top: str, libraries: tuple[str, ...]) -> bool:
-    """Whether a module or package is the user's own, without importing it."""
+    """Return True if a top-level module belongs to the user's program, without importing it."""
     is_library = top in OURS or top in sys.stdlib_module_names or top in _provided.get()
     spec = None if is_library else find_spec(top)
     if spec is None:
@@ -182,9 +192,9 @@ def _is_own(name: str, module: ModuleType, libraries: tuple[str, ...]) -> bool:
 def _is_installed(path: str, libraries: tuple[str, ...]) -> bool:
     if (path + os.sep).startswith(libraries):
         return True
-    place = os.path.realpath(path)
-    named = {"site-packages", "dist-packages"} & set(place.split(os.sep))
-    return bool(named) or place.startswith(libraries)
+    real_path = os.path.realpath(path)
+    site_folders = {"site-packages", "dist-packages"} & set(real_path.split(os.sep))
+    return bool(site_folders) or real_path.startswith(libraries)
 
 
 def _library_directories() -> tuple[str, ...]:
@@ -196,10 +206,12 @@ def _library_directories() -> tuple[str, ...]:
     """
     paths = list(_standard_directories())
     with suppress(OSError):  # the working directory has been removed
-        named = list(map(os.path.abspath, os.environ.get("PYTHONPATH", "").split(os.pathsep)))
+        python_path = list(map(os.path.abspath, os.environ.get("PYTHONPATH", "").split(os.pathsep)))
         folders = [os.path.abspath(str(folder)) for folder in sys.path]
         shared = [
-            one for one in folders if one in named and not Path(one).is_relative_to(Path.cwd())
+            entry
+            for entry in folders
+            if entry in python_path and not Path(entry).is_relative_to(Path.cwd())
         ]
         for group in (shared, *([folder] for folder in folders)):
             installed = list(map(_installed_in, group))

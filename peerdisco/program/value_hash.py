@@ -1,8 +1,11 @@
-"""`ValueHash`: the one hash by which values of different runs are compared.
+"""Defines `ValueHash`, the hash that is used to compare values between runs.
 
-It does not depend on addresses, hash seeds or the identity of equal strings, but on which mutable
-objects are shared. Jobs store such hashes, so their encoding must stay as it is.
-Next: `fingerprint.py` for a program's objects, `client/items/item_keys.py` for pickled ones.
+The hash does not depend on memory addresses, hash seeds or the identity of equal strings. It does
+depend on which mutable objects are shared: with `a = []`, `[a, a]` and `[[], []]` hash differently.
+Jobs store these hashes, so the encoding must not change.
+
+`fingerprint.py` extends the hash to a program's objects, and `client/items/item_keys.py` to pickled
+objects.
 """
 
 from __future__ import annotations
@@ -85,7 +88,7 @@ class ValueHash(ABC):
                         return digest
                     frames[-1].hash.update(digest)
         except Exception:
-            self.path = [one.value for one in frames]
+            self.path = [ancestor.value for ancestor in frames]
             raise
 
     @abstractmethod
@@ -94,7 +97,7 @@ class ValueHash(ABC):
 
     @abstractmethod
     def _outline(self, value: Any) -> Parts:
-        """The parts by which a value is sorted in a set. This must have no side effects."""
+        """Return the parts by which `value` is ordered within a set, without side effects."""
 
     def _atom(self, value: object) -> bytes | None:
         if type(value) not in ATOMS:
@@ -118,7 +121,7 @@ class ValueHash(ABC):
         return self.numbers[key]
 
     def _seek(self, text: bytes) -> None:
-        self.found.update(one for one in self._sought if one in text)
+        self.found.update(needle for needle in self._sought if needle in text)
 
     def _enter(self, value: object, depth: int) -> _Frame:
         if depth > DEPTH_MAX:
@@ -148,7 +151,10 @@ class ValueHash(ABC):
             yield from self._consists_of(value)
 
     def _in_runs(self, items: Sequence[Any]) -> Iterator[Any]:
-        """Plain data is encoded many items at once, unless some of it is shared."""
+        """Yield the parts to hash for a sequence, encoding plain data in batches for speed.
+
+        A batch that contains other objects, or a shared list or dict, is yielded item by item.
+        """
         for start in range(0, len(items), RUN_ITEMS):
             run = items[start : start + RUN_ITEMS]
             inner = _plain_containers(run)
@@ -161,7 +167,7 @@ class ValueHash(ABC):
                 yield from (False, *run)
 
     def _sketch(self, value: Any, depth: int = ORDER_DEPTH) -> bytes:
-        """A key for sorting, which depends neither on addresses nor on the order of calls."""
+        """Return a sort key for a set member, independent of addresses and of call order."""
         kind = type(value)
         if kind in ATOMS:
             return encoded(value)
@@ -172,30 +178,37 @@ class ValueHash(ABC):
             parts = islice(chain(value, value.values()) if kind is dict else value, RUN_ITEMS)
         else:
             parts = value if kind in (set, frozenset) else self._outline(value)
-        below = [self._sketch(one, depth - 1) for one in parts] if depth else []
+        part_keys = [self._sketch(part, depth - 1) for part in parts] if depth else []
         self._alive.append(value)
-        ordered = sorted(below) if kind in (set, frozenset) else below
+        ordered = sorted(part_keys) if kind in (set, frozenset) else part_keys
         sketch = blake3(encoded([kind.__name__, *ordered])).digest()
         return self._sketches.setdefault((id(value), depth), sketch)
 
 
 def encoded(plain: Any) -> bytes:
-    """Marshal in version 2, the last that ignores identity. It never starts with #, @ or =."""
+    """Serialize plain data with marshal version 2, the last that ignores object identity.
+
+    The result never starts with #, @ or =.
+    """
     return marshal.dumps(plain, 2)
 
 
 def _plain_containers(items: Collection[Any]) -> list[Any] | None:
-    """The lists and dicts in these items; None if they hold anything but atoms, or lie too deep."""
-    found: list[Any] = []
+    """Return all lists and dicts nested in `items`, or None if `items` is not plain data.
+
+    Plain data consists of scalars (`ATOMS`) in tuples, lists and dicts, within `RUN_DEPTH` levels.
+    A list or dict that occurs twice on one level also results in None.
+    """
+    containers: list[Any] = []
     for _ in range(RUN_DEPTH):
         kinds = set(map(type, items))
         if kinds <= ATOMS or not kinds <= _PLAIN:
-            return found if kinds <= ATOMS else None
-        inner = [one for one in items if type(one) not in ATOMS]
-        mutable = [one for one in inner if type(one) is not tuple]
+            return containers if kinds <= ATOMS else None
+        inner = [item for item in items if type(item) not in ATOMS]
+        mutable = [item for item in inner if type(item) is not tuple]
         if len(set(map(id, mutable))) < len(mutable):  # else cycles would multiply
             return None
-        found += mutable
-        values = (one.values() for one in mutable if type(one) is dict)
+        containers += mutable
+        values = (item.values() for item in mutable if type(item) is dict)
         items = list(chain.from_iterable(chain(inner, values)))
     return None
