@@ -33,11 +33,11 @@ from peerdisco.messages import (
     RunOptions,
     StageSpec,
 )
-from peerdisco.program.extras import STAGES, pickled_with_extras
+from peerdisco.program.extras import STAGES, pickle_with_extras
 from peerdisco.program.files import Package, needed_packages, source_lines
-from peerdisco.program.libraries import Imports, imports_of, libraries_of, merged
+from peerdisco.program.libraries import Imports, imports_of, libraries_of, merge_imports
 from peerdisco.program.modules import own_modules_by_value
-from peerdisco.program.pickling import Contents, pickled
+from peerdisco.program.pickling import Contents, pickle_named
 from peerdisco.program.pickling import Unpicklable as Unpicklable
 from peerdisco.spec import limits
 from peerdisco.spec.job_options import AUTO, DISCO_PACK, Destination, sent_to, wire_version
@@ -196,8 +196,8 @@ def build(
         apart = ("params", DISCO_PACK)
         code = {name: value for name, value in functions.items() if name not in apart}
         contents = Contents(claims_classes=spec.reuse is not None)
-        params = pickled("params", functions.get("params"), contents)
-        pickles = pickled_with_extras(code, contents, warn), params
+        params = pickle_named("params", functions.get("params"), contents)
+        pickles = pickle_with_extras(code, contents, warn), params
         own = sorted(cloudpickle.list_registry_pickle_by_value())
         payload = Payload(
             *pickles,
@@ -207,8 +207,8 @@ def build(
             packages=needed_packages(contents.own_functions(), warn),
         )
         if contents.generators:
-            warn(contents.about_generators())
-        if libraries := libraries_of(merged(imports or {}, imports_of(contents)), functions):
+            warn(contents.generator_warning())
+        if libraries := libraries_of(merge_imports(imports or {}, imports_of(contents)), functions):
             spec = msgspec.structs.replace(spec, libraries=libraries)
     used = {
         Feature.READY_MADE: is_named(READY_MADE_MODULE, pickles),

@@ -36,7 +36,7 @@ from peerdisco.items.parcels import (
 )
 from peerdisco.items.sharing import Pinned, Sharer
 from peerdisco.messages import BLOCK_LOGGED_BYTES_MAX, Block, Grouping, Need, StageSpec
-from peerdisco.program.libraries import Imports, merged
+from peerdisco.program.libraries import Imports, merge_imports
 from peerdisco.program.pickling import CLIENT_HINT, Unpicklable, culprit_in
 from peerdisco.spec.call_limits import CallLimits
 from peerdisco.spec.job_options import Destination, sent_to
@@ -272,10 +272,10 @@ class BlockMaker:
 
     def imports(self) -> Imports:
         """Return the modules that the function, the initializer and the items so far need."""
-        seen = merged(self.sharer.by_value.imports(), self._other_imports)
+        seen = merge_imports(self.sharer.by_value.imports(), self._other_imports)
         of_items = {name: min(need, Need.ITEMS) for name, need in seen.items()}
         required = dict.fromkeys(self.values.get("required_modules", ()), Need.RUN)
-        return merged(required, of_items, self._pinned_imports)
+        return merge_imports(required, of_items, self._pinned_imports)
 
     def of_items(self, function: Function, items: Iterable[tuple[Any, ...]]) -> list[Block]:
         """Pickle a map's function and items, and return the resulting blocks.
@@ -296,13 +296,14 @@ class BlockMaker:
             if self.count > ITEMS_MAX or self._blobs > BLOBS_MAX:
                 raise OverLimit(
                     f"a map takes at most {ITEMS_MAX:,} items and {BLOBS_MAX:,} blobs, of "
-                    f"{BLOCK_BYTES_MAX >> 20} MiB or one large value each, and this one has more: "
-                    "is its iterable endless? Else make several maps, or pass ranges or the names "
-                    "of files as items"
+                    f"{BLOCK_BYTES_MAX >> 20} MiB or one large value each, and this map has more: "
+                    "check that its iterable is not endless, split it into several maps, or pass "
+                    "ranges or file names as items"
                 )
         return self._finish()
 
     def _in_instants(self, items: Iterable[tuple[Any, ...]]) -> Iterator[tuple[Any, ...]]:
+        """Yield the items, and invalidate the cached pickles whenever user code may run."""
         sharer = self.sharer
         sharer.next_instant()
         for item in items:
@@ -366,7 +367,7 @@ class BlockMaker:
             (parcel.key, self._store_parcel(parcel))
             for parcel in with_dependencies([pinned.packed.parcel])
         )
-        self._pinned_imports = merged(self._pinned_imports, pinned.imports)
+        self._pinned_imports = merge_imports(self._pinned_imports, pinned.imports)
         return pinned.packed.reference
 
     def _take_group(self, function: Pinned, items: Iterator[tuple[Any, ...]]) -> bool:
@@ -406,7 +407,7 @@ class BlockMaker:
         except Exception as error:
             raise Unpicklable(
                 f"item {self.count + len(self._group)} cannot be sent to the nodes: {error}. Pass "
-                "what the function needs to open it there, such as a name"
+                "a name or an address instead, and open the resource inside the function"
             ) from error
         self._add(data, parcels)
 
@@ -443,6 +444,7 @@ class BlockMaker:
                     self._block_bytes += len(place)
 
     def _store_parcel(self, parcel: Parcel) -> bytes | str:
+        """Return a small parcel's bytes, or store a large parcel as a blob and return its URL."""
         if parcel.size < BLOB_BYTES_MIN:
             return bytes(parcel.parts[0])
         if parcel.key not in self._stored:
@@ -518,7 +520,7 @@ class _PlainItems:
     def write(self, data: Any) -> None:
         """Receive the pickler's output, raising ValueError if the pickle is large."""
         if memoryview(data).nbytes >= SHARED_BYTES_MIN:
-            raise ValueError("items may share a part of it")
+            raise ValueError("the item is large, so other items may share a part of it")
         self._data = bytearray(data)
 
 

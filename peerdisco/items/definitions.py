@@ -21,7 +21,7 @@ from peerdisco.jobpack import is_named
 from peerdisco.program.files import Package, source_lines
 from peerdisco.program.modules import imported_modules, own_names
 from peerdisco.program.pickling import Contents, Namespaces
-from peerdisco.program.survey import Findings, Survey, code_digest
+from peerdisco.program.survey import DependencyScanner, VariableVersions, code_digest
 
 FRAME_BYTES_MAX = 1 << 20
 """Pickle fragments of this size hold one large string, and are not searched for module names."""
@@ -37,7 +37,7 @@ class ScanResult(NamedTuple):
     """
 
     trailer: Trailer
-    findings: Findings
+    variables: VariableVersions
     companions: list[object]
     codes: frozenset[bytes]
 
@@ -50,11 +50,11 @@ class SentDefinition:
 
     Attributes:
         serial: Distinguishes this definition from other definitions with the same pickle.
-        instant: The last instant in which the definition was known to be unchanged.
+        instant: The value of `DefinitionCache.instant` when the definition was last checked.
     """
 
     parcel: Parcel
-    findings: Findings
+    variables: VariableVersions
     companions: list[weakref.ref[Any]]
     serial: int
     instant: int
@@ -70,7 +70,7 @@ class DefinitionCache:
     """
 
     def __init__(self, namespaces: Namespaces, comparing: ComparisonTimer) -> None:
-        self._survey = Survey(namespaces, _parcel_key)
+        self._scanner = DependencyScanner(namespaces, _parcel_key)
         self._comparing = comparing
         self._sent: dict[int, SentDefinition] = {}
         self._serials = count(1)
@@ -78,12 +78,12 @@ class DefinitionCache:
 
     def next_instant(self) -> None:
         self.instant += 1
-        self._survey.forget()
+        self._scanner.forget()
 
     def find(self, value: Any, since: int, *, with_state: bool) -> SentDefinition | None:
         """Return the cached pickle of a function, class or module, or None if it is outdated.
 
-        An entry that was checked in instant `since` or later is not checked again. `with_state`
+        An entry is not checked again if its `instant` is at least `since`. `with_state`
         also refreshes the entry's set of mutable objects.
         """
         sent = self._sent.get(id(value))
@@ -92,13 +92,13 @@ class DefinitionCache:
         began = time.thread_time()
         referents = (reference() for reference in sent.companions)
         companions = [companion for companion in referents if companion is not None]
-        scan = self._survey.of(value, companions, ties=with_state)
-        if (scan.root, scan.versions) != (sent.findings.root, sent.findings.versions):
+        scan = self._scanner.scan(value, companions, ties=with_state)
+        if (scan.root, scan.versions) != (sent.variables.root, sent.variables.versions):
             return None
         self._comparing.add(began, f"the variables of {getattr(value, '__name__', '')}")
         sent.instant = self.instant
         if with_state:
-            sent.findings = scan
+            sent.variables = scan
         return sent
 
     def add(self, value: Any, parcel: Parcel, result: ScanResult) -> SentDefinition:
@@ -106,28 +106,28 @@ class DefinitionCache:
         entries = self._sent
         sent = entries[key] = SentDefinition(
             parcel=parcel,
-            findings=result.findings,
+            variables=result.variables,
             companions=list(map(weakref.ref, result.companions)),
             serial=entries[key].serial if key in entries else next(self._serials),
             instant=self.instant,
-            is_library=self._survey.is_fixed(value),
+            is_library=self._scanner.is_fixed(value),
             alive=weakref.ref(value, lambda _: entries.pop(key, None)),
         )
         return sent
 
     def refresh_modules(self) -> None:
         """Update the set of the user's own modules. Call this inside `ByValue.active`."""
-        self._survey.own = own_names()
+        self._scanner.own = own_names()
 
     def alias_of(self, function: object) -> list[object]:
         """Return a list containing the ID by which workers recognize a user's function.
 
         The list becomes the tail of an `Alias`. It is empty for a library function.
         """
-        identity = self._survey.identity(function)
+        identity = self._scanner.identity(function)
         return [identity] if identity else []
 
-    def survey(
+    def scan(
         self,
         value: object,
         draft: Draft,
@@ -149,15 +149,15 @@ class DefinitionCache:
         companions = [
             definition
             for definition in pickled
-            if definition is not value and not self._survey.is_fixed(definition)
+            if definition is not value and not self._scanner.is_fixed(definition)
         ]
         frames = tuple(
             part for part in draft.parts if type(part) is bytes and len(part) < FRAME_BYTES_MAX
         )
-        modules = tuple(name for name in sorted(self._survey.own) if is_named(name, frames))
-        scan = Findings()
+        modules = tuple(name for name in sorted(self._scanner.own) if is_named(name, frames))
+        scan = VariableVersions()
         if modules or is_definition:
-            scan = self._survey.of(value, companions, ties=True)
+            scan = self._scanner.scan(value, companions, ties=True)
         trailer = Trailer(modules, sources, packages, versions=scan.versions, tied=scan.tied)
         codes = frozenset(code_digest(function.__code__) for function in functions)
         return ScanResult(trailer, scan, companions, codes)

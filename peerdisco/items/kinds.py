@@ -14,7 +14,7 @@ from typing import Any, NamedTuple
 
 from peerdisco.items.parcels import Role
 from peerdisco.items.shared import Snapshot
-from peerdisco.program.bytecode import codes
+from peerdisco.program.bytecode import walk_code
 from peerdisco.program.modules import installed_among
 from peerdisco.program.pickling import home_of
 from peerdisco.program.survey import DEFINITIONS, has_identity, is_constant
@@ -113,7 +113,7 @@ def has_mutable_cells(value: Any) -> bool:
 def _names_itself(function: FunctionType) -> bool:
     name = function.__name__
     return function.__globals__.get(name) is function and any(
-        name in code.co_names for code in codes(function.__code__)
+        name in code.co_names for code in walk_code(function.__code__)
     )
 
 

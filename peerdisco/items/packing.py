@@ -132,7 +132,7 @@ class Packer:
         if is_argument and not sent.is_library and (is_copied or isinstance(value, type)):
             packed.role |= Role.ARGUMENT
         if is_copied:
-            packed.state = sent.findings.objects
+            packed.state = sent.variables.objects
         # Workers cache this definition, and must not confuse it with an equal one.
         elif has_data(value):
             packed.number = sent.serial
@@ -322,8 +322,8 @@ class Packer:
                 return self._write_parcel(pickler, root, empty)
 
             self._definitions.refresh_modules()
-            draft, packages = by_value.dumped(named, contents, write)
-            scan = self._definitions.survey(
+            draft, packages = by_value.dump(named, contents, write)
+            scan = self._definitions.scan(
                 value, draft, contents, packages, required_modules, is_definition=is_definition
             )
             # Versions are final only now, since they need the ids that the pickle gave to classes.
@@ -331,10 +331,10 @@ class Packer:
             final: Aliases = {
                 id(function): self._definitions.alias_of(function) for function in functions
             }
-            final |= scan.findings.aliases if is_definition else {}
+            final |= scan.variables.aliases if is_definition else {}
             if any(aliases.get(key) != alias for key, alias in final.items()):
                 aliases |= final
-                draft, _ = by_value.dumped(named, contents, write)
+                draft, _ = by_value.dump(named, contents, write)
         packed = self._finish(value, role, draft, scan.trailer)
         packed.codes = scan.codes
         if is_definition:

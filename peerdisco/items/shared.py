@@ -55,10 +55,11 @@ class Shared:
                 definitions.append(member)
             return numbers[id(member)]
 
+        def keep_buffer(buffer: pickle.PickleBuffer) -> None:
+            buffers.append(buffer.raw())
+
         file = io.BytesIO()
-        new_pickler(file, Contents(), reference, lambda buffer: buffers.append(buffer.raw())).dump(
-            value
-        )
+        new_pickler(file, Contents(), reference, keep_buffer).dump(value)
         self._snapshot = Snapshot(Parcel.of([file.getvalue()], buffers, Trailer(), ()).copied())
         self._definitions = tuple(definitions)
         self._kind = type(value).__name__

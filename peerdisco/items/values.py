@@ -29,8 +29,8 @@ COMPARING_S_MAX = 2.0
 """The user is warned once change checks slower than the minimum add up to the maximum."""
 
 SLOW_COMPARING = (
-    "peerdisco: seconds have gone into comparing {} with what was sent before. If it does not "
-    "change, use peerdisco.shared(value) in its place: that is not compared again\n"
+    "peerdisco: comparing {} with what was sent before has taken several seconds. If the value "
+    "does not change, wrap it in peerdisco.shared(value), which is not compared again\n"
 )
 
 

@@ -1,4 +1,8 @@
-"""Pickles the user's functions and classes repeatedly, together with their dependencies."""
+"""Pickles the user's functions and classes for a map or an Executor, with their dependencies.
+
+To pickle a function *by value* is to send its code instead of its name. A map or an Executor does
+this many times, so `ByValue` keeps the state that all of those pickles share.
+"""
 
 from __future__ import annotations
 
@@ -8,9 +12,9 @@ from contextlib import AbstractContextManager, contextmanager, nullcontext
 from types import FunctionType, ModuleType
 from typing import Any, TypeVar
 
-from peerdisco.program.extras import dumped_with_extras
+from peerdisco.program.extras import dump_with_extras
 from peerdisco.program.files import Package, needed_packages
-from peerdisco.program.libraries import Imports, imports_of, merged, named_imports
+from peerdisco.program.libraries import Imports, imports_of, merge_imports, named_imports
 from peerdisco.program.modules import as_libraries, find_own_modules, own_modules_by_value
 from peerdisco.program.pickling import Contents, Namespaces, home_of
 from peerdisco.program.survey import code_digest
@@ -19,7 +23,7 @@ from peerdisco_common.bounded import BoundedDict
 T = TypeVar("T")
 
 FUNCTIONS_MAX = 10_000
-"""The most function names whose earlier definitions are remembered."""
+"""The maximum number of function names that are tracked to detect redefinitions."""
 
 
 class ByValue:
@@ -27,13 +31,16 @@ class ByValue:
 
     Args:
         lock: Held while the program's modules are registered with cloudpickle.
-        resumes: Whether the job reuses values of an earlier run, which must get this run's classes.
-        provided: The top-level modules of the job's packages, which are not sent.
+        resumes: Whether the job reuses results of an earlier run. The objects in those results must
+            then be loaded as instances of this run's classes.
+        provided: The top-level modules that the job's packages install. They are not sent.
 
     Attributes:
-        warnings: Texts about what will differ in the tasks, for the client to show and remove.
-        recent_imports: The modules that definitions have needed since this was last emptied.
-        redefinitions: How often new code was found under a name that had been pickled before.
+        warnings: Messages about what will behave differently in the tasks. The client shows and
+            removes them.
+        recent_imports: The modules that pickled definitions have needed since the caller last
+            emptied this mapping.
+        redefinitions: How many times a function was pickled with new code under a known name.
     """
 
     def __init__(
@@ -43,13 +50,15 @@ class ByValue:
         resumes: bool = False,
         provided: Collection[str] = (),
     ) -> None:
-        self._lock, self._resumes, self._provided = lock or nullcontext(), resumes, provided
-        self._loaded: list[ModuleType] = []
-        self._own: list[ModuleType] = []
+        self._lock = lock or nullcontext()
+        self._resumes = resumes
+        self._provided = provided
+        self._loaded_modules: list[ModuleType] = []
+        self._own_modules: list[ModuleType] = []
         self._packages: dict[str, Package] = {}
         self._imports: Imports = {}
-        self._named: dict[str, bool] = {}
-        self._codes: BoundedDict[str, set[bytes]] = BoundedDict(FUNCTIONS_MAX)
+        self._data_imports: dict[str, bool] = {}
+        self._code_digests: BoundedDict[str, set[bytes]] = BoundedDict(FUNCTIONS_MAX)
         self.namespaces = Namespaces()
         self.warnings: dict[str, None] = {}
         self.recent_imports: Imports = {}
@@ -58,14 +67,14 @@ class ByValue:
 
     def imports(self) -> Imports:
         """Return the modules that everything pickled so far needs. Safe in any thread."""
-        return merged(self._imports, named_imports(self._named.copy()))
+        return merge_imports(self._imports, named_imports(self._data_imports.copy()))
 
     def contents(self, *, of_data: bool = False) -> Contents:
         """Return an empty `Contents`, in which a pickler records what it encounters.
 
         Pass `of_data=True` for a pickler that writes only data, and no functions or classes.
         """
-        imports = self._named if of_data else {}
+        imports = self._data_imports if of_data else {}
         return Contents(
             imports=imports,
             claims_classes=self._resumes,
@@ -82,37 +91,43 @@ class ByValue:
         if self.is_active:
             yield
             return
-        if (loaded := list(sys.modules.values())) != self._loaded:  # finding own modules is slow
+        loaded = list(sys.modules.values())
+        if loaded != self._loaded_modules:  # The search is slow, so repeat it only after an import.
             with as_libraries(self._provided):
-                self._loaded, self._own = loaded, find_own_modules()
-        with self._lock, as_libraries(self._provided), own_modules_by_value(self._own):
+                self._own_modules = find_own_modules()
+            self._loaded_modules = loaded
+        with self._lock, as_libraries(self._provided), own_modules_by_value(self._own_modules):
             self.is_active = True
             try:
                 yield
             finally:
                 self.is_active = False
 
-    def dumped(
+    def dump(
         self, named: Mapping[str, Any], contents: Contents, dump: Callable[[object], T]
     ) -> tuple[T, tuple[Package, ...]]:
         """Pickle `named` by calling `dump`, and return the result and the packages that it needs.
 
         Call this method inside an `active()` block.
         """
-        dumped = dumped_with_extras(named, contents, self.warnings.setdefault, dump)
+        result = dump_with_extras(named, contents, self.warnings.setdefault, dump)
         if contents.generators:
-            self.warnings[contents.about_generators()] = None
-        self.recent_imports = merged(self.recent_imports, imports_of(contents))
-        self._imports = merged(self._imports, self.recent_imports)
+            self.warnings[contents.generator_warning()] = None
+        self.recent_imports = merge_imports(self.recent_imports, imports_of(contents))
+        self._imports = merge_imports(self._imports, self.recent_imports)
         functions = contents.own_functions()
-        self.redefinitions += any([self._is_redefined(function) for function in functions])  # noqa: C419 - all are noted
-        return dumped, needed_packages(functions, self.warnings.setdefault, self._packages)
+        # Every function must be recorded, so do not stop at the first redefinition.
+        are_redefined = [self._record_code(function) for function in functions]
+        self.redefinitions += any(are_redefined)
+        return result, needed_packages(functions, self.warnings.setdefault, self._packages)
 
-    def _is_redefined(self, function: FunctionType) -> bool:
+    def _record_code(self, function: FunctionType) -> bool:
         """Record a function's code, and return True if it is new code for a name seen before."""
-        if not (home := home_of(function)):
+        module = home_of(function)
+        if not module:
             return False
-        earlier = self._codes.setdefault(f"{home}:{function.__qualname__}", set())
-        is_new = (digest := code_digest(function.__code__)) not in earlier
-        earlier.add(digest)
-        return is_new and len(earlier) > 1
+        digests = self._code_digests.setdefault(f"{module}:{function.__qualname__}", set())
+        digest = code_digest(function.__code__)
+        is_new = digest not in digests
+        digests.add(digest)
+        return is_new and len(digests) > 1

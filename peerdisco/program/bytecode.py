@@ -1,7 +1,7 @@
-"""Reads the byte code of users' functions: which names they use, and how.
+"""Inspects the bytecode of users' functions, to find which names they use and how.
 
-No other module knows instructions, so this is the one to check against a new Python. From 3.13 on,
-one instruction may load or store two variables.
+This is the only module that depends on bytecode instructions, so check it when a new Python version
+is released. For example, since Python 3.13 one instruction may load or store two variables.
 """
 
 from __future__ import annotations
@@ -14,7 +14,10 @@ from types import CodeType, FunctionType, TracebackType
 from typing import Literal
 
 INCIDENTAL = frozenset({"__firstlineno__", "__static_attributes__"})
-"""The attributes that Python 3.13 adds to a class: its first line, and names in set order."""
+"""Class attributes, added by Python 3.13, that can differ between equal classes.
+
+One holds the class's line number, and the other lists attribute names in an unpredictable order.
+"""
 
 _GLOBAL_OPCODES = frozenset(
     {"LOAD_GLOBAL", "STORE_GLOBAL", "DELETE_GLOBAL", "LOAD_NAME", "LOAD_FROM_DICT_OR_GLOBALS"}
@@ -23,24 +26,24 @@ _CONSTANT_OPCODES = ("LOAD_CONST", "LOAD_SMALL_INT", "LOAD_COMMON_CONSTANT")
 _IMPORT = dis.opmap["IMPORT_NAME"]
 
 
-def codes(code: CodeType) -> Iterator[CodeType]:
+def walk_code(code: CodeType) -> Iterator[CodeType]:
     """Yield a code object and, recursively, the code of the functions and classes inside it."""
     yield code
     for part in code.co_consts:
         if isinstance(part, CodeType):
-            yield from codes(part)
+            yield from walk_code(part)
 
 
 def code_names(function: FunctionType) -> list[str]:
     """Return the distinct global, attribute and imported names in a function's code."""
-    return list({name: None for code in codes(function.__code__) for name in code.co_names})
+    return list({name: None for code in walk_code(function.__code__) for name in code.co_names})
 
 
 def code_texts(function: FunctionType) -> list[str]:
     """Return the string constants in a function's code, including its nested functions."""
     return [
         constant
-        for code in codes(function.__code__)
+        for code in walk_code(function.__code__)
         for constant in code.co_consts
         if type(constant) is str
     ]
@@ -54,13 +57,16 @@ def code_parts(code: CodeType) -> tuple[object, ...]:
         (code.co_argcount, code.co_posonlyargcount, code.co_kwonlyargcount),
         (code.co_names, code.co_varnames, code.co_freevars, code.co_cellvars),
         code.co_exceptiontable,
-        *(_class_steps(code) if is_class else (code.co_code, code.co_consts)),
+        *(_class_instructions(code) if is_class else (code.co_code, code.co_consts)),
     )
 
 
-def _class_steps(code: CodeType) -> Iterator[object]:
-    """The instructions of a class body with their constants, except for the incidental ones."""
-    for step, following in pairwise([*_steps(code), None]):
+def _class_instructions(code: CodeType) -> Iterator[object]:
+    """Yield (operation, argument) for each instruction of a class body.
+
+    An instruction that loads the value of an `INCIDENTAL` attribute is replaced by None.
+    """
+    for step, following in pairwise([*_instructions(code), None]):
         assert step is not None
         if following and following.opname == "STORE_NAME" and following.argval in INCIDENTAL:
             yield None
@@ -83,16 +89,17 @@ def import_statements(function: FunctionType) -> Iterator[tuple[str, tuple[str, 
     `from a import b` yields `('a', ('b',))`, and `import a` yields `('a', ())`. A relative import
     keeps its leading dots.
     """
-    for code in codes(function.__code__):
-        if _IMPORT not in code.co_code[::2]:  # decoding is slow
+    for code in walk_code(function.__code__):
+        if _IMPORT not in code.co_code[::2]:  # Skip the slow disassembly if possible.
             continue
-        loaded: list[object] = []
-        for step in _steps(code):
+        # An import is preceded by two constants: its relative level and the imported names.
+        constants: list[object] = []
+        for step in _instructions(code):
             if step.opname in _CONSTANT_OPCODES:
-                loaded = [*loaded[-1:], step.argval]
-            elif step.opname == "IMPORT_NAME" and len(loaded) == 2:
-                level, names = loaded
-                if isinstance(level, int):  # else an unknown opcode has loaded it
+                constants = [*constants[-1:], step.argval]
+            elif step.opname == "IMPORT_NAME" and len(constants) == 2:
+                level, names = constants
+                if isinstance(level, int):  # Otherwise an unknown opcode loaded the level.
                     yield "." * level + step.argval, names if isinstance(names, tuple) else ()
 
 
@@ -104,93 +111,108 @@ def global_uses(code: CodeType, *, only_reads: bool = False) -> list[tuple[str, 
     """
     opcodes = {"LOAD_GLOBAL"} if only_reads else _GLOBAL_OPCODES
     uses: dict[tuple[str, ...], None] = {}
-    for block in codes(code):
-        steps = _steps(block)
+    for block in walk_code(code):
+        steps = _instructions(block)
         for index, step in enumerate(steps):
-            if step.opname in opcodes:
+            if step.opname not in opcodes:
+                continue
+            attributes: list[str] = []
+            if step.opname.startswith("LOAD"):
                 later = map(steps.__getitem__, range(index + 1, len(steps)))
-                reads = takewhile(_reads_attribute, later if step.opname[:4] == "LOAD" else ())
-                uses[step.argval, *(read.argval for read in reads)] = None
+                attributes = [read.argval for read in takewhile(_reads_attribute, later)]
+            uses[step.argval, *attributes] = None
     return list(uses)
 
 
-def may_use_argument(function: object, place: int, *, any_mention: bool = False) -> bool:
-    """Return False only if `function` certainly ignores its positional argument number `place`.
+def may_use_argument(function: object, position: int, *, any_mention: bool = False) -> bool:
+    """Return False only if `function` certainly ignores the argument at index `position`.
 
-    With `any_mention`, deleting the argument or a string equal to its name also counts as a use.
+    With `any_mention`, deleting the argument, or a string equal to its name, also counts as a use.
     """
-    if not isinstance(function, FunctionType) or function.__code__.co_argcount <= place:
+    if not isinstance(function, FunctionType) or function.__code__.co_argcount <= position:
         return True
-    code, ignored = function.__code__, () if any_mention else ("DELETE_FAST", "LOAD_CONST")
-    uses = (step for step in _steps(code) if step.opname not in ignored)
-    return any(code.co_varnames[place] in _operands(step) for step in uses)
+    code = function.__code__
+    ignored = () if any_mention else ("DELETE_FAST", "LOAD_CONST")
+    uses = (step for step in _instructions(code) if step.opname not in ignored)
+    return any(code.co_varnames[position] in _operands(step) for step in uses)
 
 
 def attributes_read(code: CodeType, variable: str) -> Iterator[str]:
     """Yield the names of the attributes that `code` reads from `variable`."""
-    for block in codes(code):
-        for load, following in pairwise(_steps(block)):
+    for block in walk_code(code):
+        for load, following in pairwise(_instructions(block)):
             if _reads_attribute(following) and _operands(load)[-1:] == (variable,):
                 yield following.argval
 
 
 def attributes_assigned(code: CodeType) -> list[str]:
     """Return the names of the attributes that `code` assigns, on any object."""
-    return [step.argval for step in _steps(code) if step.opname == "STORE_ATTR"]
+    return [step.argval for step in _instructions(code) if step.opname == "STORE_ATTR"]
 
 
 def passes_self_on(method: FunctionType) -> bool:
     """Return True if a method uses `self` itself, as in `f(self)`, not just its attributes."""
-    name = method.__code__.co_varnames[:1]
-    for code in codes(method.__code__):
-        for step, following in pairwise(_steps(code)):
-            if step.opname.startswith(("LOAD_FAST", "LOAD_DEREF")):
-                is_for_attribute = following.opname.endswith(("_ATTR", "_METHOD"))
-                if not set(_operands(step)[: -1 if is_for_attribute else None]).isdisjoint(name):
-                    return True
+    self_name = method.__code__.co_varnames[:1]
+    for code in walk_code(method.__code__):
+        for step, following in pairwise(_instructions(code)):
+            if not step.opname.startswith(("LOAD_FAST", "LOAD_DEREF")):
+                continue
+            loaded = _operands(step)
+            if following.opname.endswith(("_ATTR", "_METHOD")):
+                loaded = loaded[:-1]  # The last variable is loaded only to access an attribute.
+            if not set(loaded).isdisjoint(self_name):
+                return True
     return False
 
 
 def compares_with_none(code: CodeType, variable: str) -> bool:
-    """Whether some code compares a variable with None, and does not test its truth next."""
-    steps = _steps(code)
+    """Return True if `code`, or a function nested in it, compares `variable` with None.
+
+    A comparison does not count if the variable's next use is a truth test, as in
+    `x is None or not x`.
+    """
+    steps = _instructions(code)
     uses = [
-        _use(second, third)
+        _classify_use(second, third)
         for load, second, third in zip(steps, steps[1:], [*steps[2:], steps[-1]], strict=False)
         if ("LOAD_FAST" in load.opname or load.opname == "LOAD_DEREF")
         and _operands(load)[-1] == variable
     ]
-    inner = (nested for nested in code.co_consts if isinstance(nested, CodeType))
+    if any(use == "none" and next_use != "truth" for use, next_use in pairwise([*uses, "other"])):
+        return True
+    nested_codes = (constant for constant in code.co_consts if isinstance(constant, CodeType))
     return any(
-        use == "none" and following != "truth" for use, following in pairwise([*uses, "other"])
-    ) or any(
-        variable in nested.co_freevars and compares_with_none(nested, variable) for nested in inner
+        variable in nested.co_freevars and compares_with_none(nested, variable)
+        for nested in nested_codes
     )
 
 
-def _use(step: dis.Instruction, following: dis.Instruction) -> Literal["none", "truth", "other"]:
-    """Classify what the two instructions after the load of a variable test."""
-    if step.opname.endswith("_NONE"):  # a jump
+def _classify_use(
+    step: dis.Instruction, following: dis.Instruction
+) -> Literal["none", "truth", "other"]:
+    """Return how a variable is tested, given the two instructions after it is loaded."""
+    if step.opname.endswith("_NONE"):  # A jump, such as POP_JUMP_IF_NONE.
         return "none"
     if step.argrepr == "None" and following.opname in ("IS_OP", "COMPARE_OP"):
         return "none"
-    asked = following.opname if step.opname == "COPY" else step.opname
-    is_truth = asked in ("TO_BOOL", "UNARY_NOT") or "_IF_TRUE" in asked or "_IF_FALSE" in asked
+    test = following.opname if step.opname == "COPY" else step.opname
+    is_truth = test in ("TO_BOOL", "UNARY_NOT") or "_IF_TRUE" in test or "_IF_FALSE" in test
     return "truth" if is_truth else "other"
 
 
 def loop_variables(call: TracebackType) -> Iterator[str]:
     """Yield the variables of the `for` loops around a failed instruction, outermost first."""
-    steps = _steps(call.tb_frame.f_code)
-    for number, step in enumerate(steps):
+    steps = _instructions(call.tb_frame.f_code)
+    for index, step in enumerate(steps):
         if step.opname == "FOR_ITER" and step.offset < call.tb_lasti < step.argval:
-            for store in takewhile(_assigns, steps[number + 1 :]):
-                if store.offset >= call.tb_lasti:  # the variable still has the last round's value
+            for store in takewhile(_assigns, steps[index + 1 :]):
+                if store.offset >= call.tb_lasti:  # The variable is from the previous iteration.
                     return
                 yield from map(str, _operands(store)[: store.opname.count("STORE_")])
 
 
-def _steps(code: CodeType) -> list[dis.Instruction]:
+def _instructions(code: CodeType) -> list[dis.Instruction]:
+    """Disassemble a code object, without the `EXTENDED_ARG` prefix instructions."""
     return [step for step in dis.get_instructions(code) if step.opname != "EXTENDED_ARG"]
 
 

@@ -1,7 +1,7 @@
-"""All that peerdisco uses of cloudpickle beyond its public interface.
+"""Lists every private name of cloudpickle that peerdisco depends on.
 
-Without any of it, classes would silently lose their identity between tasks. So `load` checks for
-all of it, and refuses a cloudpickle that lacks some. Importing this file does not load cloudpickle.
+If one of these names disappeared, classes would silently lose their identity between tasks. `load`
+therefore rejects a cloudpickle that lacks any. Importing this module does not import cloudpickle.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ MODULE = "cloudpickle.cloudpickle"
 """The module of the private cloudpickle functions that pickles name."""
 
 MAKE_FUNCTION = "_make_function"
-"""Takes a function's code, and the globals that all functions of its module share."""
+"""The cloudpickle function that rebuilds a function from its code and its module's globals."""
 FILL_FUNCTION = "_function_setstate"
 MAKE_CLASS = "_make_skeleton_class"
 MAKE_ENUM = "_make_skeleton_enum"
@@ -26,12 +26,13 @@ MAKE_MODULE = "dynamic_subimport"
 IMPORT_MODULE = "subimport"
 FIND_BUILTIN_TYPE = "_builtin_type"
 MAKE_TYPES = (MAKE_CLASS, MAKE_ENUM)
-"""The functions that rebuild a class. Their last argument but one is its id."""
+"""The cloudpickle functions that rebuild a class. The class id is the second-to-last argument."""
 
 SUBMODULES = "_cloudpickle_submodules"
 """The key of the imported submodules in the state of a function."""
 
-_CLASSES, _IDS = "_DYNAMIC_CLASS_TRACKER_BY_ID", "_DYNAMIC_CLASS_TRACKER_BY_CLASS"
+_CLASSES = "_DYNAMIC_CLASS_TRACKER_BY_ID"
+_IDS = "_DYNAMIC_CLASS_TRACKER_BY_CLASS"
 _ALL = (
     *(MAKE_FUNCTION, FILL_FUNCTION, *MAKE_TYPES, MAKE_TYPE_VARIABLE, FILL_CLASS, MAKE_MODULE),
     *(IMPORT_MODULE, FIND_BUILTIN_TYPE, _CLASSES, _IDS),
@@ -52,8 +53,8 @@ def load() -> ModuleType:
 
 def function(name: str) -> Callable[..., Any]:
     """Return the private cloudpickle function called `name`."""
-    found: Callable[..., Any] = getattr(load(), name)
-    return found
+    private_function: Callable[..., Any] = getattr(load(), name)
+    return private_function
 
 
 def classes() -> MutableMapping[str, type]:
@@ -61,11 +62,11 @@ def classes() -> MutableMapping[str, type]:
 
     All pickles with the same class id unpickle to the same class object.
     """
-    found: MutableMapping[str, type] = getattr(load(), _CLASSES)
-    return found
+    classes_by_id: MutableMapping[str, type] = getattr(load(), _CLASSES)
+    return classes_by_id
 
 
 def class_ids() -> MutableMapping[type, str]:
     """Return cloudpickle's mapping from classes that were pickled by value to their ids."""
-    found: MutableMapping[type, str] = getattr(load(), _IDS)
-    return found
+    ids_by_class: MutableMapping[type, str] = getattr(load(), _IDS)
+    return ids_by_class

@@ -17,13 +17,14 @@ from typing import Any
 import cloudpickle
 
 INTERNAL = re.compile(r"_[^_].*_")
-"""The names that the module `enum` reserves."""
+"""Matches the `_sunder_` names, which the `enum` module reserves."""
 _MIXED_IN = (int, float, complex, str, bytes)
 
 
 def add_members(kind: type[Enum], reduced: tuple[Any, ...]) -> None:
     """Add all members, including aliases, to cloudpickle's reduce tuple for an Enum, in place."""
-    members, attributes = reduced[1][3], reduced[2][0]
+    members = reduced[1][3]
+    attributes = reduced[2][0]
     members.clear()
     for name, member in kind.__members__.items():
         value = member._value_
@@ -32,10 +33,16 @@ def add_members(kind: type[Enum], reduced: tuple[Any, ...]) -> None:
 
 
 def add_constructor(kind: Any, members: dict[str, Any]) -> None:
-    """Have members made as they are, where their mixed-in type would make others of the values."""
+    """Add a constructor to a pickled Enum if its members cannot be rebuilt from their values.
+
+    This applies to an Enum with a mixed-in type, for example `class Size(int, Enum)` whose
+    `__new__` sets a `_value_` other than the integer. `members` is updated in place.
+    """
     base = kind._member_type_
     is_plain = base.__new__ is object.__new__
-    differs = base in _MIXED_IN and any(base.__getnewargs__(one) != (one._value_,) for one in kind)
+    differs = base in _MIXED_IN and any(
+        base.__getnewargs__(member) != (member._value_,) for member in kind
+    )
     if base is object or not members or not (is_plain or differs):
         return
     for name, member in kind.__members__.items():
@@ -44,9 +51,11 @@ def add_constructor(kind: Any, members: dict[str, Any]) -> None:
 
 
 def by_value(function: Callable[..., Any]) -> Callable[..., Any]:
-    """Hide a function's name, which nodes may lack.
+    """Decorate a function so that it is pickled by value, because older nodes may lack it.
 
-    A local function would be another one in each pickle, so the class would seem to have changed.
+    A nested function is also pickled by value, but it would be a new object in each pickle, so the
+    class that uses it would appear to have changed. The code, variable names and docstring of a
+    decorated function become part of pickles and hashes, so do not edit them needlessly.
     """
     function.__qualname__ = f"<locals>.{function.__name__}"
     return function
@@ -86,6 +95,7 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]  # it has no types
 
 
 def dumps(value: object) -> bytes:
-    """Pickle records or results."""
-    Pickler(buffer := io.BytesIO(), 5).dump(value)
+    """Pickle records or results with cloudpickle, keeping all members of their Enum classes."""
+    buffer = io.BytesIO()
+    Pickler(buffer, 5).dump(value)
     return buffer.getvalue()

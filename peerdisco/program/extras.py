@@ -1,7 +1,11 @@
-"""Pickles a job's functions with what they need, but do not refer to.
+"""Pickles a job's functions together with the *extras* that they need but do not refer to.
 
-These are classes that type hints name in strings, modules that functions import when they run,
-subclasses that they look up, and what the program has registered with a library's `singledispatch`.
+The extras are:
+
+- classes that are named only in string type hints,
+- modules that the functions import when they run,
+- subclasses that the functions look up with `__subclasses__()`, and
+- functions that the program has registered with a library's `singledispatch` function.
 """
 
 from __future__ import annotations
@@ -26,83 +30,94 @@ from peerdisco.program.pickling import (
     dumps,
     is_dispatcher,
     is_picklable,
-    pickled,
+    pickle_named,
 )
 
 T = TypeVar("T")
 
 STAGES = "stages"
-"""The pickled key of a pipeline's functions, which are mapped by the names of its stages."""
+"""The key, in a job's pickled dictionary, of the mapping from stage names to their functions."""
 
 EXTRAS = "hinted"
-"""The pickled key of what functions need but do not refer to."""
+"""The key, in a job's pickled dictionary, of objects that the functions need indirectly."""
 
 UNLESS_PERSISTENT = "unless lasting"
-"""A value of `isolated`: only a persistent process, which loads once, may run several tasks."""
+"""A value of the `isolated` option: run each task in a new process, with one exception.
+
+A persistent process loads the job's code only once, so it may still run several tasks.
+"""
 
 IDENTIFIER = re.compile(r"[^\W\d]\w*")
 
 
-def pickled_with_extras(
+def pickle_with_extras(
     functions: Mapping[str, Any], contents: Contents, warn: Callable[[str], None]
 ) -> bytes:
-    """Pickle a job's functions and options by name. Raises Unpicklable.
+    """Pickle a job's functions and options, with the objects that they need indirectly.
 
-    `contents` already has what the job's parameters contain, whose methods may need extras too.
+    `contents` already lists what the job's parameters contain, because their methods may need
+    extras too. Raises Unpicklable, which names the function that cannot be pickled.
     """
     try:
-        return dumped_with_extras(functions, contents, warn, partial(dumps, contents=contents))
+        return dump_with_extras(functions, contents, warn, partial(dumps, contents=contents))
     except Exception:
         for name, function in _named_functions(functions):
-            pickled(name, function)
+            pickle_named(name, function)
         raise  # Each can be pickled alone, but not all together. This is rare.
 
 
-def dumped_with_extras(
+def dump_with_extras(
     functions: Mapping[str, Any],
     contents: Contents,
     warn: Callable[[str], None],
     dump: Callable[[object], T],
 ) -> T:
-    """Pickle functions and extras with a `dump` that adds to `contents`; its errors propagate."""
-    code = dump(dict(functions))
-    referred = frozenset(contents.definitions)
+    """Pickle `functions` and their indirect dependencies with `dump`, and return its result.
+
+    `dump` must record what it pickles in `contents`. An error from pickling the functions
+    propagates, but extras that cannot be pickled are left out.
+    """
+    result = dump(dict(functions))
+    directly_used = frozenset(contents.definitions)
     required = functions.get("required_modules", ())
     extras: list[object] = []
+    # Extras may need further extras, so repeat until the list stops changing.
     while True:
         definitions = list(contents.definitions.values())
-        subclasses = {one: is_picklable(one) for one in own_subclasses(contents)}
-        sent = [one for one, can_be_sent in subclasses.items() if can_be_sent]
-        wanted: list[object] = [
-            *(one for one in hinted_classes(definitions) if id(one) not in referred),
+        subclasses = own_subclasses(contents)
+        sent = list(filter(is_picklable, subclasses))
+        new_extras: list[object] = [
+            *(kind for kind in hinted_classes(definitions) if id(kind) not in directly_used),
             *map(_WholeModule, imported_modules(definitions, required)),
             *_registrations(definitions),
             *sent,
-            # Assigning `__bases__` moves a class to the end of each base's subclasses.
-            *(CallOnLoad(setattr, (one, "__bases__", one.__bases__)) for one in sent),
+            # Assigning `__bases__` moves a class to the end of each base's subclasses, so this
+            # restores their order.
+            *(CallOnLoad(setattr, (kind, "__bases__", kind.__bases__)) for kind in sent),
         ]
-        if wanted == extras:
+        if new_extras == extras:
             break
-        extras = wanted
-        # A class of a library would keep the subclasses that an earlier task has loaded.
+        extras = new_extras
+        # In a reused process, a library's class would keep the subclasses of an earlier task.
         options = {"isolated": functions.get("isolated") or UNLESS_PERSISTENT} if sent else {}
-        imports = dict(contents.imports)
+        earlier_imports = dict(contents.imports)
         try:
             # Modules come first, because unpickling `surroundings` needs them.
-            code = dump({EXTRAS: extras, **functions, **options})
+            result = dump({EXTRAS: extras, **functions, **options})
         except Exception:
-            sent, contents.imports = [], imports
-            break  # the job may run without these extras
-    if lost := [one.__qualname__ for one in subclasses if one not in sent]:
+            sent = []
+            contents.imports = earlier_imports
+            break  # The job may work without these extras.
+    if unsent_names := [kind.__qualname__ for kind in subclasses if kind not in sent]:
         warn(
-            f"__subclasses__() will lack {', '.join(lost)} in the tasks: a subclass cannot be sent "
-            "if it holds an open file, a socket, a thread or a connection"
+            f"__subclasses__() will lack {', '.join(unsent_names)} in the tasks: a subclass cannot "
+            "be sent if it holds an open file, a socket, a thread or a connection"
         )
-    return code
+    return result
 
 
 def _named_functions(functions: Mapping[str, object], prefix: str = "") -> Iterator[Any]:
-    """The functions of a job, also those of a pipeline's stages, with their display names."""
+    """Yield (display name, function) for a job's functions, including those of its stages."""
     for name, value in functions.items():
         if isinstance(value, Mapping):
             yield from _named_functions(value, "" if name == STAGES else f"{prefix}{name}.")
@@ -111,29 +126,30 @@ def _named_functions(functions: Mapping[str, object], prefix: str = "") -> Itera
 
 
 def hinted_classes(definitions: Iterable[object]) -> Iterator[object]:
-    """The program's classes that are named in string type hints, where no code uses them."""
+    """Yield the user's classes that the string type hints of `definitions` name."""
     own = own_names() & sys.modules.keys()
-    for one in definitions:
-        module = getattr(one, "__module__", "")
+    for definition in definitions:
+        module = getattr(definition, "__module__", "")
         if module not in own:
             continue
         try:
-            hints = [hint for hint in one.__annotations__.values() if isinstance(hint, str)]
+            hints = [hint for hint in definition.__annotations__.values() if isinstance(hint, str)]
         except Exception:  # noqa: S112 - since Python 3.14 they are evaluated, which may fail
             continue
-        known = vars(sys.modules[module])
+        namespace = vars(sys.modules[module])
         for name in dict.fromkeys(IDENTIFIER.findall(" ".join(hints))):
-            kind = known.get(name)
+            kind = namespace.get(name)
             if isinstance(kind, type) and kind.__module__ in own:
                 yield kind
 
 
 def own_subclasses(contents: Contents) -> list[type]:
-    """The program's subclasses of the pickled classes, if a function looks for subclasses.
+    """Return the user's subclasses of the pickled classes, if a function looks them up.
 
-    Their order agrees with that of each `__subclasses__()`.
+    The list is empty unless a pickled function mentions `__subclasses__`. Its order is consistent
+    with the result of each base's `__subclasses__()`.
     """
-    if not any("__subclasses__" in code_names(one) for one in contents.own_functions()):
+    if not any("__subclasses__" in code_names(function) for function in contents.own_functions()):
         return []
     own = own_names()
     order: TopologicalSorter[type] = TopologicalSorter()
@@ -142,10 +158,10 @@ def own_subclasses(contents: Contents) -> list[type]:
             isinstance(base, type)
             and base.__module__.partition(".")[0] not in sys.stdlib_module_names
         ):
-            known: list[type] = type.__subclasses__(base)
-            subclasses = [one for one in known if one.__module__ in own]
-            for one in subclasses:
-                order.add(one)
+            all_subclasses: list[type] = type.__subclasses__(base)
+            subclasses = [subclass for subclass in all_subclasses if subclass.__module__ in own]
+            for subclass in subclasses:
+                order.add(subclass)
             for earlier, later in pairwise(subclasses):
                 order.add(later, earlier)
     return list(order.static_order())

@@ -1,6 +1,6 @@
-"""The files of a program that go with its functions: their source lines, and data of its packages.
+"""Collects the files that are sent with a job: its source lines, and its packages' data files.
 
-Both are compressed, and a node reads them only when it needs them.
+Both are compressed, and a node decompresses them only when it needs them.
 """
 
 from __future__ import annotations
@@ -14,19 +14,19 @@ from contextlib import contextmanager
 from pathlib import Path
 from types import FunctionType, ModuleType
 
-from peerdisco.program.bytecode import code_names, code_texts, codes, variables
+from peerdisco.program.bytecode import code_names, code_texts, variables, walk_code
 from peerdisco.program.modules import own_names, own_package_folder
 from peerdisco_common.codec import Message, decode, encode
 
 SOURCE_CHARACTERS_MAX = 256 << 10
-"""Functions beyond this much source are sent without it."""
+"""The limit on source text per pickle. Further functions are sent without their source."""
 
 PACKAGE_BYTES_MAX = 16 << 20
 PACKAGE_FILES_MAX = 2000
 """A package with more files and folders than this is sent without its files."""
 
 RESOURCE_READERS = ("importlib.resources", "importlib_resources", "pkgutil", "pkg_resources")
-"""Modules that read the files of a package, given its name."""
+"""The modules that can read a package's data files, given the package's name."""
 
 LOCATIONS = frozenset({"__file__", "__path__"})
 
@@ -37,11 +37,11 @@ _Sources = dict[str, dict[int, bytes]]
 
 
 class Package(Message, frozen=True, array_like=True):
-    """A top-level package of the program.
+    """The files of one of the user's top-level packages, as they are sent with a job.
 
     Attributes:
         folder: The package's folder on the submitting machine.
-        compressed: The package's files; empty if they are too large.
+        compressed: The package's files, or empty bytes if they are too large to send.
     """
 
     name: str
@@ -53,98 +53,121 @@ class Package(Message, frozen=True, array_like=True):
 
 
 def source_lines(functions: Iterable[FunctionType]) -> bytes:
-    """Compress the source lines of these functions, also of those in a notebook's cells."""
+    """Return the compressed source lines of `functions`, so that tracebacks can show them.
+
+    This also works for functions that are defined in a notebook's cells.
+    """
     sources: _Sources = {}
-    left = SOURCE_CHARACTERS_MAX
+    characters_left = SOURCE_CHARACTERS_MAX
     for function in functions:
-        name, first = function.__code__.co_filename, function.__code__.co_firstlineno
-        ends = (end or 0 for code in codes(function.__code__) for _, end, *_ in code.co_positions())
-        if name not in sources:
-            linecache.checkcache(name)  # the module may have been edited and reloaded
-        lines = linecache.getlines(name)[first - 1 : max(ends, default=0)]
-        left -= sum(map(len, lines))
-        if left < 0:
+        file_name = function.__code__.co_filename
+        first_line = function.__code__.co_firstlineno
+        end_lines = (
+            end or 0 for code in walk_code(function.__code__) for _, end, *_ in code.co_positions()
+        )
+        if file_name not in sources:
+            linecache.checkcache(file_name)  # the module may have been edited and reloaded
+        lines = linecache.getlines(file_name)[first_line - 1 : max(end_lines, default=0)]
+        characters_left -= sum(map(len, lines))
+        if characters_left < 0:
             break
-        if lines and name.isprintable():  # else it may not be valid UTF-8
-            encoded = (_without_logins(line).encode(errors="replace") for line in lines)
-            sources.setdefault(name, {}).update(enumerate(encoded, first))
+        if lines and file_name.isprintable():  # Other names may not be valid UTF-8.
+            encoded = (_mask_logins(line).encode(errors="replace") for line in lines)
+            sources.setdefault(file_name, {}).update(enumerate(encoded, first_line))
     return zlib.compress(encode(sources), 1) if sources else b""
 
 
-def _without_logins(line: str) -> str:
-    """Mask logins in URLs, keeping the width: a lambda may share its line with an index URL."""
-    return _LOGIN.sub(lambda found: "*" * len(found[0]), line) if "://" in line else line
+def _mask_logins(line: str) -> str:
+    """Replace the credentials in the URLs of a source line with as many asterisks.
+
+    A lambda may share its line with a package index URL. Keeping the width keeps a traceback's
+    column markers correct.
+    """
+    return _LOGIN.sub(lambda match: "*" * len(match[0]), line) if "://" in line else line
 
 
 @contextmanager
 def sources_shown(*compressed: bytes) -> Iterator[None]:
-    """Within this context tracebacks show these `source_lines`, not this machine's files."""
+    """Return a context in which tracebacks show the sent source lines, not this machine's files.
+
+    Each argument is a result of `source_lines`.
+    """
     sources: _Sources = {}
-    for one in filter(None, compressed):
-        for name, known in decode(zlib.decompress(one), _Sources).items():
-            sources.setdefault(name, {}).update(known)
-    before = dict(linecache.cache)
-    for name, known in sources.items():
-        lines = [known.get(number, b"\n").decode() for number in range(1, max(known) + 1)]
+    for data in filter(None, compressed):
+        for name, lines_by_number in decode(zlib.decompress(data), _Sources).items():
+            sources.setdefault(name, {}).update(lines_by_number)
+    earlier_cache = dict(linecache.cache)
+    for name, lines_by_number in sources.items():
+        lines = [
+            lines_by_number.get(number, b"\n").decode()
+            for number in range(1, max(lines_by_number) + 1)
+        ]
         linecache.cache[name] = (0, None, lines, name)  # an entry without mtime is never reloaded
     try:
         yield
     finally:
         for name in sources:
             linecache.cache.pop(name, None)
-        linecache.cache.update(before)
+        linecache.cache.update(earlier_cache)
 
 
 def needed_packages(
     functions: Sequence[FunctionType],
     warn: Callable[[str], None],
-    known: dict[str, Package] | None = None,
+    cache: dict[str, Package] | None = None,
 ) -> tuple[Package, ...]:
-    """The program's packages whose files these functions may read. For most jobs there are none.
+    """Return the user's packages whose data files `functions` may read. Most jobs have none.
 
-    `known` caches the packages that were read, by name.
+    `cache` maps names to the packages that were already read, and is updated.
     """
-    known = {} if known is None else known
-    if any(map(_reads_resources, functions)):
-        names = [name for one in functions for name in (*_modules(one), *texts_of(one))]
-    else:
-        names = [
-            name for one in functions if LOCATIONS & {*code_names(one)} for name in _modules(one)
-        ]
-    tops = dict.fromkeys(name.partition(".")[0] for name in names)
-    for name in tops:
-        if name not in known and (folder := own_package_folder(name)):
+    cache = {} if cache is None else cache
+    names: list[str] = []
+    reads_resources = any(map(_reads_resources, functions))
+    for function in functions:
+        if reads_resources:  # Any string may be the name of the package that is read.
+            names += (*_related_modules(function), *texts_of(function))
+        elif not LOCATIONS.isdisjoint(code_names(function)):
+            names += _related_modules(function)
+    top_names = dict.fromkeys(name.partition(".")[0] for name in names)
+    for name in top_names:
+        if name not in cache and (folder := own_package_folder(name)):
             files = package_files(Path(folder))
             if files is None:
                 warn(
                     f"the files of the package {name} are not sent with the job, since they exceed "
-                    f"{PACKAGE_BYTES_MAX >> 20} MiB or {PACKAGE_FILES_MAX} files: tasks find them "
-                    f"only on nodes that have {folder}. Send those that they need as required_files"
+                    f"{PACKAGE_BYTES_MAX >> 20} MiB or {PACKAGE_FILES_MAX} files. Tasks find them "
+                    f"only on nodes that have {folder}. List the needed files in required_files"
                 )
             compressed = b"" if files is None else zlib.compress(encode(files), 1)
-            known[name] = Package(name, folder, compressed)
-    return tuple(known[name] for name in tops if name in known)
+            cache[name] = Package(name, folder, compressed)
+    return tuple(cache[name] for name in top_names if name in cache)
 
 
 def package_places() -> dict[bytes, str]:
-    """The names of the program's loaded packages by their folders, also with links resolved."""
+    """Map the folder of each of the user's loaded top-level packages to the package's name.
+
+    Each folder is listed both as it was imported and with symbolic links resolved.
+    """
     folders = {name: own_package_folder(name) for name in sorted(own_names()) if "." not in name}
     return {
-        os.fsencode(place): name
+        os.fsencode(path): name
         for name, folder in folders.items()
         if folder
-        for place in (folder, os.path.realpath(folder))
+        for path in (folder, os.path.realpath(folder))
     }
 
 
 def _reads_resources(function: FunctionType) -> bool:
-    names = [*code_names(function), *_modules(function)]
+    names = [*code_names(function), *_related_modules(function)]
     is_reader = any(name.startswith(RESOURCE_READERS) for name in names)
     return is_reader or ("importlib" in names and "resources" in names)
 
 
-def _modules(function: FunctionType) -> Iterator[str]:
-    """The module of a function, and those of the modules and functions that it refers to."""
+def _related_modules(function: FunctionType) -> Iterator[str]:
+    """Yield the name of a function's module, and of each module that its variables come from.
+
+    Only variables that hold a module or a function are considered.
+    """
     yield function.__globals__["__name__"]
     for _, value in variables(function):
         if issubclass(type(value), ModuleType):
@@ -154,13 +177,16 @@ def _modules(function: FunctionType) -> Iterator[str]:
 
 
 def texts_of(function: FunctionType) -> Iterator[str]:
-    """The strings in a function and in its variables, which may be names of packages."""
-    values = (*(function.__defaults__ or ()), *(one for _, one in variables(function)))
-    return (one for one in (*code_texts(function), *values) if type(one) is str)
+    """Yield the strings among a function's constants, default arguments and variables."""
+    values = (*(function.__defaults__ or ()), *(value for _, value in variables(function)))
+    return (value for value in (*code_texts(function), *values) if type(value) is str)
 
 
 def package_files(folder: Path) -> dict[str, bytes] | None:
-    """The files below a folder, except for hidden ones and caches; None if they exceed a limit."""
+    """Read the files below a folder, and return their contents by relative path.
+
+    Hidden files and `__pycache__` are skipped. Returns None if there are too many files or bytes.
+    """
     paths: list[Path] = []
     count = 0
     for parent, folders, names in os.walk(folder, followlinks=True):

@@ -5,6 +5,20 @@ random class ids. This module instead walks through what a pickle would contain,
 reducers (`pickling.py`), and omits only what no function should depend on. Libraries are hashed by
 name, as in a pickle, and are recorded so that their versions can be checked.
 
+For example, the fingerprint of `keep` below covers its bytecode, the value of `LIMIT`, and all of
+`size`. It covers only the name `json`, and adds that name to `modules`:
+
+    LIMIT = 10
+
+    def size(row):
+        return len(json.dumps(row))
+
+    def keep(row):
+        return size(row) < LIMIT
+
+Most methods here return the *parts* of a value, which `ValueHash` then hashes recursively. Digests
+are stored in caches and with jobs, so the parts and their order must not change.
+
 Equal hashes must imply equal behaviour. The reverse is desirable but not required.
 `client/jobs/recipes.py` decides what is hashed for each stage of a job.
 """
@@ -22,6 +36,7 @@ from collections.abc import Collection, Iterator, Sequence
 from contextlib import suppress
 from importlib.machinery import EXTENSION_SUFFIXES
 from importlib.util import find_spec, resolve_name
+from itertools import islice
 from pathlib import Path, PurePath
 from types import CodeType, FunctionType, ModuleType
 from typing import Any, NamedTuple, TypeVar
@@ -56,30 +71,36 @@ from peerdisco.program.pickling import (
 )
 from peerdisco.program.value_hash import Parts, ValueHash
 
-_REDUCERS_OF_SETS: tuple[object, ...] = (set.__reduce__, frozenset.__reduce__)
+_SET_REDUCERS: tuple[object, ...] = (set.__reduce__, frozenset.__reduce__)
 
-_OF_CLASSES = INCIDENTAL | {
+_IGNORED_CLASS_ATTRIBUTES = INCIDENTAL | {
     *("__slotnames__", "__classdictcell__"),
     *("__annotations__", "__annotations_cache__", "__annotate__"),
 }
-"""Class attributes that are not hashed; some appear on use. Annotations are hashed by value."""
-_OF_MODULES = LOCATIONS | {
+"""The class attributes that are not hashed. Python adds some of them when a class is first used.
+
+Annotations are hashed separately, by their values.
+"""
+_IGNORED_MODULE_ATTRIBUTES = LOCATIONS | {
     *("__builtins__", "__cached__", "__loader__", "__spec__", "__warningregistry__"),
     *("__annotations__", "__annotate__", "__conditional_annotations__"),
 }
 _PER_PROCESS = "peerdisco.program.per_process"
 _DISPATCH = frozenset({"register", "dispatch", "registry", "_clear_cache"})
-"""The attributes that `singledispatch` gives to a function."""
+"""The attributes that `singledispatch` adds to a function."""
 _FINDS_GLOBALS = frozenset({"globals", "eval", "exec", "__import__"})
+"""The built-in functions with which code can reach a global whose name it computes."""
 _FINDS_CODE = frozenset({"__globals__", "f_globals", "import_module", "__subclasses__"})
+"""The attributes with which code can reach functions and classes that it does not name."""
 _IMPORTERS = frozenset({"import_module", "__import__"})
 _DOTTED = re.compile(r"\w+(\.\w+)*")
 _FINDS_ATTRIBUTES = frozenset(
     {"getattr", "hasattr", "vars", "dir", "attrgetter", "methodcaller", "getmembers"}
     | {"__dict__", "__getattribute__", "__getstate__"}
 )
+"""The names with which code can read an attribute whose name it computes."""
 _FIELD = re.compile(r"\.(\w+)")
-"""An attribute that a format string may read."""
+"""Matches an attribute that a format string may read, such as `name` in "{0.name}"."""
 
 
 class Unkeyable(TypeError):
@@ -87,32 +108,54 @@ class Unkeyable(TypeError):
 
 
 _STAGES_MODULE = "peerdisco.client.submitting.stages"
-"""A bound method brings its `Stage` along, whose description changes no output."""
+"""The module of `Stage`, whose description is not hashed because it affects no output."""
 
 
 class Spare(NamedTuple):
-    """Attributes of an object and its classes that are hashed only if some code may read them."""
+    """Optional attributes, which are hashed only if some of the hashed code may read them.
+
+    Attributes:
+        holder: The object or class that has the attributes. Its base classes are covered too.
+        names: The names of the attributes.
+    """
 
     holder: object = None
     names: Collection[str] = ()
 
 
+class _Reduction(NamedTuple):
+    """The tuple that `__reduce__` returns, with a name for each item."""
+
+    constructor: Any
+    arguments: Any = None
+    state: Any = None
+    list_items: Any = None
+    dict_items: Any = None
+    set_state: Any = None
+
+
 class Fingerprint(ValueHash):
-    """The hash of one value. Make it within `own_modules_by_value`. Raises Unkeyable.
+    """The hash of a value and of all the user's code that the value reaches.
+
+    Create it inside an `own_modules_by_value` block. Raises Unkeyable if the value cannot be
+    hashed.
 
     Args:
-        with_code: If false, the program's functions, classes and modules count by their names.
-            What a function was made with, its defaults and its closure, still counts, and so does
-            the code of a lambda, which has no name.
-        sought: Paths to look for in the value's strings and paths.
+        with_code: If false, the user's functions, classes and modules are hashed by name only. A
+            function's defaults and closure are still hashed, and so is the code of a lambda, which
+            has no name.
+        spare: The attributes to leave out unless some code may read them.
+        sought: Paths to look for in the value's strings and paths. Matches are added to `found`.
 
     Attributes:
+        digest: The resulting hash.
         contents: The functions and classes that the value reaches.
-        modules: The dotted names of the modules that the value may import, own ones included.
-        unloaded: The program's modules that the value imports, but whose import fails here.
-        is_open: Whether the value's code looks up code by computed names, and so may find anything
+        modules: The dotted names of the modules that the value may import, including the user's
+            own.
+        unloaded: The user's modules that the value imports, but whose import fails on this machine.
+        is_open: Whether the value's code looks up code by computed names, and so may use anything
             that the process has loaded.
-        globals: The variables of modules that its code reads, by the names that it uses.
+        globals: The global variables that the value's code reads, by the names that the code uses.
     """
 
     def __init__(
@@ -129,59 +172,67 @@ class Fingerprint(ValueHash):
         self.unloaded: list[str] = []
         self.is_open = False
         self.globals: dict[str, object] = {}
-        self._refs: dict[str, int] = {}
+        self._schema_numbers: dict[str, int] = {}
         self._with_code = with_code
         self._spare = spare or Spare()
-        self._pickler = _pickler()
-        self._names: set[str] = set()
-        self._put_off: list[tuple[str, object]] = []
+        self._pickler = _new_reducer()
+        self._mentioned_names: set[str] = set()
+        self._deferred_attributes: list[tuple[str, object]] = []
         self._whole_modules: list[ModuleType] = []
-        digests, extras = [self._digest(value)], list[object]()
-        while (
-            with_code and (more := self._extras()) and list(map(id, more)) != list(map(id, extras))
-        ):
-            extras = more
+        digests = [self._digest(value)]
+        # Hashing the extras may reveal further extras, so repeat until the list stops changing.
+        extras: list[object] = []
+        while with_code:
+            new_extras = self._extras()
+            if not new_extras or list(map(id, new_extras)) == list(map(id, extras)):
+                break
+            extras = new_extras
             digests.append(self._digest(tuple(extras)))
         self.digest: bytes = blake3(b"".join(digests)).digest()
 
     def unread(self) -> Spare:
-        """Return the spare attributes that none of the hashed code may read."""
-        reads_any = self.is_open or not self._names.isdisjoint(_FINDS_ATTRIBUTES)
-        return Spare(self._spare.holder, () if reads_any else set(self._spare.names) - self._names)
+        """Return the optional (`Spare`) attributes that none of the hashed code can read."""
+        reads_any = self.is_open or not self._mentioned_names.isdisjoint(_FINDS_ATTRIBUTES)
+        return Spare(
+            self._spare.holder, () if reads_any else set(self._spare.names) - self._mentioned_names
+        )
 
     def _extras(self) -> list[object]:
-        """Return what the hashed code can find without referring to it; see `extras.py`."""
+        """Return the objects that the hashed code can use without referring to them directly.
+
+        See `extras.py` for the cases.
+        """
         unread = self.unread().names
-        reads_file_location = not self._names.isdisjoint(LOCATIONS)
+        reads_location = not self._mentioned_names.isdisjoint(LOCATIONS)
         return [
             *hinted_classes(list(self.contents.definitions.values())),
             *filter(is_picklable, own_subclasses(self.contents)),
-            *(one for one in self._put_off if one[0] not in unread),
-            *(vars(one).get("__file__") for one in self._whole_modules if reads_file_location),
+            *(attribute for attribute in self._deferred_attributes if attribute[0] not in unread),
+            *(vars(module).get("__file__") for module in self._whole_modules if reads_location),
         ]
 
     def _digest(self, value: object) -> bytes:
         try:
             return b"#" + blake3(self.of(value)).digest()
         except Exception as error:
-            raise Unkeyable(_explained(self.path, error)) from error
+            raise Unkeyable(_explain_failure(self.path, error)) from error
 
     def _consists_of(self, value: Any) -> Iterator[Any]:
         kind = type(value)
         if kind is CodeType:
-            self._names.update(value.co_names)
-            self._names.update(
+            self._mentioned_names.update(value.co_names)
+            self._mentioned_names.update(
                 *(_FIELD.findall(constant) for constant in value.co_consts if type(constant) is str)
             )
             yield from ("code", *code_parts(value))
         elif kind is FunctionType:
-            yield from self._function(value)
+            yield from self._function_parts(value)
         elif issubclass(kind, type):
-            yield from self._class(value)
+            yield from self._class_parts(value)
         elif kind is ModuleType:
-            yield from self._module(value)
+            yield from self._module_parts(value)
         else:
-            yield from self._object(value)
+            yield from self._object_parts(value)
 
     def _outline(self, value: Any) -> Parts:
         kind = type(value)
@@ -191,20 +242,21 @@ class Fingerprint(ValueHash):
             return code_parts(value)
         if issubclass(kind, type | ModuleType):
             return str(getattr(value, "__module__", "")), value.__name__
-        with suppress(Exception):  # the hashing itself reports the error
-            return list(self._object(value))
+        with suppress(Exception):  # Hashing the value later reports the error.
+            return list(self._object_parts(value))
         return ()
 
-    def _object(self, value: Any) -> Parts:
+    def _object_parts(self, value: Any) -> Parts:
+        """Return the parts to hash for an instance: the pieces that its pickle would contain."""
         kind = type(value)
         if kind is pickle.PickleBuffer:  # the data of an array
             return "buffer", blake3(value.raw()).digest()
-        if kind.__module__ == _PER_PROCESS:  # the rest of its state is made from a fingerprint
+        if kind.__module__ == _PER_PROCESS:  # The fourth item of its state is itself a hash.
             return "per_process", *value.__getstate__()[:3]
         if kind is TypeVar:  # its pickle has a random id
             variance = value.__covariant__, value.__contravariant__
             return "TypeVar", value.__name__, value.__bound__, value.__constraints__, variance
-        if issubclass(kind, PurePath):  # it may be pickled in parts
+        if issubclass(kind, PurePath):  # Its pickle may split the path into components.
             self._seek(os.fsencode(value))
         reduced = self._pickler.reducer_override(value)
         if reduced is NotImplemented:
@@ -212,38 +264,61 @@ class Fingerprint(ValueHash):
             reduced = reduce(value) if reduce else value.__reduce_ex__(pickle.HIGHEST_PROTOCOL)
         if isinstance(reduced, str):
             module = pickle.whichmodule(value, reduced)  # type: ignore[attr-defined]  # not listed
-            own = (kind, getattr(value, "__dict__", None)) if module in own_names() else ()
-            return *self._named(module, reduced), *own
-        make, arguments, state, items, pairs, setter = (*reduced, None, None, None, None)[:6]
-        if kind is WeakSet or kind.__reduce__ in _REDUCERS_OF_SETS:
-            arguments = (set(value),)  # pickled as a list in hash order
+            own_state = (kind, getattr(value, "__dict__", None)) if module in own_names() else ()
+            return *self._name_parts(module, reduced), *own_state
+        return self._reduction_parts(value, _Reduction(*islice(reduced, len(_Reduction._fields))))
+
+    def _reduction_parts(self, value: Any, reduction: _Reduction) -> Parts:
+        """Return the parts to hash for an object's reduce tuple, without irrelevant details."""
+        kind = type(value)
+        arguments = reduction.arguments
+        state = reduction.state
+        if kind is WeakSet or kind.__reduce__ in _SET_REDUCERS:
+            arguments = (set(value),)  # The reducer returns a list, in an unpredictable order.
         if value is self._spare.holder and type(state) is dict:
             state = self._without_spare(state)
-        if type(state) is dict and any(one.__module__ == _STAGES_MODULE for one in kind.__mro__):
-            state = {name: one for name, one in state.items() if name != "_description"}
+        if type(state) is dict and any(base.__module__ == _STAGES_MODULE for base in kind.__mro__):
+            state = {name: item for name, item in state.items() if name != "_description"}
         if has_schema(kind):
-            arguments, state = without_addresses((arguments, state), self._refs)
-        return "object", make, arguments, state, tuple(items or ()), tuple(pairs or ()), setter
+            arguments, state = without_addresses((arguments, state), self._schema_numbers)
+        return (
+            "object",
+            reduction.constructor,
+            arguments,
+            state,
+            tuple(reduction.list_items or ()),
+            tuple(reduction.dict_items or ()),
+            reduction.set_state,
+        )
 
-    def _named(self, module: str, name: str) -> Parts:
-        """Hash an imported name. A compiled module of the program counts by its file's content."""
+    def _name_parts(self, module: str, name: str) -> Parts:
+        """Return the parts to hash for an object that is pickled by its module and name.
+
+        For a compiled module of the user's program, the parts include the content of its file.
+        """
         self.modules.add(module)
         self.is_open |= name == "import_module"
         file = getattr(sys.modules.get(module), "__file__", None) or ""
         is_own = file.endswith(tuple(EXTENSION_SUFFIXES)) and module in own_names()
         return "named", module, name, Path(file).read_bytes() if is_own and self._with_code else b""
 
-    def _function(self, function: FunctionType) -> Iterator[Any]:
+    def _function_parts(self, function: FunctionType) -> Iterator[Any]:
+        """Yield the parts to hash for a function. A library's function is hashed only by name."""
         self.contents.definitions[id(function)] = function
-        module, own = str(function.__module__), own_names()
+        module = str(function.__module__)
+        own = own_names()
         is_named = self._pickler.reducer_override(function) is NotImplemented
         if is_named:
-            yield from self._named(module, function.__qualname__)
-        if is_dispatcher(function):  # its closure has caches
-            registry = vars(function)["registry"].items()
-            yield {kind: one for kind, one in registry if not is_named or one.__module__ in own}
+            yield from self._name_parts(module, function.__qualname__)
+        if is_dispatcher(function):  # The closure contains caches, so hash the registry instead.
+            attributes = vars(function)
+            yield {
+                kind: implementation
+                for kind, implementation in attributes["registry"].items()
+                if not is_named or implementation.__module__ in own
+            }
             if not is_named:
-                yield {name: one for name, one in vars(function).items() if name not in _DISPATCH}
+                yield {name: value for name, value in attributes.items() if name not in _DISPATCH}
         elif not is_named:
             yield from ("function", module, function.__qualname__)
             yield from (function.__defaults__, function.__kwdefaults__, function.__closure__)
@@ -251,51 +326,59 @@ class Fingerprint(ValueHash):
                 self.modules.add(str(function.__globals__.get("__name__")))
                 yield from (function.__name__, function.__doc__, function.__annotations__)
                 yield from (self._attributes(function), function.__code__)
-                yield from self._globals(function)
-                yield from self._imports(function)
+                yield from self._global_parts(function)
+                yield from self._import_parts(function)
             elif function.__name__ == "<lambda>":
                 yield function.__code__
 
     def _attributes(self, function: FunctionType) -> dict[str, Any]:
         return vars(function)
 
-    def _globals(self, function: FunctionType) -> Iterator[Any]:
+    def _global_parts(self, function: FunctionType) -> Iterator[Any]:
+        """Yield the parts to hash for the global variables that a function uses."""
         namespace = function.__globals__
-        yield self._number(-id(namespace))  # identifies the globals without hashing them
+        # Record which functions share their globals, without hashing all of the globals. The key is
+        # negative so that it differs from the key of the dictionary itself.
+        yield self._number(-id(namespace))
         uses = global_uses(function.__code__)
         for name, *attributes in uses:
             if name in namespace:
                 yield name
-                yield from self._reached(namespace[name], attributes, name)
+                yield from self._attribute_chain_parts(namespace[name], attributes, name)
         if _IMPORTERS.intersection(code_names(function)):
             self.modules.update(text for text in texts_of(function) if _DOTTED.fullmatch(text))
         self.is_open |= any(name in _FINDS_GLOBALS for name, *_ in uses)
-        self.is_open |= bool(self._names & _FINDS_CODE) or {"sys", "modules"} <= self._names
+        self.is_open |= (
+            bool(self._mentioned_names & _FINDS_CODE) or {"sys", "modules"} <= self._mentioned_names
+        )
 
-    def _imports(self, function: FunctionType) -> Iterator[Any]:
+    def _import_parts(self, function: FunctionType) -> Iterator[Any]:
         """Yield the parts to hash for the `import` statements inside a function."""
         if list(imported_modules([function], ())):
-            self._pickler = _pickler()  # a new pickler sees the newly registered modules
+            self._pickler = _new_reducer()  # a new pickler sees the newly registered modules
         own = own_names()
         self.unloaded += filter(_cannot_be_loaded, inner_imports(function))
-        for written, names in import_statements(function):
-            with suppress(ImportError):  # the function raises it when it runs
-                written = resolve_name(written, function.__globals__.get("__package__"))
-            self.modules.update([written, *(f"{written}.{name}" for name in names)])
-            bound = [] if names else [written.partition(".")[0]]  # `import a.b` binds `a`
-            for module in (
-                sys.modules.get(module_name)
-                for module_name in (written, *bound)
-                if module_name in own
-            ):
-                for attributes in [[name] for name in names] or [[]]:
-                    yield from self._reached(module, attributes, written)
+        for imported, names in import_statements(function):
+            with suppress(ImportError):  # The function raises the same error when it runs.
+                imported = resolve_name(imported, function.__globals__.get("__package__"))
+            self.modules.update([imported, *(f"{imported}.{name}" for name in names)])
+            if names and imported in own:
+                module = sys.modules.get(imported)
+                for name in names:
+                    yield from self._attribute_chain_parts(module, [name], imported)
+            elif not names:
+                # `import a.b` binds `a`, so the function can use both modules.
+                for name in (imported, imported.partition(".")[0]):
+                    if name in own:
+                        yield from self._attribute_chain_parts(sys.modules.get(name), [], imported)
 
-    def _reached(self, value: Any, attributes: Sequence[str], shown: str) -> Iterator[Any]:
+    def _attribute_chain_parts(
+        self, value: Any, attributes: Sequence[str], label: str
+    ) -> Iterator[Any]:
         """Yield the parts to hash for an attribute chain such as `config.limits.size`.
 
         If the chain reads a variable of one of the program's own modules, only that variable is
-        hashed, not the whole module. `shown` is the name under which `value` is reported.
+        hashed, not the whole module. `label` is the name under which `value` is reported.
         """
         if type(value) is ModuleType:
             self.modules.add(".".join([value.__name__, *attributes]))
@@ -303,8 +386,9 @@ class Fingerprint(ValueHash):
             if not (type(value) is ModuleType and name in vars(value) and self._is_sent(value)):
                 break
             yield from (value.__name__, name)
-            value, shown = vars(value)[name], f"{shown}.{name}"
-        self.globals[shown] = value
+            value = vars(value)[name]
+            label = f"{label}.{name}"
+        self.globals[label] = value
         yield (value,)
 
     def _is_sent(self, module: ModuleType) -> bool:
@@ -312,29 +396,39 @@ class Fingerprint(ValueHash):
         _, arguments = self._pickler.dispatch_table[ModuleType](module)
         return len(arguments) > 1
 
-    def _module(self, module: ModuleType) -> Iterator[Any]:
-        yield from self._named(module.__name__, "")
+    def _module_parts(self, module: ModuleType) -> Iterator[Any]:
+        """Yield the parts to hash for a module: its name, and its variables if it is the user's."""
+        yield from self._name_parts(module.__name__, "")
         self.is_open |= module.__name__ == "__main__"
         if self._with_code and self._is_sent(module):
             self._whole_modules.append(module)
             for name, value in list(vars(module).items()):
-                if name not in _OF_MODULES and (type(value) is ModuleType or is_picklable(value)):
+                if name not in _IGNORED_MODULE_ATTRIBUTES and (
+                    type(value) is ModuleType or is_picklable(value)
+                ):
                     yield from (name, value)
 
-    def _class(self, kind: type) -> Iterator[Any]:
+    def _class_parts(self, kind: type) -> Iterator[Any]:
+        """Yield the parts to hash for a class. A library's class is hashed only by name."""
         self.contents.definitions[id(kind)] = kind
-        yield from self._named(str(kind.__module__), kind.__qualname__)
+        yield from self._name_parts(str(kind.__module__), kind.__qualname__)
         reduced = self._pickler.reducer_override(kind)
         if reduced is NotImplemented or len(reduced) == 2 or not self._with_code:
             return
-        _, (*arguments, _random_id, _), (state, _), *_ = reduced
-        state = {name: attribute for name, attribute in state.items() if name not in _OF_CLASSES}
+        arguments = list(reduced[1][:-2])  # Omit the random class id and an unused argument.
+        state = reduced[2][0]
+        state = {
+            name: attribute
+            for name, attribute in state.items()
+            if name not in _IGNORED_CLASS_ATTRIBUTES
+        }
         if SCHEMA in state:
-            state[SCHEMA] = without_addresses(state[SCHEMA], self._refs)
+            state[SCHEMA] = without_addresses(state[SCHEMA], self._schema_numbers)
         if "_abc_impl" in state:  # its virtual subclasses
             state["_abc_impl"] = set(state["_abc_impl"])
         if dataclasses.is_dataclass(kind) and str(kind.__doc__).startswith(f"{kind.__name__}("):
-            state.pop("__doc__", None)  # made from the `repr` of defaults, which may have addresses
+            # The generated docstring has the `repr` of the defaults, which may contain addresses.
+            state.pop("__doc__", None)
         holder = self._spare.holder
         if kind in (holder if isinstance(holder, type) else type(holder)).__mro__:
             state = self._without_spare(state)
@@ -342,12 +436,15 @@ class Fingerprint(ValueHash):
         yield from member_attributes(kind).items()
 
     def _without_spare(self, state: dict[str, Any]) -> dict[str, Any]:
-        self._put_off += (item for item in state.items() if item[0] in self._spare.names)
+        """Return `state` without its optional attributes, and save those for `_extras`."""
+        self._deferred_attributes += (
+            item for item in state.items() if item[0] in self._spare.names
+        )
         return {name: value for name, value in state.items() if name not in self._spare.names}
 
 
 class LastingFingerprint(Fingerprint):
-    """A hash that outlasts an upgrade of peerdisco, whose names may move to other modules.
+    """A fingerprint that survives an upgrade of peerdisco, even if its names change modules.
 
     Attributes:
         paths: The `Path` objects within the value.
@@ -367,10 +464,10 @@ class LastingFingerprint(Fingerprint):
                 versions[package] = str(version)
         return versions
 
-    def _object(self, value: Any) -> Parts:
+    def _object_parts(self, value: Any) -> Parts:
         if issubclass(type(value), Path):
             self.paths[value] = None
-        return super()._object(value)
+        return super()._object_parts(value)
 
     def _attributes(self, function: FunctionType) -> dict[str, Any]:
         attributes = vars(function)
@@ -378,17 +475,19 @@ class LastingFingerprint(Fingerprint):
             return attributes | {"statistics": {}}  # tenacity records the times of the last call
         return attributes
 
-    def _named(self, module: str, name: str) -> Parts:
-        """Return the parts to hash for an object that is pickled by its module and name.
-
-        For a compiled module of the user's program, the parts include the content of its file.
-        """
+    def _name_parts(self, module: str, name: str) -> Parts:
+        """Like `Fingerprint._name_parts`, but treat all of peerdisco's modules as one module."""
         is_ours = module.partition(".")[0] in OURS
-        return super()._named("peerdisco" if is_ours else module, name)
+        return super()._name_parts("peerdisco" if is_ours else module, name)
 
 
 def shared_objects(fingerprints: Sequence[Fingerprint]) -> list[tuple[int, int, int, int]]:
-    """List the objects that several values share, since one function sees another's changes."""
+    """List the mutable objects that several fingerprinted values have in common.
+
+    Sharing affects behaviour, because one function sees the changes that another makes. Each entry
+    has a fingerprint's index and its number for the object, then the same for an earlier
+    fingerprint.
+    """
     return sorted(
         (later_index, later.numbers[key], earlier_index, earlier.numbers[key])
         for later_index, later in enumerate(fingerprints)
@@ -398,6 +497,7 @@ def shared_objects(fingerprints: Sequence[Fingerprint]) -> list[tuple[int, int, 
 
 
 def _cannot_be_loaded(module: str) -> bool:
+    """Return True if one of the user's modules exists but could not be imported."""
     if module in sys.modules or installed_among([module.partition(".")[0]]):
         return False
     with suppress(Exception):  # the name is a variable, or its package cannot be imported
@@ -405,7 +505,8 @@ def _cannot_be_loaded(module: str) -> bool:
     return "." in module and _cannot_be_loaded(module.rpartition(".")[0])
 
 
-def _pickler() -> Any:
+def _new_reducer() -> Any:
+    """Create a pickler that is used only for its reducers, and never writes a pickle."""
     return new_pickler(io.BytesIO(), Contents())
 
 
@@ -415,29 +516,29 @@ def _annotations(kind: type) -> object:
     return None
 
 
-def _explained(path: Sequence[Any], error: Exception) -> str:
+def _explain_failure(path: Sequence[Any], error: Exception) -> str:
     """Return a message that explains why the last value in `path` could not be hashed.
 
     The message names the nearest function or class on the path, and its variable that leads to the
     value.
     """
-    what = f"a {type(path[-1]).__qualname__}"
+    culprit = f"a {type(path[-1]).__qualname__}"
     for index in reversed(range(len(path) - 1)):
-        owner, below = path[index], set(map(id, path[index + 1 :]))
+        owner = path[index]
+        inner_ids = set(map(id, path[index + 1 :]))
         for label, value in _variables(owner):
-            if id(value) in below:
-                return f"the {label} of {owner.__qualname__} holds {what} ({error})"
-    return f"it holds {what} ({error})"
+            if id(value) in inner_ids:
+                return f"the {label} of {owner.__qualname__} holds {culprit} ({error})"
+    return f"it holds {culprit} ({error})"
 
 
 def _variables(owner: Any) -> Iterator[tuple[str, object]]:
+    """Yield (description, value) for a function's variables or a class's attributes."""
     if type(owner) is FunctionType:
         yield from variables(owner)
-        code, defaults = owner.__code__, owner.__defaults__ or ()
-        named = zip(
-            reversed(code.co_varnames[: code.co_argcount]), reversed(defaults), strict=False
-        )
-        for name, value in (*named, *(owner.__kwdefaults__ or {}).items()):
+        parameters = owner.__code__.co_varnames[: owner.__code__.co_argcount]
+        defaults = zip(reversed(parameters), reversed(owner.__defaults__ or ()), strict=False)
+        for name, value in (*defaults, *(owner.__kwdefaults__ or {}).items()):
             yield f"default of {name!r}", value
     elif issubclass(type(owner), type):
         yield from ((f"attribute {name!r}", value) for name, value in vars(owner).items())

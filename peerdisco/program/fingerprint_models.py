@@ -1,7 +1,8 @@
-"""Makes the schemas of pydantic models hash alike in every process, for `fingerprint.py`.
+"""Makes the schemas of pydantic models hash identically in every process, for `fingerprint.py`.
 
-Their schemas refer to a class by a text with its address, which differs in each process. Only
-these texts are replaced, so an unknown form of schema causes a miss, never a wrong hit.
+A schema refers to a class by a string that contains the class's memory address, which differs in
+each process. Only these strings are replaced, so a schema of an unknown form can cause a cache miss
+but never a wrong hit.
 """
 
 from __future__ import annotations
@@ -10,16 +11,16 @@ from typing import Any
 
 SCHEMA = "__pydantic_core_schema__"
 
-_HOLDERS = ("SchemaValidator", "SchemaSerializer", "TypeAdapter", "Decorator")
+_CLASSES_WITH_SCHEMAS = ("SchemaValidator", "SchemaSerializer", "TypeAdapter", "Decorator")
 _REFERENCES = ("ref", "schema_ref", "cls_ref")
-_OF_PROGRAM = ("default", "expected", "members", "metadata", "custom_error_context", "config")
-"""The places in a schema that may hold any value of the program."""
+_USER_VALUE_KEYS = ("default", "expected", "members", "metadata", "custom_error_context", "config")
+"""The schema keys that may hold arbitrary values from the user, which must stay unchanged."""
 
 
 def has_schema(kind: type) -> bool:
     """Return True if `kind` is a pydantic class whose pickles contain schema references."""
     package = str(kind.__module__).partition(".")[0]
-    return package in ("pydantic", "pydantic_core") and kind.__name__ in _HOLDERS
+    return package in ("pydantic", "pydantic_core") and kind.__name__ in _CLASSES_WITH_SCHEMAS
 
 
 def without_addresses(part: Any, numbers: dict[str, int]) -> Any:
@@ -37,6 +38,6 @@ def without_addresses(part: Any, numbers: dict[str, int]) -> Any:
     for name, value in part.items():
         if name in _REFERENCES and type(value) is str:
             copy[name] = numbers.setdefault(value, len(numbers))
-        elif not (is_schema and name in _OF_PROGRAM):
+        elif not (is_schema and name in _USER_VALUE_KEYS):
             copy[name] = without_addresses(value, numbers)
     return copy

@@ -1,8 +1,8 @@
-"""The libraries that a job imports: installed modules, which are not sent with its functions.
+"""Lists the libraries that a job imports. Libraries are installed on the nodes, not sent.
 
-Pickling notes the modules that it names (`Contents.imports`). `imports_of` adds those that are
-imported when tasks run, and `libraries_of` looks up their distributions, for the job's spec. Nodes
-compare these with their own: see `coordination/agent/preparation.py`.
+Pickling records the modules that a pickle names (`Contents.imports`). `imports_of` adds the modules
+that tasks import when they run, and `libraries_of` looks up their distributions for the job's spec.
+Each node compares this list with its own libraries, in `node/coordination/agent/preparation.py`.
 """
 
 from __future__ import annotations
@@ -14,12 +14,17 @@ from contextlib import suppress
 from typing import Any
 
 from peerdisco.messages import LIBRARIES_MAX, Library, Need
-from peerdisco.program.distributions import Found, find, named, versions_with_requirements
+from peerdisco.program.distributions import (
+    ModuleLocation,
+    find,
+    find_distribution,
+    versions_with_requirements,
+)
 from peerdisco.program.modules import OURS, inner_imports, installed_among, own_names
 from peerdisco.program.pickling import Contents
 
 Imports = dict[str, Need]
-"""How much each module is needed, by its dotted name."""
+"""Maps a module's dotted name to its `Need`, which says when the job requires the module."""
 
 ALWAYS_THERE = frozenset({*sys.stdlib_module_names, *OURS, "__main__", "cloudpickle", "disco"})
 
@@ -33,7 +38,7 @@ IMPORTED_BY_OURS = {
     **dict.fromkeys(("ReadTask", "WriteTask"), ("duckdb", *_ARROW, "psycopg", "psycopg_binary")),
     "partitioned_output": _ARROW,
 }
-"""What our own functions and classes import when they run."""
+"""The libraries that peerdisco's own functions and classes import when they run, by their names."""
 
 
 def imports_of(contents: Contents) -> Imports:
@@ -41,23 +46,24 @@ def imports_of(contents: Contents) -> Imports:
 
     Call this function inside an `own_modules_by_value` block.
     """
-    inner = [name for function in contents.own_functions() for name in inner_imports(function)]
+    run_time_imports = [
+        name for function in contents.own_functions() for name in inner_imports(function)
+    ]
     for definition in contents.definitions.values():
-        if definition.__name__ in IMPORTED_BY_OURS and str(definition.__module__).startswith(
-            "peerdisco."
-        ):
-            inner += IMPORTED_BY_OURS[definition.__name__]
-    own = set(map(_top, own_names()))
-    imports = dict.fromkeys(inner, Need.RUN) | named_imports(contents.imports)
-    return {name: need for name, need in imports.items() if _top(name) not in own}
+        libraries = IMPORTED_BY_OURS.get(definition.__name__)
+        if libraries and str(definition.__module__).startswith("peerdisco."):
+            run_time_imports += libraries
+    own = set(map(_top_level, own_names()))
+    imports = dict.fromkeys(run_time_imports, Need.RUN) | named_imports(contents.imports)
+    return {name: need for name, need in imports.items() if _top_level(name) not in own}
 
 
-def named_imports(found: Mapping[str, bool]) -> Imports:
+def named_imports(imports: Mapping[str, bool]) -> Imports:
     """Convert `Contents.imports` to `Imports`: True becomes `Need.LOAD`, False `Need.RUN`."""
-    return {name: Need.LOAD if is_sure else Need.RUN for name, is_sure in found.items()}
+    return {name: Need.LOAD if is_sure else Need.RUN for name, is_sure in imports.items()}
 
 
-def merged(*parts: Imports) -> Imports:
+def merge_imports(*parts: Imports) -> Imports:
     """Merge several `Imports` mappings, keeping the highest `Need` of each module."""
     pairs = (pair for part in parts for pair in part.items())
     return dict(sorted(pairs, key=lambda pair: pair[1]))
@@ -72,19 +78,21 @@ def libraries_of(
     are stored in its job pack: `jobpack.parse(pack).spec.libraries`.
     """
     wanted = dict.fromkeys(_imports_of_options(options), Need.RUN) | dict(imports)
-    installed_packages = installed_among(set(map(_top, wanted)) - ALWAYS_THERE)
+    installed_packages = installed_among(set(map(_top_level, wanted)) - ALWAYS_THERE)
     libraries: dict[str, Library] = {}
     for name, need in wanted.items():
-        if _top(name) not in installed_packages:
+        if _top_level(name) not in installed_packages:
             continue
-        found = find(name)
-        if found is None and _top(name) not in sys.modules:  # only nodes may have it
-            libraries.setdefault(_top(name), Library(_top(name)))
-        elif found is not None and found.file:
-            known = libraries.get(found.module)
-            need = need if _is_plain(found, options) else Need.RUN
-            if known is None or need > known.need:
-                libraries[found.module] = Library(found.module, *found.distribution[:2], need)
+        location = find(name)
+        if location is None and _top_level(name) not in sys.modules:  # only nodes may have it
+            libraries.setdefault(_top_level(name), Library(_top_level(name)))
+        elif location is not None and location.file:
+            earlier = libraries.get(location.module)
+            need = need if _must_be_installed(location, options) else Need.RUN
+            if earlier is None or need > earlier.need:
+                libraries[location.module] = Library(
+                    location.module, *location.distribution[:2], need
+                )
     most_needed = sorted(libraries.values(), key=lambda library: -library.need)[:LIBRARIES_MAX]
     return tuple(sorted(most_needed, key=lambda library: library.module))
 
@@ -93,7 +101,7 @@ def libraries_of_schemes(schemes: Collection[str]) -> tuple[Library, ...]:
     """Return the libraries that workers need to open URLs with the given fsspec schemes."""
     imports = {"fsspec": Need.RUN} if schemes else {}
     for scheme in schemes:
-        with suppress(ImportError, ValueError):  # a task says what is missing
+        with suppress(ImportError, ValueError):  # A task reports the missing library later.
             from fsspec import get_filesystem_class
 
             imports[get_filesystem_class(scheme).__module__] = Need.RUN
@@ -120,7 +128,7 @@ def lacking_in(lock: str, libraries: Iterable[Library]) -> list[Library]:
     locked = [line.partition("==")[0] for line in lock.splitlines()] if needed else []
     words = {word for name in locked for word in name.split("-")}
     lacking = [library for library in needed if words.isdisjoint(library.name.split("-"))]
-    return lacking if lacking and all(named(name).name for name in locked) else []
+    return lacking if lacking and all(find_distribution(name).name for name in locked) else []
 
 
 def _imports_of_options(options: Mapping[str, Any]) -> Iterator[str]:
@@ -129,20 +137,21 @@ def _imports_of_options(options: Mapping[str, Any]) -> Iterator[str]:
         yield from _ARROW
 
 
-def _is_plain(found: Found, options: Mapping[str, Any]) -> bool:
-    """Whether workers can get a module only from their node's `sys.path`.
+def _must_be_installed(location: ModuleLocation, options: Mapping[str, Any]) -> bool:
+    """Return True if workers can import a module only from their node's own `sys.path`.
 
-    Otherwise it may come from a file of the job, or a folder that the job or a library adds.
+    Returns False if the module may instead come from a file that is sent with the job, or from a
+    folder that the job or a library adds to the path.
     """
     if getattr(options.get("surroundings"), "adds_folders", False):
         return False
-    if any(_top(found.module) in path for path in options.get("required_files") or ()):
+    if any(_top_level(location.module) in path for path in options.get("required_files") or ()):
         return False
-    if os.path.basename(found.folder) in ("site-packages", "dist-packages"):
+    if os.path.basename(location.folder) in ("site-packages", "dist-packages"):
         return True
     folders = os.environ.get("PYTHONPATH", "").split(os.pathsep)
-    return found.folder in map(os.path.normpath, folders)
+    return location.folder in map(os.path.normpath, folders)
 
 
-def _top(module: str) -> str:
+def _top_level(module: str) -> str:
     return module.partition(".")[0]

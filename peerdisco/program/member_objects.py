@@ -1,8 +1,9 @@
-"""Objects in the attributes of Enum members that a node may be unable to load.
+"""Guards the objects in the attributes of Enum members, which a node may be unable to load.
 
-A job sends all these attributes, although it may use none. So an object of a library, or one that
-runs its own code on load, travels as a pickle within the pickle. If loading that fails, a stand-in
-takes its place and raises the error when it is used. Next: `pickling.py`.
+A job sends all attributes of an Enum's members, although it may use none of them. An object that
+belongs to a library, or that runs code when it is unpickled, is therefore sent as a nested pickle.
+If loading it fails, a placeholder takes its place, and raises the error only when it is used.
+`pickling.py` calls these functions.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ from typing import Any
 from peerdisco.program.enums import by_value
 
 MakePickler = Callable[[Any, Callable[[Any], object]], Any]
-"""Creates a pickler from a file and a `persistent_id`."""
+"""A function that creates a pickler, given a file and a `persistent_id` function."""
 
 _DEFINITIONS = (type, FunctionType, BuiltinFunctionType, ModuleType)
 _LOAD_HOOKS = ("__setstate__", "__reduce__", "__reduce_ex__", "__new__")
@@ -32,7 +33,8 @@ def may_fail_to_load(value: object, own_modules: Collection[str]) -> bool:
     if package in _ON_EVERY_NODE:
         return False
     if module in sys.modules and module not in own_modules and package not in own_modules:
-        return "<" not in getattr(value, "__qualname__", "") if _is_definition(value) else True
+        # The value belongs to a library. Only a local definition is sent without an import.
+        return not _is_definition(value) or "<" not in getattr(value, "__qualname__", "")
     if _is_definition(value) or isinstance(value, Enum | tuple):
         return False
     return any(isinstance(getattr(type(value), hook, None), FunctionType) for hook in _LOAD_HOOKS)

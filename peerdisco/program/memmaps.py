@@ -1,4 +1,7 @@
-"""A `numpy.memmap` that is open for writing arrives read-only: writes would not reach its file."""
+"""Pickles a writable `numpy.memmap` as a read-only copy.
+
+On a node, writes to the copy would never reach the file, so they should fail instead of being lost.
+"""
 
 from __future__ import annotations
 
@@ -15,8 +18,11 @@ NOTE = (
 )
 
 
-def reduced_memmap(array: Any) -> tuple[Any, ...] | None:
-    """Reduce a writable memory-mapped array to a read-only copy; None for any other array."""
+def reduce_memmap(array: Any) -> tuple[Any, ...] | None:
+    """Return a reduce tuple that turns a writable memory-mapped array into a read-only copy.
+
+    Returns None for any other array.
+    """
     numpy = sys.modules["numpy"]
     owner = array
     while isinstance(owner.base, numpy.ndarray):

@@ -25,7 +25,7 @@ from peerdisco.program.bytecode import import_statements
 OURS = {
     f"peerdisco{part}" for part in ("", "_common", "_dht", "_election", "_gossip", "_sim", "_webui")
 }
-"""Packages that every node has."""
+"""The top-level packages of peerdisco, which every node has."""
 
 MODULES_REMEMBERED_MAX = 10_000
 FOLDERS_REMEMBERED_MAX = 1000
@@ -47,20 +47,20 @@ def as_libraries(tops: Collection[str]) -> Iterator[None]:
 
 
 @contextmanager
-def own_modules_by_value(found: Iterable[ModuleType] | None = None) -> Iterator[None]:
-    """Within this context cloudpickle pickles the user's own modules by value.
+def own_modules_by_value(modules: Iterable[ModuleType] | None = None) -> Iterator[None]:
+    """Return a context in which cloudpickle pickles the user's own modules by value.
 
-    `found` is what `find_own_modules` has returned, if no module was imported since.
+    To avoid a new search, pass an up-to-date result of `find_own_modules` as `modules`.
     """
     import cloudpickle
 
-    before = cloudpickle.list_registry_pickle_by_value()
+    already_registered = cloudpickle.list_registry_pickle_by_value()
     try:
-        for module in find_own_modules() if found is None else found:
+        for module in find_own_modules() if modules is None else modules:
             cloudpickle.register_pickle_by_value(module)
         yield
     finally:
-        for name in sorted(cloudpickle.list_registry_pickle_by_value() - before):
+        for name in sorted(cloudpickle.list_registry_pickle_by_value() - already_registered):
             cloudpickle.unregister_pickle_by_value(sys.modules[name])
 
 
@@ -102,7 +102,7 @@ def own_package_folder(top: str) -> str:
     with suppress(ImportError, ValueError):  # a module without a spec, such as `__main__`
         if top.isidentifier() and _is_own_package(top, _library_directories()):
             spec = find_spec(top)
-            # Any folder can be imported, so one without `__init__.py` counts only if it has been.
+            # Any folder can be imported, so one without `__init__.py` counts only once it is.
             if spec is not None and (spec.has_location or top in sys.modules):
                 return next(map(os.path.abspath, spec.submodule_search_locations or ()), "")
     return ""
@@ -113,7 +113,10 @@ def installed_among(tops: Collection[str]) -> set[str]:
 
     The result includes modules that are missing on this machine.
     """
-    libraries, installed = _library_directories() if tops else (), set()
+    if not tops:
+        return set()
+    libraries = _library_directories()
+    installed = set()
     for top in sorted(tops):
         with suppress(Exception):  # a module without a spec, or the import hook of a library
             if top.isidentifier() and not _is_own_package(top, libraries):
@@ -142,12 +145,12 @@ def imported_modules(
         is_new = name not in sys.modules
         try:
             if not _is_own_package(name.partition(".")[0], libraries):
-                continue  # it may take long to import, and is not needed here
+                continue  # A library may be slow to import, and is not needed here.
             module = import_module(name)
         except Exception:  # noqa: S112 - no module, or one that can be imported on the nodes only
             continue
         if _is_own(name, module, libraries):
-            # It may import other modules.
+            # Importing a new module may have loaded more of the user's modules.
             for loaded in find_own_modules() if is_new else (module,):
                 cloudpickle.register_pickle_by_value(loaded)
             yield module
@@ -159,16 +162,16 @@ def _is_own_package(top: str, libraries: tuple[str, ...]) -> bool:
     spec = None if is_library else find_spec(top)
     if spec is None:
         return False
-    places = [spec.origin] if spec.has_location else list(spec.submodule_search_locations or ())
-    return any(place and not _is_installed(place, libraries) for place in places)
+    paths = [spec.origin] if spec.has_location else list(spec.submodule_search_locations or ())
+    return any(path and not _is_installed(path, libraries) for path in paths)
 
 
 def inner_imports(function: FunctionType) -> Iterator[str]:
     """Yield the modules that a function may import: `a` and `a.b` for `from a import b`."""
     package = function.__globals__.get("__package__") or ""
-    for written, names in import_statements(function):
+    for imported, names in import_statements(function):
         try:
-            module = resolve_name(written, package)
+            module = resolve_name(imported, package)
         except ImportError:  # the function raises it when it runs
             continue
         yield module
@@ -182,10 +185,10 @@ def _is_own(name: str, module: ModuleType, libraries: tuple[str, ...]) -> bool:
     if top in _provided.get():
         return False
     file = getattr(module, "__file__", None)
-    if isinstance(file, str):  # nearly all of a program's thousand modules pass the first test
+    if isinstance(file, str):  # The cheap prefix test settles nearly all modules.
         return not (file.startswith(libraries) or _is_installed(file, libraries))
-    places = list(getattr(module, "__path__", ()))  # a package without __init__.py has folders only
-    return bool(places) and not any(_is_installed(place, libraries) for place in places)
+    folders = list(getattr(module, "__path__", ()))  # A namespace package has no file.
+    return bool(folders) and not any(_is_installed(folder, libraries) for folder in folders)
 
 
 @functools.lru_cache(MODULES_REMEMBERED_MAX)  # a program may submit many jobs
@@ -198,11 +201,12 @@ def _is_installed(path: str, libraries: tuple[str, ...]) -> bool:
 
 
 def _library_directories() -> tuple[str, ...]:
-    """The paths of standard and installed modules, each with a separator at its end.
+    """Return the path prefixes of the standard library and of all installed libraries.
 
-    What an installer has put into another folder, as `pip install --target` does, is sent like the
-    program's own code, unless some of it is compiled. The folders on PYTHONPATH count together:
-    Spack and Nix have one for each library, and a compiled one imports the others on the nodes.
+    Each path ends with a separator. Packages that an installer has put into another folder, as `pip
+    install --target` does, are sent like the user's own code, unless one of them is compiled. The
+    folders on PYTHONPATH are judged as one group: Spack and Nix use one folder per library, and a
+    compiled library imports the others on the nodes.
     """
     paths = list(_standard_directories())
     with suppress(OSError):  # the working directory has been removed
@@ -222,7 +226,7 @@ def _library_directories() -> tuple[str, ...]:
 
 @functools.lru_cache(FOLDERS_REMEMBERED_MAX)
 def _installed_in(folder: str) -> tuple[tuple[str, ...], bool]:
-    """The paths of what an installer has put into a folder, and whether any of it is compiled."""
+    """Return the paths that an installer created in a folder, and whether any is compiled."""
     if _is_installed(folder, _standard_directories()):
         return (), False
     files: list[str] = []
@@ -238,5 +242,5 @@ def _installed_in(folder: str) -> tuple[tuple[str, ...], bool]:
 @functools.cache
 def _standard_directories() -> tuple[str, ...]:
     paths = [sysconfig.get_path(name) for name in ("stdlib", "platstdlib", "purelib", "platlib")]
-    everywhere = dict.fromkeys([*paths, *map(os.path.realpath, paths)])
-    return tuple(path.rstrip(os.sep) + os.sep for path in everywhere)
+    unique_paths = dict.fromkeys([*paths, *map(os.path.realpath, paths)])
+    return tuple(path.rstrip(os.sep) + os.sep for path in unique_paths)

@@ -1,4 +1,4 @@
-"""Hashes the files that `Path` objects name, to tell when remembered results may be outdated."""
+"""Hashes the files that `Path` objects refer to, to detect outdated memoized results."""
 
 from __future__ import annotations
 
@@ -12,9 +12,9 @@ from pathlib import Path
 from blake3 import blake3
 
 FILES_MAX = 16
-"""How many files of one item or one function are compared."""
+"""The maximum number of files that are hashed for one item or one function."""
 HASHED_BYTES_MAX = 64 << 20
-"""A larger file is compared by its size and its modification time."""
+"""Files larger than this are compared by size and modification time instead of by content."""
 CACHED_MAX = 256
 
 

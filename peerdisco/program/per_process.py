@@ -1,7 +1,8 @@
-"""`per_process`: a function that is built in the process that calls it, once for a job's stage.
+"""Implements `per_process`: a callable that is built once in each worker process of a stage.
 
-What a process has built are its `Objects`. A process that has any stays for the stage's next tasks:
-see `worker/persistent.py` for its side, and `runner/persistent.py` for the node's.
+A process keeps the objects that it has built in `Objects`. A process that has any such objects is
+kept for the stage's next tasks. See `worker/persistent.py` for the worker's side of this, and
+`node/runner/persistent.py` for the node's side.
 """
 
 from __future__ import annotations
@@ -26,11 +27,14 @@ Function = Callable[..., Any]
 _State = tuple[Function, tuple[Any, ...], Mapping[str, Any], bytes | None]
 
 OBJECTS_MAX = 64
-"""The most `per_process` objects that a process keeps; the least recently used goes first."""
+"""The maximum number of `per_process` objects in a process. The least recently used is dropped."""
 
 NAME_BYTES = 32
-"""A key begins with a hash of the class and the arguments. If the program has sent it, a hash of
-all code and globals that build the object follows."""
+"""The length of the first part of an object's key, which hashes its class and arguments.
+
+If the client has sent the object, a second hash follows as its version. That hash covers all code
+and globals that building the object uses.
+"""
 
 
 def per_process(kind: Callable[P, Any], /, *arguments: P.args, **keywords: P.kwargs) -> Function:
@@ -66,14 +70,14 @@ def per_process(kind: Callable[P, Any], /, *arguments: P.args, **keywords: P.kwa
     call = function.method
     if isinstance(kind, type) and call is None:
         raise TypeError(
-            f"{function!r} cannot stand for a function: give {function.__name__} a method "
-            "__call__, which gets the function's arguments. If it is a library's client, return "
-            "it from a function that has @functools.cache instead"
+            f"{function!r} cannot be used as a function: give {function.__name__} a method "
+            "__call__ that takes the function's arguments. If the class is a library's client, "
+            "return the client from a function that has @functools.cache instead"
         )
     if inspect.iscoroutinefunction(kind) or inspect.isasyncgenfunction(kind):
         raise TypeError(
-            f"{function!r} is built by an `async def`, which tasks do not await: use a class, "
-            "whose __aenter__ may wait"
+            f"{function!r} is built by an `async def`, which tasks do not await. Use a class "
+            "instead, and do the asynchronous setup in its __aenter__ method"
         )
     try:
         with suppress(ValueError):  # some C functions have no signature
@@ -92,10 +96,11 @@ def per_process(kind: Callable[P, Any], /, *arguments: P.args, **keywords: P.kwa
     return function
 
 
-def built(function: Function) -> Function:
-    """The object that a `per_process` stands for, also in a `partial`; any other function as it is.
+def resolve_per_process(function: Function) -> Function:
+    """Replace a `per_process` wrapper with the object that it represents, building it if needed.
 
-    Call it before a loop, within a task's steps. Raises what the constructor raises.
+    A wrapper inside a `partial` is replaced too, and any other function is returned unchanged. Call
+    this inside a task, before looping over records. Errors from the constructor propagate.
     """
     if isinstance(function, PerProcess):
         return function.instance()
@@ -105,7 +110,10 @@ def built(function: Function) -> Function:
 
 
 class PerProcess:
-    """A function that builds its object at the first call; unpickling does not build it."""
+    """The callable that `per_process` returns. It builds its object when it is first called.
+
+    Unpickling does not build the object.
+    """
 
     _digest: bytes | None
     _is_copy: bool
@@ -116,8 +124,10 @@ class PerProcess:
         self.__setstate__((kind, arguments, keywords, None))
 
     def __reduce__(self) -> tuple[Any, ...]:
-        if Objects.current is None or not self._is_copy:  # the building code may have changed
-            self._digest = self._hashed(with_code=False) + self._hashed(with_code=True)
+        # The building code may have changed since the last pickle. Only a copy that a task has
+        # received keeps the client's hash.
+        if Objects.current is None or not self._is_copy:
+            self._digest = self._hash(with_code=False) + self._hash(with_code=True)
         return copyreg.__newobj__, (type(self),), self.__getstate__()  # type: ignore[attr-defined]
 
     def __getstate__(self) -> _State:
@@ -141,16 +151,20 @@ class PerProcess:
         )
 
     def instance(self) -> Function:
-        """Return the object of the running task's process, or outside a task this copy's own."""
+        """Return the built object, building it on first use.
+
+        Within a task, all equal wrappers share the process's object. Otherwise each wrapper has its
+        own.
+        """
         objects = Objects.current
-        once = self._outside_tasks if objects is None else objects.place(self._key())
+        once = self._outside_tasks if objects is None else objects.slot_for(self._key())
         return once.get(self._build)
 
     @property
     def method(self) -> Any:
-        """The `__call__` that the class defines; None if there is none, or `kind` is no class."""
+        """The `__call__` method of the wrapped class, or None if there is no such method."""
         bases = self._kind.__mro__ if isinstance(self._kind, type) else ()
-        return next((vars(one)["__call__"] for one in bases if "__call__" in vars(one)), None)
+        return next((vars(base)["__call__"] for base in bases if "__call__" in vars(base)), None)
 
     @property
     def __signature__(self) -> inspect.Signature:
@@ -162,85 +176,97 @@ class PerProcess:
         return f"per_process({self.__name__})"
 
     def _key(self) -> bytes:
-        """Equal for equal constructors and arguments, so that all copies find the same object."""
-        if self._digest is None:  # made in a task, whose calls may change what the code reaches
-            self._digest = self._hashed(with_code=False)
+        """Return a hash of the constructor and arguments, so that copies share one object."""
+        # A wrapper without a digest was created in a task. Its code is not hashed, because the
+        # task's calls may change the variables that the code reaches.
+        if self._digest is None:
+            self._digest = self._hash(with_code=False)
         return self._digest
 
-    def _hashed(self, *, with_code: bool) -> bytes:
-        """Hash all that building the object may use, including the methods that it may call."""
-        from peerdisco.program.fingerprint import Fingerprint, Spare, Unkeyable  # tasks seldom do
+    def _hash(self, *, with_code: bool) -> bytes:
+        """Hash everything that building the object may use, including the class's methods."""
+        # Imported late, because tasks rarely need it.
+        from peerdisco.program.fingerprint import Fingerprint, Spare, Unkeyable
 
         kind = self._kind
         bases = kind.__mro__ if isinstance(kind, type) else ()
         methods = {
-            name: one
+            name: attribute
             for base in bases
-            for name, one in vars(base).items()
-            if isinstance(one, FunctionType)
+            for name, attribute in vars(base).items()
+            if isinstance(attribute, FunctionType)
         }
         spare = [name for name in methods if not name.startswith("__")]
+        # The constructor can only call the object if some method passes `self` elsewhere.
         if not any(map(passes_self_on, methods.values())):
             spare.append("__call__")
         parts = kind, self._arguments, self._keywords
         try:
-            found = Fingerprint(parts, with_code=with_code, spare=Spare(kind, spare))
+            fingerprint = Fingerprint(parts, with_code=with_code, spare=Spare(kind, spare))
         except Unkeyable as error:
             raise error.__cause__ or error from None
-        kinds = (one for one in found.contents.definitions.values() if isinstance(one, type))
-        return hashlib.sha256(found.digest + "".join(map(id_of, kinds)).encode()).digest()
+        definitions = fingerprint.contents.definitions.values()
+        classes = (definition for definition in definitions if isinstance(definition, type))
+        return hashlib.sha256(fingerprint.digest + "".join(map(id_of, classes)).encode()).digest()
 
     def _build(self) -> Function:
         with Phase.LOADING:
-            made: Function = self._kind(*self._arguments, **self._keywords)
-        if not callable(made):
+            instance: Function = self._kind(*self._arguments, **self._keywords)
+        if not callable(instance):
             raise TypeError(
-                f"{self!r} has built a {type(made).__name__}, which cannot be called: wrap it in "
+                f"{self!r} has built a {type(instance).__name__}, which cannot be called: wrap it in "
                 "a class with a method __call__"
             )
-        return made
+        return instance
 
 
 class Objects:
-    """What one process has built for one stage of one job."""
+    """The `per_process` objects that one process has built for one stage of a job."""
 
     current: ClassVar[Objects | None] = None
     """The objects of the task that runs in this process now."""
 
     def __init__(self) -> None:
-        self._places: BoundedDict[bytes, _Once] = BoundedDict(OBJECTS_MAX)
+        self._slots: BoundedDict[bytes, _Once] = BoundedDict(OBJECTS_MAX)
         self._lock = _thread.allocate_lock()
         self.changes = 0
 
     def all(self) -> list[Function]:
-        """The objects that are built."""
-        return [one.made for one in self._places.values() if one.made is not None]
+        """Return the objects that have been built so far."""
+        return [once.instance for once in self._slots.values() if once.instance is not None]
 
     def __bool__(self) -> bool:
-        """Whether a task has asked for any object."""
-        return bool(self._places)
+        """Return True if a task has requested any `per_process` object."""
+        return bool(self._slots)
 
-    def place(self, key: bytes) -> _Once:
-        """Return the holder of the object with that key, replacing one that is outdated."""
-        name, version = key[:NAME_BYTES], key[NAME_BYTES:]
+    def slot_for(self, key: bytes) -> _Once:
+        """Return the slot for the object with `key`, replacing the slot if it is outdated."""
+        name = key[:NAME_BYTES]
+        version = key[NAME_BYTES:]
         with self._lock:
-            once = self._places.use(name)
-            if once is None or not once.serves(version):
-                once = self._places[name] = _Once()
+            once = self._slots.use(name)
+            if once is None or not once.is_valid_for(version):
+                once = self._slots[name] = _Once()
             once.version = version or once.version
             return once
 
     def note_change(self) -> None:
-        """Mark objects as stale after a variable changed, which keys made in tasks cannot show."""
+        """Mark all objects as possibly outdated, because one of the user's variables has changed.
+
+        This matters for wrappers that were created inside a task, whose keys contain no version.
+        """
         with self._lock:
             self.changes += 1
-            for once in self._places.values():
+            for once in self._slots.values():
                 once.is_recent = False
 
     @classmethod
     @contextmanager
     def restored(cls) -> Iterator[None]:
-        """Put the current objects back after a task, in a process that does other work too."""
+        """Return a context that restores `Objects.current` on exit.
+
+        A process that does other work besides running tasks runs each task in this context.
+        """
         before = cls.current
         try:
             yield
@@ -249,21 +275,25 @@ class Objects:
 
 
 class _Once:
-    """An object that is built once, although a function's threads may want it at the same time."""
+    """A slot for an object that is built only once, even if several threads request it at once."""
 
     def __init__(self) -> None:
-        self.made: Function | None = None
+        self.instance: Function | None = None
         self._lock = _thread.RLock()
         self.version = b""
         self.is_recent = True
 
-    def serves(self, version: bytes) -> bool:
-        """Whether the object is of this version, or if either is unknown, nothing has changed."""
+    def is_valid_for(self, version: bytes) -> bool:
+        """Return True if the object can be used for `version`.
+
+        If either version is unknown, the object is usable only if no variable has changed since its
+        slot was created.
+        """
         return version == self.version if version and self.version else self.is_recent
 
     def get(self, build: Callable[[], Function]) -> Function:
-        if self.made is None:
+        if self.instance is None:
             with self._lock:
-                if self.made is None:
-                    self.made = build()
-        return self.made
+                if self.instance is None:
+                    self.instance = build()
+        return self.instance

@@ -1,6 +1,15 @@
-"""Pickles a program's functions and values with cloudpickle, and fixes its gaps and mistakes.
+"""Pickles the user's functions and values with cloudpickle, and corrects what it gets wrong.
 
-Nodes of every release load these pickles, so the fixes name no function of peerdisco.
+Nodes of every release load these pickles, so the corrections must not refer to functions of
+peerdisco by name.
+
+Most corrections edit the reduce tuple that cloudpickle returns for an object pickled by value:
+
+    function    (make, (code, shared globals, ...), (attributes, slots), ...)
+    class       (make, (metaclass, name, bases, namespace, id, _), (attributes, unused), ...)
+    Enum        (make, (bases, name, qualname, members, module, id, _), (attributes, unused), ...)
+
+cloudpickle unpickles the `unused` dictionary but ignores it, so it can carry extra data and calls.
 """
 
 from __future__ import annotations
@@ -25,13 +34,13 @@ from peerdisco.program import cloudpickle_internals as internals
 from peerdisco.program import submodules, windows
 from peerdisco.program.bytecode import variables
 from peerdisco.program.class_ids import give_id
-from peerdisco.program.memmaps import ARRAY_CLASS, reduced_memmap
+from peerdisco.program.memmaps import ARRAY_CLASS, reduce_memmap
 from peerdisco.program.modules import own_names
 from peerdisco_common.bounded import BoundedDict
 from peerdisco_common.local_paths import is_windows
 
 THREAD_CLASS = "threading.Thread"
-"""A thread must be refused explicitly: it consists of locks, which can be pickled here."""
+"""Threads are rejected explicitly, because they consist of locks, which this pickler accepts."""
 
 CLIENT_HINT = (
     "To share one client among the calls of a process, return it from a function that has "
@@ -50,27 +59,30 @@ GENERATOR_CLASSES = frozenset(
         "torch._C.Generator",
     }
 )
-"""Generators of random numbers. Classes are named, so that nothing is imported for them."""
+"""The classes of random number generators, listed by name so that no library is imported."""
 
 SHARED_GENERATORS = {
     "random": "_inst",
     "numpy.random.mtrand": "_rand",
     "torch": "default_generator",
 }
-"""The variable in which a library has its own generator, by module. Functions such as
-`random.random` are its methods. It is pickled by name, since each task process seeds it anew."""
+"""Maps a library's module to the variable that holds its global random number generator.
+
+Functions such as `random.random` are methods of that generator. It is pickled by name, because each
+task process seeds its own generator.
+"""
 
 CLASSES_MAX = 1024
-"""The most classes whose bases a pickler remembers."""
+"""The maximum number of classes whose base class names a pickler caches."""
 
 LABEL = "__peerdisco_label__"
-"""The pickled global that tells apart modules of the same name; see `Namespaces`."""
+"""The name of a pickled global that distinguishes modules with the same name. See `Namespaces`."""
 
 EQUAL_OVERRIDES = "equal_overrides"
-"""In the unused part of a class's pickled state, the key of the names that cloudpickle omits."""
+"""A key in a class's pickled state, for the names that `_add_equal_overrides` added."""
 
 _MODULE = "builtins.module"
-_VALUES = frozenset({type(None), bool, int, float, str, bytes})
+_SCALARS = frozenset({type(None), bool, int, float, str, bytes})
 CachedFunction = type(lru_cache(len))
 _DISPATCHER = singledispatch(len).__code__  # type: ignore[attr-defined]  # it is a function
 LOCKS: dict[type, Callable[[], object]] = {
@@ -85,37 +97,40 @@ class Unpicklable(TypeError):
 
 
 class Namespaces:
-    """Tells apart modules of one name, such as files that were loaded by their paths."""
+    """Assigns distinct labels to modules that share a name, such as files loaded by their paths."""
 
     def __init__(self) -> None:
         self._numbers: dict[int, int] = {}
 
-    def label(self, space: dict[str, Any]) -> str:
+    def label(self, namespace: dict[str, Any]) -> str:
         """Return a module's name, with `#` and a number unless it is the one in `sys.modules`."""
-        name = str(space.get("__name__"))
-        if getattr(sys.modules.get(name), "__dict__", None) is space:
+        name = str(namespace.get("__name__"))
+        if getattr(sys.modules.get(name), "__dict__", None) is namespace:
             return name
-        return f"{name}#{self._numbers.setdefault(id(space), len(self._numbers))}"
+        return f"{name}#{self._numbers.setdefault(id(namespace), len(self._numbers))}"
 
-    def mark(self, space: dict[str, Any], pickled: dict[str, Any]) -> None:
-        """Add `LABEL` to the pickled globals of a module that has the name of another."""
-        if "#" in (label := self.label(space)) and space.get("__name__") in sys.modules:
-            pickled[LABEL] = label
+    def mark(self, namespace: dict[str, Any], pickled_globals: dict[str, Any]) -> None:
+        """Add `LABEL` to a module's pickled globals if another loaded module has the same name."""
+        label = self.label(namespace)
+        if "#" in label and namespace.get("__name__") in sys.modules:
+            pickled_globals[LABEL] = label
 
 
 @dataclass(slots=True)
 class Contents:
-    """What the pickles of a job contain.
+    """A record of what a job's pickles contain, and the options with which they are written.
 
     Attributes:
-        definitions: Functions and classes, by their ids.
-        generators: Generators of random numbers that were pickled with their state.
-        imports: The modules of the pickled objects, and whether unpickling surely imports each.
-        named: The classes that are sent, by the names in their ids (`class_ids.py`).
-        claims_classes: Whether the job may read records of an earlier run as its own.
-        updates_classes: Whether a process may load the pickle over an earlier state of its classes.
-        is_trial: Whether the pickle is dropped, so that its classes need not be completed.
-        guarded: The objects, by their ids, that may fail to load (`member_objects.py`).
+        definitions: The pickled functions and classes, keyed by `id`.
+        generators: The random number generators that were pickled with their state.
+        imports: Maps the module of each pickled object to True if unpickling certainly imports it.
+        named: The classes that are pickled by value, keyed by their id prefix (`class_ids.py`).
+        claims_classes: Whether the job may load an earlier run's records as instances of its
+            classes.
+        updates_classes: Whether a process may load the pickle on top of an earlier version of its
+            classes.
+        is_trial: Whether the pickle is discarded, so that its classes need no corrections.
+        guarded: The objects that may fail to load (`member_objects.py`), keyed by `id`.
     """
 
     definitions: dict[int, Any] = field(default_factory=dict)
@@ -129,13 +144,17 @@ class Contents:
     namespaces: Namespaces = field(default_factory=Namespaces)
 
     def own_functions(self) -> list[FunctionType]:
-        """The functions that the program's own modules define."""
+        """Return the pickled functions that are defined in the user's own modules."""
         own = own_names()
-        functions = (one for one in self.definitions.values() if isinstance(one, FunctionType))
-        return [one for one in functions if one.__globals__.get("__name__") in own]
+        return [
+            definition
+            for definition in self.definitions.values()
+            if isinstance(definition, FunctionType)
+            and definition.__globals__.get("__name__") in own
+        ]
 
-    def about_generators(self) -> str:
-        """Return a warning about the pickled random generators, which names one of them."""
+    def generator_warning(self) -> str:
+        """Return a warning that the job contains a random number generator, naming its variable."""
         ids = dict.fromkeys(map(id, self.generators))
         names = (
             f"its {label}"
@@ -145,7 +164,7 @@ class Contents:
         )
         name = next(names, f"a {type(self.generators[0]).__name__} object")
         return (
-            f"the job takes a generator of random numbers along ({name}): each task gets a copy, "
+            f"the job contains a random number generator ({name}). Each task gets a copy, "
             "so all tasks draw the same numbers. Create the generator inside the function, for "
             "example with the seed Task.taskid"
         )
@@ -153,7 +172,7 @@ class Contents:
 
 @dataclass(frozen=True, slots=True)
 class CallOnLoad:
-    """An object whose unpickling calls the function."""
+    """An object that is unpickled as the result of calling `function(*arguments)`."""
 
     function: Callable[..., Any]
     arguments: tuple[Any, ...]
@@ -162,8 +181,8 @@ class CallOnLoad:
         return self.function, self.arguments
 
 
-def pickled(name: str, value: object, contents: Contents | None = None) -> bytes:
-    """The pickle of the job's function or option of that name. Raises Unpicklable."""
+def pickle_named(name: str, value: object, contents: Contents | None = None) -> bytes:
+    """Pickle one of a job's functions or options. Raises Unpicklable, which mentions `name`."""
     try:
         return dumps(value, contents)
     except Exception as error:
@@ -171,7 +190,7 @@ def pickled(name: str, value: object, contents: Contents | None = None) -> bytes
 
 
 def is_picklable(value: object) -> bool:
-    """Whether `dumps` succeeds."""
+    """Return True if `dumps` can pickle the value."""
     try:
         return bool(dumps(value))
     except Exception:
@@ -179,7 +198,7 @@ def is_picklable(value: object) -> bool:
 
 
 def dumps(value: object, contents: Contents | None = None) -> bytes:
-    """Pickle, and add what the pickle contains to `contents`."""
+    """Pickle a value, and record its functions, classes and imports in `contents`, if given."""
     buffer = io.BytesIO()
     new_pickler(buffer, Contents() if contents is None else contents).dump(value)
     return buffer.getvalue()
@@ -187,14 +206,19 @@ def dumps(value: object, contents: Contents | None = None) -> bytes:
 
 def new_pickler(
     file: Any,
-    found: Contents,
+    contents: Contents,
     reference: Callable[[Any], object] | None = None,
     buffer_callback: Callable[[Any], object] | None = None,
     reducer: Callable[[Any], Any] | None = None,
 ) -> Any:
-    """A pickler that adds what it meets to `found`.
+    """Create a cloudpickle pickler with peerdisco's corrections.
 
-    `reference` is its `persistent_id`. `reducer` is asked first, and may return None.
+    Args:
+        file: The object whose `write` method receives the pickle.
+        contents: Receives the functions, classes and imports that the pickler encounters.
+        reference: The pickler's `persistent_id` function.
+        buffer_callback: Receives out-of-band buffers, as in `pickle.Pickler`.
+        reducer: Called first for each object. It returns a reduce tuple, or None for the default.
     """
     import cloudpickle  # only clients that submit need it
 
@@ -202,54 +226,55 @@ def new_pickler(
 
     internals.load()
     is_on_windows = is_windows()
-    known = cloudpickle.CloudPickler.dispatch_table
+    defaults = cloudpickle.CloudPickler.dispatch_table
     class_names: BoundedDict[int, tuple[type, frozenset[str]]] = BoundedDict(CLASSES_MAX)
 
     class ProgramPickler(enums.Pickler):
-        dispatch_table: ClassVar[Any] = ChainMap(_own_reducers(known, found), known)
+        dispatch_table: ClassVar[Any] = ChainMap(_own_reducers(defaults, contents), defaults)
 
         def reducer_override(self, value: Any) -> Any:
             if reducer is not None and (reduced := reducer(value)) is not None:
                 return reduced
             if is_on_windows and (reduced := windows.reduce_for_nodes(value)):
                 return reduced
-            if id(value) in found.guarded:
-                return _reduce_guarded(value, found)
+            if id(value) in contents.guarded:
+                return _reduce_guarded(value, contents)
             kind = type(value)
-            if (known := class_names.get(id(kind))) is None:
-                names = (f"{one.__module__}.{one.__name__}" for one in kind.__mro__)
-                known = class_names[id(kind)] = kind, frozenset(names)
-                found.imports.setdefault(str(kind.__module__), False)
-            classes = known[1]
-            if THREAD_CLASS in classes:
+            entry = class_names.get(id(kind))
+            if entry is None:
+                names = (f"{base.__module__}.{base.__name__}" for base in kind.__mro__)
+                entry = class_names[id(kind)] = kind, frozenset(names)
+                contents.imports.setdefault(str(kind.__module__), False)
+            base_names = entry[1]
+            if THREAD_CLASS in base_names:
                 raise TypeError(f"{value} cannot leave this process")
-            if classes & STATELESS_CLASSES:
+            if base_names & STATELESS_CLASSES:
                 return kind, ()
-            if ARRAY_CLASS in classes and (reduced := reduced_memmap(value)):
+            if ARRAY_CLASS in base_names and (reduced := reduce_memmap(value)):
                 return reduced
-            if classes & GENERATOR_CLASSES:
+            if base_names & GENERATOR_CLASSES:
                 for generator, module, name in shared_generators():
                     if generator is value:
                         return getattr, (sys.modules[module], name)
-                found.generators.append(value)
+                contents.generators.append(value)
             elif isinstance(value, type | FunctionType):
-                found.definitions[id(value)] = value
+                contents.definitions[id(value)] = value
                 if is_dispatcher(value):  # its cache may hold classes that cannot be pickled
                     vars(value)["_clear_cache"]()
             reduced = super().reducer_override(value)
-            if found.is_trial:
+            if contents.is_trial:
                 return reduced
-            if _is_skeleton(value, reduced) and give_id(
-                value, reduced[1][-2], found.named, claims=found.claims_classes
+            if _is_class_by_value(value, reduced) and give_id(
+                value, reduced[1][-2], contents.named, claims=contents.claims_classes
             ):
-                reduced = super().reducer_override(value)
-            if _is_skeleton(value, reduced):
-                _complete_class(value, reduced, found)
+                reduced = super().reducer_override(value)  # Reduce again, with the new class id.
+            if _is_class_by_value(value, reduced):
+                _complete_class(value, reduced, contents)
             if kind is FunctionType and reduced is not NotImplemented:
-                _complete_function(value, reduced, found)
-            may_be_named = reduced is NotImplemented and (callable(value) or _MODULE in classes)
+                _complete_function(value, reduced, contents)
+            may_be_named = reduced is NotImplemented and (callable(value) or _MODULE in base_names)
             if may_be_named and (module := home_of(value)):
-                found.imports[module] = True
+                contents.imports[module] = True
             return reduced
 
     if reference is not None:  # Python 3.13.0 refuses it as an attribute of the pickler itself
@@ -257,77 +282,92 @@ def new_pickler(
     return ProgramPickler(file, buffer_callback=buffer_callback)
 
 
-def _own_reducers(known: Any, found: Contents) -> dict[type, Callable[[Any], Any]]:
-    """The entries that replace or extend the `known` ones of cloudpickle's dispatch table."""
+def _own_reducers(defaults: Any, contents: Contents) -> dict[type, Callable[[Any], Any]]:
+    """Return the reducers that replace or extend cloudpickle's `defaults`, keyed by type."""
     return {
-        CodeType: partial(_with_file_name, known[CodeType]),
-        ModuleType: partial(_with_label, known[ModuleType], found.namespaces),
-        CachedFunction: partial(_with_cache, tuple(own_names())),
-        **dict.fromkeys((WeakKeyDictionary, WeakValueDictionary), _with_items),
-        **{kind: partial(_new_lock, make) for kind, make in LOCKS.items()},
+        CodeType: partial(_reduce_code, defaults[CodeType]),
+        ModuleType: partial(_reduce_module, defaults[ModuleType], contents.namespaces),
+        CachedFunction: partial(_reduce_cached_function, tuple(own_names())),
+        **dict.fromkeys((WeakKeyDictionary, WeakValueDictionary), _reduce_weak_mapping),
+        **{kind: partial(_reduce_lock, make) for kind, make in LOCKS.items()},
     }
 
 
 def shared_generators() -> Iterator[tuple[object, str, str]]:
-    """The loaded generators of `SHARED_GENERATORS`, each with its module and its name."""
+    """Yield (generator, module, name) for each loaded library's global random generator."""
     for module, name in SHARED_GENERATORS.items():
         with suppress(KeyError, AttributeError):
             yield getattr(sys.modules[module], name), module, name
 
 
 def is_dispatcher(value: object) -> bool:
-    """Whether a value is a function that `functools.singledispatch` has made."""
+    """Return True if `value` is a `functools.singledispatch` function."""
     return isinstance(value, FunctionType) and value.__code__ is _DISPATCHER
 
 
-def _is_skeleton(value: object, reduced: Any) -> bool:
-    """Whether a class is pickled by value."""
+def _is_class_by_value(value: object, reduced: Any) -> bool:
+    """Return True if `value` is a class, and its reduce tuple pickles it by value."""
     return issubclass(type(value), type) and reduced is not NotImplemented and len(reduced) > 2
 
 
 def _complete_function(
     function: FunctionType, reduced: tuple[Any, ...], contents: Contents
 ) -> None:
-    """Adjust the state of a function that is pickled by value."""
-    contents.namespaces.mark(function.__globals__, reduced[1][1])
-    submodules.drop_internal(reduced[2][1])
+    """Correct the reduce tuple of a function that is pickled by value, in place."""
+    shared_globals = reduced[1][1]
+    slots = reduced[2][1]
+    contents.namespaces.mark(function.__globals__, shared_globals)
+    submodules.drop_internal(slots)
     if is_windows():
-        windows.keep_named_module(reduced[2][1]["__globals__"])
+        windows.keep_named_module(slots["__globals__"])
 
 
 def _complete_class(kind: type, reduced: tuple[Any, ...], contents: Contents) -> None:
-    """Add what cloudpickle omits."""
+    """Add the parts that cloudpickle omits to the reduce tuple of a class, in place."""
     from peerdisco.program import enums
 
-    _add_dict_entry(kind, reduced[1][3])
+    namespace = reduced[1][3]
+    attributes, unused = reduced[2]
+    _add_dict_entry(kind, namespace)
     if issubclass(kind, Enum):
-        enums.add_constructor(kind, reduced[1][3])
-        _add_member_attributes(kind, reduced[2][1], contents)
+        enums.add_constructor(kind, namespace)
+        _add_member_attributes(kind, unused, contents)
     if contents.updates_classes or issubclass(kind, Enum):
-        _add_equal_overrides(kind, *reduced[2])
+        _add_equal_overrides(kind, attributes, unused)
 
 
 def _add_member_attributes(kind: type, unused: dict[str, Any], contents: Contents) -> None:
-    """Have them set on load: first plain values, by which the others may hash members."""
+    """Add calls to an Enum's pickled state that restore the attributes of its members.
+
+    Scalars are restored first, because unpickling the other attributes may hash members by them.
+    """
     from peerdisco.program.enums import set_attributes
 
-    if found := _without_bad_cycles(member_attributes(kind)):
-        _guard_objects(found, contents)
-        plain = {at: value for at, value in found.items() if type(value) in _VALUES}
-        unused["members"] = [CallOnLoad(set_attributes, (kind, some)) for some in (plain, found)]
+    attributes = _without_bad_cycles(member_attributes(kind))
+    if attributes:
+        _guard_objects(attributes, contents)
+        scalars = {key: value for key, value in attributes.items() if type(value) in _SCALARS}
+        unused["members"] = [
+            CallOnLoad(set_attributes, (kind, scalars)),
+            CallOnLoad(set_attributes, (kind, attributes)),
+        ]
 
 
 def _without_bad_cycles(attributes: dict[tuple[str, str], Any]) -> dict[tuple[str, str], Any]:
+    """Drop the attributes of Enum members whose reference cycles would break unpickling."""
     from peerdisco.program.member_objects import has_bad_cycle
 
     own = own_names()
     if not has_bad_cycle(list(attributes.values()), own):
         return attributes
-    return {at: value for at, value in attributes.items() if not has_bad_cycle(value, own)}
+    return {key: value for key, value in attributes.items() if not has_bad_cycle(value, own)}
 
 
 def _guard_objects(attributes: object, contents: Contents) -> None:
-    """Add to `contents.guarded` what these attributes lead to, other than through an Enum."""
+    """Add the objects inside `attributes` that may fail to load to `contents.guarded`.
+
+    The search does not descend into Enum classes.
+    """
     from peerdisco.program.member_objects import may_fail_to_load
 
     own = own_names()
@@ -337,7 +377,7 @@ def _guard_objects(attributes: object, contents: Contents) -> None:
             contents.guarded[id(value)] = value
         elif not isinstance(value, EnumType):
             return None
-        return tuple, ()
+        return tuple, ()  # A placeholder stops the pickler from descending.
 
     new_pickler(SimpleNamespace(write=id), Contents(is_trial=True), reducer=note).dump(attributes)
 
@@ -353,37 +393,43 @@ def _reduce_guarded(value: object, contents: Contents) -> tuple[Any, ...]:
 
 
 def member_attributes(kind: type) -> dict[tuple[str, str], Any]:
-    """What the program has set on an Enum's members, by their names and those of the attributes."""
+    """Return the attributes that the user set on an Enum's members, by (member, attribute) name.
+
+    Attributes that cannot be pickled are left out. The result is empty if `kind` is not an Enum.
+    """
     from peerdisco.program.enums import INTERNAL
 
-    found = {
+    attributes = {
         (member._name_, key): value
         for member in (kind.__members__.values() if issubclass(kind, Enum) else ())
         for key, value in vars(member).items()
         if key != "__objclass__" and not INTERNAL.fullmatch(key)
     }
-    if objects := [at for at, value in found.items() if type(value) not in _VALUES]:
-        # One pickler, since each of them may lead to all members.
-        trial = new_pickler(SimpleNamespace(write=id), Contents(is_trial=True), reducer=_try_error)
-        for at in objects:
+    if object_keys := [place for place, value in attributes.items() if type(value) not in _SCALARS]:
+        # Share one pickler and its memo, because each attribute may refer to all members.
+        trial = new_pickler(
+            SimpleNamespace(write=id), Contents(is_trial=True), reducer=_check_exception
+        )
+        for place in object_keys:
             try:
-                trial.dump(found[at])
-            except Exception:  # one that cannot be sent may never be used
-                del found[at]
+                trial.dump(attributes[place])
+            except Exception:  # The job may never use this attribute, so do not fail.
+                del attributes[place]
                 trial.clear_memo()
-    return found
+    return attributes
 
 
-def _try_error(value: object) -> None:
-    """Fail as loading would, for an exception whose constructor takes other arguments."""
+def _check_exception(value: object) -> None:
+    """Raise an error if `value` is an exception that cannot be rebuilt from its `args`."""
     if isinstance(value, BaseException):
         copy(value)
 
 
 def _add_dict_entry(kind: type, namespace: dict[str, Any]) -> None:
-    """Add a class's own `__dict__` to what it is made with, since it cannot be set later.
+    """Add a class's custom `__dict__` attribute to the namespace from which the class is rebuilt.
 
-    cloudpickle does that only for a property. An Enum is made with its members instead.
+    This attribute cannot be set after the class exists. cloudpickle preserves it only if it is a
+    property. Enums are skipped, because their namespace holds their members.
     """
     entry = vars(kind).get("__dict__")
     if not (isinstance(entry, GetSetDescriptorType | None) or issubclass(kind, Enum)):
@@ -402,10 +448,12 @@ def _add_equal_overrides(kind: type, attributes: dict[str, Any], unused: dict[st
     for name, value in vars(kind).items():
         if name == "__dict__" or (issubclass(kind, Enum) and INTERNAL.fullmatch(name)):
             continue
-        owners = [one for one in kind.__mro__[1:] if name in vars(one) and vars(one)[name] is value]
+        bases = kind.__mro__[1:]
+        owners = [base for base in bases if name in vars(base) and vars(base)[name] is value]
         if owners and name not in attributes:
             added[name] = value
-            if type(value) not in _VALUES and _is_from_library(owners[-1]):  # it must be no copy
+            # Look up a library's object on the node, because a copy would not be identical to it.
+            if type(value) not in _SCALARS and _is_from_library(owners[-1]):
                 added[name] = CallOnLoad(operator.getitem, (CallOnLoad(vars, (owners[-1],)), name))
     attributes |= added
     unused[EQUAL_OVERRIDES] = tuple(added)
@@ -417,7 +465,7 @@ def _is_from_library(kind: type) -> bool:
 
 
 def home_of(value: Any) -> str:
-    """The module by whose name something is pickled; empty if there is none."""
+    """Return the name of the module from which `value` can be imported, or "" if there is none."""
     with suppress(Exception):  # a callable object may fail in any way
         if isinstance(value, ModuleType):
             return value.__name__ if value.__name__ in sys.modules else ""
@@ -428,29 +476,31 @@ def home_of(value: Any) -> str:
     return ""
 
 
-def _with_label(reduce: Callable[[Any], Any], namespaces: Namespaces, module: ModuleType) -> Any:
+def _reduce_module(reduce: Callable[[Any], Any], namespaces: Namespaces, module: ModuleType) -> Any:
     make, arguments = reduce(module)
     if len(arguments) > 1:  # it is pickled by value
         namespaces.mark(vars(module), arguments[1])
     return make, arguments
 
 
-def _with_items(mapping: Any) -> tuple[Any, ...]:
+def _reduce_weak_mapping(mapping: Any) -> tuple[Any, ...]:
     return type(mapping), (), None, None, iter(list(mapping.items()))
 
 
-def _new_lock(make: Callable[[], object], _: object) -> tuple[Any, tuple[()]]:
+def _reduce_lock(make: Callable[[], object], _: object) -> tuple[Any, tuple[()]]:
     return make, ()
 
 
-def _with_file_name(reduce: _Reduce, code: CodeType) -> tuple[Any, tuple[Any, ...]]:
+def _reduce_code(reduce: _Reduce, code: CodeType) -> tuple[Any, tuple[Any, ...]]:
     """Reduce a code object as cloudpickle does, but keep its file name for tracebacks."""
     rebuild, arguments = reduce(code)
-    named = [code.co_filename if _is_placeholder_file_name(part) else part for part in arguments]
-    return rebuild, tuple(named)
+    restored = [code.co_filename if _is_placeholder_file_name(part) else part for part in arguments]
+    return rebuild, tuple(restored)
 
 
-def _with_cache(by_value: tuple[str, ...], function: Any) -> str | tuple[Any, tuple[Any, ...]]:
+def _reduce_cached_function(
+    by_value: tuple[str, ...], function: Any
+) -> str | tuple[Any, tuple[Any, ...]]:
     """Reduce an `lru_cache` function; cloudpickle would send a name that nodes may lack."""
     module, name = function.__module__, getattr(function, "__qualname__", "")
     is_own = f"{module}.".startswith(tuple(f"{own}." for own in by_value))
@@ -461,8 +511,8 @@ def _with_cache(by_value: tuple[str, ...], function: Any) -> str | tuple[Any, tu
         is_named = False
     if is_named:
         return name
-    given = function.cache_parameters()
-    decorator = CallOnLoad(lru_cache, (given["maxsize"], given["typed"]))
+    parameters = function.cache_parameters()
+    decorator = CallOnLoad(lru_cache, (parameters["maxsize"], parameters["typed"]))
     return operator.call, (decorator, function.__wrapped__)
 
 
@@ -480,7 +530,7 @@ def _explain(name: str, value: object, error: Exception) -> str:
 
 
 def culprit_in(function: object) -> str:
-    """Name the function's variable that cannot be pickled, for a message; empty if none."""
+    """Return a phrase for an error message that names a function's unpicklable variable, or ""."""
     function = getattr(function, "__func__", function)
     for label, candidate in variables(function) if isinstance(function, FunctionType) else ():
         try:

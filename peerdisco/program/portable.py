@@ -1,4 +1,4 @@
-"""Decides whether a pickle means the same to every supported version of Python."""
+"""Decides whether a value's pickle can be loaded by every supported version of Python."""
 
 from __future__ import annotations
 
@@ -13,7 +13,10 @@ STABLE_PACKAGES = frozenset(
 )
 """The packages whose objects have the same pickles in Python 3.11 to 3.15."""
 STABLE_HELPERS = frozenset({"cloudpickle"})
-"""Its functions rebuild objects such as methods. Whatever it sends by value is refused anyway."""
+"""Packages whose functions only rebuild objects, such as methods.
+
+This is safe because code that cloudpickle sends by value is rejected separately.
+"""
 
 
 class _NotPortable(Exception):
@@ -32,6 +35,7 @@ def is_portable(value: object) -> bool:
 
 
 def _check(value: object) -> None:
+    """Raise `_NotPortable` if an object's pickle may depend on the version of Python."""
     if isinstance(value, CodeType | ModuleType):
         raise _NotPortable
     is_definition = isinstance(value, type) or type(value).__name__.endswith("function")

@@ -1,8 +1,8 @@
-"""Keeps the internal modules of one release from breaking its pickles in another.
+"""Prevents pickles from depending on internal modules that another release may lack.
 
-With a function that uses the module `peerdisco`, cloudpickle sends each loaded submodule whose name
-occurs in the function, even as an unrelated attribute such as `params.sizes`. Loading imports them,
-and another release may lack them.
+If a function uses the module `peerdisco`, cloudpickle also records each loaded submodule whose name
+occurs in the function, even as an unrelated attribute such as `params.sizes`. Unpickling imports
+these submodules, which fails if another release has moved or removed one.
 """
 
 from __future__ import annotations
@@ -21,18 +21,21 @@ PUBLIC = ("client", "dataflow", "disco", "functions", "joblib", "util")
 
 
 def drop_internal(slots: dict[str, Any]) -> None:
-    """Remove our internal modules from the submodules in the state of a function."""
+    """Remove peerdisco's internal modules from the submodules that a pickled function imports.
+
+    `slots` is the second part of the state that cloudpickle builds for the function.
+    """
     modules = slots[internals.SUBMODULES]
     modules[:] = [module for module in modules if not _is_internal(getattr(module, "__name__", ""))]
 
 
 class Unpickler(pickle.Unpickler):
-    """Loads pickles that name modules which peerdisco no longer has, and a node's paths."""
+    """An unpickler that tolerates removed peerdisco modules, and POSIX paths on Windows."""
 
     def find_class(self, module: str, name: str, /) -> Any:
-        """Find what the pickle names, but let imports of removed peerdisco modules succeed."""
+        """Look up a pickled name, substituting tolerant loaders for imports and POSIX paths."""
         if (module, name) == (internals.MODULE, internals.IMPORT_MODULE):
-            return _imported
+            return _import_or_stub
         if is_windows() and (module, name) in POSIX_PATH_CLASSES:
             return load_node_path
         return super().find_class(module, name)
@@ -42,7 +45,7 @@ def _is_internal(name: str) -> bool:
     return name.startswith("peerdisco.") and name.split(".")[1] not in PUBLIC
 
 
-def _imported(name: str) -> ModuleType:
+def _import_or_stub(name: str) -> ModuleType:
     try:
         return import_module(name)
     except ModuleNotFoundError as error:

@@ -4,6 +4,11 @@ The hash does not depend on memory addresses, hash seeds or the identity of equa
 depend on which mutable objects are shared: with `a = []`, `[a, a]` and `[[], []]` hash differently.
 Jobs store these hashes, so the encoding must not change.
 
+Each value is turned into a *token*. A scalar's token is its marshalled bytes. A container's token
+is `#` and the hash of its parts' tokens. Mutable objects are numbered as they are visited, and the
+token of a repeated one is `@` and its number. For speed, plain data without shared objects is
+marshalled in batches instead.
+
 `fingerprint.py` extends the hash to a program's objects, and `client/items/item_keys.py` to pickled
 objects.
 """
@@ -20,11 +25,16 @@ from typing import Any, NamedTuple
 from blake3 import blake3
 
 DEPTH_MAX = 100_000
-"""Stops an object that reduces to new objects without end; pickling gives up much earlier."""
+"""The nesting limit, which stops an object that reduces to new objects endlessly.
+
+Pickling gives up much earlier.
+"""
 ORDER_DEPTH = 8
-"""How deep the members of a set are compared to order them. A tie can only cause a miss."""
-RUN_ITEMS, RUN_DEPTH = 1024, 5
-"""How many items are encoded at once, if they are atoms in containers of at most this depth."""
+"""How many levels of a set's members are compared to sort them. A tie only causes a cache miss."""
+RUN_ITEMS = 1024
+"""The number of consecutive items of a sequence that are encoded as one batch, if possible."""
+RUN_DEPTH = 5
+"""The maximum nesting depth of the plain data in a batch."""
 
 ATOMS = frozenset({NoneType, EllipsisType, bool, int, float, complex, str, bytes})
 _PLAIN = ATOMS | {tuple, list, dict}
@@ -35,7 +45,11 @@ Parts = Iterable[Any]
 
 
 class _Frame(NamedTuple):
-    """A value whose parts are being hashed; `numbered` objects were met before it."""
+    """A value on the traversal stack, whose parts are being hashed.
+
+    Attributes:
+        numbered: How many mutable objects had been numbered before this value was entered.
+    """
 
     value: Any
     parts: Iterator[Any]
@@ -44,16 +58,16 @@ class _Frame(NamedTuple):
 
 
 class ValueHash(ABC):
-    """Walks through atoms and built-in containers; a subclass says what other objects consist of.
+    """Hashes scalars and built-in containers. Subclasses define the parts of all other objects.
 
     Args:
-        sought: Bytes to look for in the texts.
+        sought: Byte strings to look for in the hashed strings.
 
     Attributes:
-        numbers: The mutable objects so far, by their ids, numbered as they were met.
-        count: The number that the next mutable object gets.
-        found: The members of `sought` that were met.
-        path: After an error, the values that led to it, each a part of the one before.
+        numbers: Maps the `id` of each mutable object to its position in the order of visits.
+        count: The number that the next mutable object receives.
+        found: The members of `sought` that occurred.
+        path: After an error, the chain of nested values from the root to the value that failed.
     """
 
     def __init__(self, *, sought: Collection[bytes] = ()) -> None:
@@ -63,8 +77,8 @@ class ValueHash(ABC):
         self.path: list[Any] = []
         self._sought = sought
         self._known: dict[int, bytes] = {}
-        self._sketches: dict[tuple[int, int], bytes] = {}
-        self._alive: list[object] = []  # so that no id is used twice
+        self._sort_keys: dict[tuple[int, int], bytes] = {}
+        self._alive: list[object] = []  # Keeps temporary objects alive, so ids are not reused.
 
     def of(self, root: object) -> bytes:
         """Return the hash token of a value, walking it depth first and without recursion."""
@@ -82,7 +96,8 @@ class ValueHash(ABC):
                         break
                 else:
                     digest = b"#" + frames.pop().hash.digest()
-                    if frame.numbered == self.count:  # the digest is reusable
+                    # If the value added no mutable object, a second visit gives the same digest.
+                    if frame.numbered == self.count:
                         self._known[id(frame.value)] = digest
                     if not frames:
                         return digest
@@ -93,7 +108,10 @@ class ValueHash(ABC):
 
     @abstractmethod
     def _consists_of(self, value: Any) -> Parts:
-        """Return the parts of an object that is no atom or container, after a word for its kind."""
+        """Return the parts to hash for an object that is not a scalar or a built-in container.
+
+        The first part is a string that identifies the kind of object.
+        """
 
     @abstractmethod
     def _outline(self, value: Any) -> Parts:
@@ -108,7 +126,7 @@ class ValueHash(ABC):
         return atom
 
     def _token(self, value: object) -> bytes | None:
-        """Return the token of an object that was met before, and so need not be walked again."""
+        """Return the hash token of an object that was already visited, or None for a new object."""
         number = self.numbers.get(id(value))
         return self._known.get(id(value)) if number is None else b"@%d;" % number
 
@@ -117,7 +135,8 @@ class ValueHash(ABC):
 
     def _number(self, key: int) -> int:
         if key not in self.numbers:
-            self.numbers[key], self.count = self.count, self.count + 1
+            self.numbers[key] = self.count
+            self.count += 1
         return self.numbers[key]
 
     def _seek(self, text: bytes) -> None:
@@ -142,11 +161,12 @@ class ValueHash(ABC):
             yield from self._in_runs([*value, *value.values()])
         elif kind is set or kind is frozenset:
             yield kind.__name__
-            yield (is_plain := _plain_containers(value) == [])
+            is_plain = _plain_containers(value) == []
+            yield is_plain
             if is_plain:
                 yield b"".join(sorted(map(encoded, value)))
             else:
-                yield from sorted(value, key=self._sketch)
+                yield from sorted(value, key=self._sort_key)
         else:
             yield from self._consists_of(value)
 
@@ -156,33 +176,37 @@ class ValueHash(ABC):
         A batch that contains other objects, or a shared list or dict, is yielded item by item.
         """
         for start in range(0, len(items), RUN_ITEMS):
-            run = items[start : start + RUN_ITEMS]
-            inner = _plain_containers(run)
-            new = dict(zip(map(id, inner or ()), count(self.count)))
-            if inner is not None and len(new) == len(inner) and self.numbers.keys().isdisjoint(new):
-                self.numbers |= new
-                self.count += len(new)
-                yield from (True, encoded(run))
+            batch = items[start : start + RUN_ITEMS]
+            containers = _plain_containers(batch)
+            new_numbers = dict(zip(map(id, containers or ()), count(self.count)))
+            if (
+                containers is not None
+                and len(new_numbers) == len(containers)
+                and self.numbers.keys().isdisjoint(new_numbers)
+            ):
+                self.numbers |= new_numbers
+                self.count += len(new_numbers)
+                yield from (True, encoded(batch))
             else:
-                yield from (False, *run)
+                yield from (False, *batch)
 
-    def _sketch(self, value: Any, depth: int = ORDER_DEPTH) -> bytes:
+    def _sort_key(self, value: Any, depth: int = ORDER_DEPTH) -> bytes:
         """Return a sort key for a set member, independent of addresses and of call order."""
         kind = type(value)
         if kind in ATOMS:
             return encoded(value)
-        if (sketch := self._sketches.get((id(value), depth))) is not None:
-            return sketch
+        if (key := self._sort_keys.get((id(value), depth))) is not None:
+            return key
         parts: Parts
         if kind in (tuple, list, dict):
             parts = islice(chain(value, value.values()) if kind is dict else value, RUN_ITEMS)
         else:
             parts = value if kind in (set, frozenset) else self._outline(value)
-        part_keys = [self._sketch(part, depth - 1) for part in parts] if depth else []
+        part_keys = [self._sort_key(part, depth - 1) for part in parts] if depth else []
         self._alive.append(value)
         ordered = sorted(part_keys) if kind in (set, frozenset) else part_keys
-        sketch = blake3(encoded([kind.__name__, *ordered])).digest()
-        return self._sketches.setdefault((id(value), depth), sketch)
+        key = blake3(encoded([kind.__name__, *ordered])).digest()
+        return self._sort_keys.setdefault((id(value), depth), key)
 
 
 def encoded(plain: Any) -> bytes:
@@ -206,7 +230,7 @@ def _plain_containers(items: Collection[Any]) -> list[Any] | None:
             return containers if kinds <= ATOMS else None
         inner = [item for item in items if type(item) not in ATOMS]
         mutable = [item for item in inner if type(item) is not tuple]
-        if len(set(map(id, mutable))) < len(mutable):  # else cycles would multiply
+        if len(set(map(id, mutable))) < len(mutable):  # A cycle would multiply the items.
             return None
         containers += mutable
         values = (item.values() for item in mutable if type(item) is dict)

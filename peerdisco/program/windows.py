@@ -1,7 +1,8 @@
-"""Carries paths, and the functions of `os` and `os.path`, between a Windows client and the nodes.
+"""Converts paths, and the functions of `os` and `os.path`, between a Windows client and the nodes.
 
-Their ordinary pickles name the implementation of one operating system, which the other one lacks
-or, worse, applies to its own paths. Pickles of other clients never refer to this module.
+The ordinary pickles of these objects name one operating system's implementation. The other system
+either lacks that implementation or, worse, applies it to its own paths. Pickles from clients on
+other systems never refer to this module.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ Reduced = tuple[Callable[..., Any], tuple[Any, ...]]
 
 
 class ClientPath(PureWindowsPath):
-    """A path with a drive, on a node. It has a name and parts, but it cannot be opened."""
+    """A Windows path with a drive, as seen on a node. It can be inspected but not opened."""
 
     __slots__ = ()
 
@@ -42,7 +43,7 @@ class ClientPath(PureWindowsPath):
 
 
 def load_client_path(text: str) -> PurePath:
-    """Unpickle a path with a drive. Back on Windows, it is an ordinary path again."""
+    """Unpickle a Windows path with a drive, as a `Path` on Windows and a `ClientPath` elsewhere."""
     return Path(text) if is_windows() else ClientPath(text)
 
 
@@ -55,7 +56,7 @@ def load_node_path(*parts: str) -> PurePath:
 
 
 def reduce_for_nodes(value: object) -> Reduced | None:
-    """Reduce an object that is specific to Windows; return None for any other object."""
+    """Return a portable reduce tuple for a Windows-specific object, or None for other objects."""
     if type(value) is WindowsPath:
         return (load_client_path, (str(value),)) if value.drive else (Path, (value.as_posix(),))
     if value is WindowsPath:
@@ -64,13 +65,19 @@ def reduce_for_nodes(value: object) -> Reduced | None:
 
 
 def keep_named_module(variables: dict[str, Any]) -> None:
-    """Preserve `import ntpath` in a function's pickled globals, since it is no alias of os.path."""
+    """Make a function's global `ntpath` unpickle as `ntpath`, not as the node's `os.path`.
+
+    On Windows both names refer to the same module. `variables` is updated in place.
+    """
     if variables.get(PATH_MODULE) is os.path:
         variables[PATH_MODULE] = _ImportOnLoad()
 
 
 def find_attribute(module: str, name: str) -> Any:
-    """Return this machine's own version of an attribute of a module."""
+    """Import a module on this machine and return its attribute `name`.
+
+    Pickles call this function.
+    """
     return getattr(import_module(module), name)
 
 
@@ -81,10 +88,11 @@ class _ImportOnLoad:
 
 @cache
 def _list_system_objects() -> dict[int, Reduced]:
-    found: dict[int, Reduced] = {id(os.path): (import_module, ("os.path",))}
+    """Map the `id` of each Windows-specific object in `os` and `os.path` to its reduce tuple."""
+    reductions: dict[int, Reduced] = {id(os.path): (import_module, ("os.path",))}
     for module_name, module in (("os.path", os.path), ("os", os)):
         for name in module.__all__:
             value = getattr(module, name, None)
             if getattr(value, "__module__", "") in ("nt", PATH_MODULE):
-                found[id(value)] = find_attribute, (module_name, name)
-    return found
+                reductions[id(value)] = find_attribute, (module_name, name)
+    return reductions

@@ -18,7 +18,7 @@ from peerdisco.dataflow.record_stream import Batch, Framed
 from peerdisco.dataflow.records import read_records
 from peerdisco.dataflow.segments import Segment, SegmentWriter
 from peerdisco.functions.streams import task_input_stream, task_output_stream
-from peerdisco.program.per_process import built
+from peerdisco.program.per_process import resolve_per_process
 from peerdisco.spec.job_options import BYTES
 from peerdisco.util import call_reader, optional_params
 from peerdisco.worker.loading import BadFunctions, WorkerOptions
@@ -55,7 +55,7 @@ def reader_of(
 def chained(streams: Iterable[Reader | None], file: Any, size: int, url: str, params: Any) -> Any:
     """Apply input streams to a file in turn, and return the last one's entries or file."""
     for stream in filter(None, streams):
-        made: Any = call_reader(built(stream), file, size, url, params)
+        made: Any = call_reader(resolve_per_process(stream), file, size, url, params)
         if isinstance(made, tuple):
             file, size, url = made if len(made) == 3 else (made[0], size, made[1])
         else:
@@ -116,7 +116,7 @@ class OwnSegments(SegmentWriter):
         return Segment(segment.label, path, file.size, segment.records, opaque=True)
 
     def _opened(self, stream: Any, label: int, url: str) -> Any:
-        for function in map(built, self._streams):
+        for function in map(resolve_per_process, self._streams):
             if function is task_output_stream:
                 continue
             made = function(stream, label, url, *optional_params(function, self._params))

@@ -34,7 +34,7 @@ from peerdisco.dataflow.segments import Segment, SegmentWriter
 from peerdisco.dataflow.snapshot_records import class_without_equality, snapshot, take_chunk
 from peerdisco.functions.commands import ReduceCommand, line_keys, sortable_lines
 from peerdisco.functions.ready import sum_combiner
-from peerdisco.program.per_process import built
+from peerdisco.program.per_process import resolve_per_process
 from peerdisco.spec.column_orders import Order
 from peerdisco.spec.error_groups import ErrorGroup
 from peerdisco.spec.input_versions import InputVersions
@@ -395,7 +395,7 @@ class Task:
                 self._segments(),
                 labels,
                 memory,
-                built(combiner),
+                resolve_per_process(combiner),
                 params,
                 relabels=self._is_total,
                 check=self.copier.check_buffer,
@@ -411,7 +411,7 @@ class Task:
         job, options = self._assignment, self._options
         if self._is_total:
             return self._ranges.of_pairs
-        partition = None if options.partition is None else built(options.partition)
+        partition = None if options.partition is None else resolve_per_process(options.partition)
         labels = labeller(job.partitions, partition, self._params, job.wire)
         is_hashed = job.partitions > 1 and options.partition is None
         if is_hashed and isinstance(options.reduce, ReduceCommand):
@@ -472,7 +472,7 @@ class Task:
 def _required(stage: str, function: Function | None) -> Function:
     if not callable(function):
         raise BadFunctions(f"the job has a {stage} stage, but no {stage} function")
-    return built(function)
+    return resolve_per_process(function)
 
 
 class Out:

@@ -14,7 +14,7 @@ from typing import Any
 
 from peerdisco.client.jobs.planning import JobPlan
 from peerdisco.messages import JobSpec
-from peerdisco.program.bytecode import attributes_read, code_names, codes, may_use_argument
+from peerdisco.program.bytecode import attributes_read, code_names, may_use_argument, walk_code
 from peerdisco.program.extras import STAGES
 from peerdisco.program.modules import find_own_modules, own_modules_by_value
 from peerdisco.spec.earlier_queries import DATASET
@@ -178,7 +178,7 @@ def _names_columns(mapper: Any) -> bool:
     mapper = mapper.__func__ if isinstance(mapper, MethodType) else mapper
     functions = [mapper] if isinstance(mapper, FunctionType) else []
     for function in functions:  # the list grows during the loop
-        free = (name for code in codes(function.__code__) for name in code.co_freevars)
+        free = (name for code in walk_code(function.__code__) for name in code.co_freevars)
         for name in (*code_names(function), *free):
             if name == "Columns":
                 return True

@@ -26,7 +26,7 @@ from peerdisco.client.packages.requests import Request, expanded
 from peerdisco.client.packages.tools import Tools
 from peerdisco.host import uv
 from peerdisco.messages import Library
-from peerdisco.program.distributions import normalised
+from peerdisco.program.distributions import normalise_name
 from peerdisco.program.libraries import with_requirements
 from peerdisco.program.minimum_versions import WORKERS_NEED
 from peerdisco_common.local_paths import from_url_path
@@ -92,7 +92,7 @@ def inputs_of(request: Request, tools: Tools, scratch: Path) -> Inputs:
     inputs = Inputs([([*lines, *_of_extras(extras), *_of_workers()], [])], files)
     for package, rest in _HASHED.findall(text):
         digests = re.findall(r"sha256:([0-9a-f]{64})", rest.lower())
-        inputs.hashes.setdefault(normalised(package), set()).update(digests)
+        inputs.hashes.setdefault(normalise_name(package), set()).update(digests)
     inputs.indexes = [one for one in _INDEX.findall(text) if not _PYPI.fullmatch(one)]
     if name.endswith(".py"):
         inputs.sources.append(f"{request.file}.lock")
@@ -212,7 +212,9 @@ def _outdated(request: Request, project: Path) -> Iterator[str]:
         for wanted in map(
             Requirement, tomllib.loads(project.read_text("utf-8"))["project"]["dependencies"]
         ):
-            found = [one.get("version") for one in locked if one["name"] == normalised(wanted.name)]
+            found = [
+                one.get("version") for one in locked if one["name"] == normalise_name(wanted.name)
+            ]
             is_met = any(not one or wanted.specifier.contains(one, True) for one in found)
             if not is_met and (wanted.marker is None or wanted.marker.evaluate()):
                 yield (

@@ -38,7 +38,7 @@ from peerdisco.dataset.tables.schemas import (
 from peerdisco.errors import BadQuery
 from peerdisco.functions.bad_records import are_allowed
 from peerdisco.functions.task import Task
-from peerdisco.program.per_process import built
+from peerdisco.program.per_process import resolve_per_process
 from peerdisco.worker.calls.bisection import Bisection
 
 Reject = Callable[[Exception, Any], None]
@@ -142,7 +142,7 @@ class RowFunction(Function):
     may_spread: bool = False
 
     def apply(self, rows: Iterable[Any], reject: Reject) -> Iterator[Any]:
-        function = built(self.function)
+        function = resolve_per_process(self.function)
         if self.method == "map":
             return map(_not_coroutine, _call_each(function, rows, reject))
         if self.method == "filter":
@@ -163,7 +163,7 @@ class RowFunction(Function):
 
     def judge(self, rows: Iterable[Any], reject: Reject) -> Iterator[bool]:
         """Yield for each row whether it passes the user's filter."""
-        return _judge_each(built(self.function), rows, reject)
+        return _judge_each(resolve_per_process(self.function), rows, reject)
 
 
 def filter_tables(
@@ -270,7 +270,7 @@ class BatchFunction(Function):
             yield from self._call(batch, reject, bisection)
 
     def _call(self, batch: pa.Table, reject: Reject, bisection: Bisection) -> Iterator[pa.Table]:
-        function = built(self.function)
+        function = resolve_per_process(self.function)
         call = Batch(batch, self.format)
         counts = Task.unasked.counts if Task.unasked else {}
         counts_before = dict(counts)

@@ -29,7 +29,7 @@ from peerdisco.host.processes.variables import worker_variables
 from peerdisco.jobpack import PYTHON
 from peerdisco.machine import NoEnvironment, OnProgress, ReadBlob
 from peerdisco.messages import Environment, Wheel
-from peerdisco.program.minimum_versions import outdated
+from peerdisco.program.minimum_versions import find_outdated
 from peerdisco.spec.disk_space import check_space, says_no_space
 from peerdisco_common.plural import plural
 from peerdisco_common.urls import blob_id
@@ -263,7 +263,7 @@ class EnvironmentBuild:
         if not (self._folders.own / "peerdisco/__init__.py").samefile(facts.peerdisco):
             raise NoEnvironment("one of the job's packages has a module peerdisco; leave it out")
         needed = {name: version for name, version in facts.versions.items() if name in facts.loaded}
-        for name, minimum, installed in outdated(needed.get):
+        for name, minimum, installed in find_outdated(needed.get):
             raise NoEnvironment(
                 f"workers need {name} {minimum} or later; the environment has {installed}. {advice}"
             )

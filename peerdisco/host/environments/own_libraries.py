@@ -11,7 +11,7 @@ from pathlib import Path
 
 from peerdisco.jobpack import PYTHON
 from peerdisco.messages import Library
-from peerdisco.program.distributions import normalised
+from peerdisco.program.distributions import normalise_name
 from peerdisco.program.libraries import with_requirements
 from peerdisco.program.minimum_versions import WORKERS_NEED
 
@@ -40,7 +40,7 @@ def copy_missing(libraries: Mapping[str, Files], site: Path) -> None:
 
     This call blocks, and raises OSError.
     """
-    installed = {normalised(info.name.partition("-")[0]) for info in site.glob("*.dist-info")}
+    installed = {normalise_name(info.name.partition("-")[0]) for info in site.glob("*.dist-info")}
     for name in libraries.keys() - installed:
         # A library may list files outside site-packages, such as its scripts.
         files = [file for file in libraries[name] if file.parts[0] not in (os.pardir, os.sep)]

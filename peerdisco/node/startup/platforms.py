@@ -5,7 +5,7 @@ from __future__ import annotations
 import sys
 
 from peerdisco.errors import ConfigurationError
-from peerdisco.program.minimum_versions import installed_here, outdated
+from peerdisco.program.minimum_versions import find_outdated, installed_here
 
 NODES = ("linux", "darwin")
 """The platforms that can run a node. macOS is meant only for development and embedded nodes."""
@@ -23,7 +23,7 @@ def require_node_platform(feature: str) -> None:
             "`peerdisco token create` on one of its nodes. Without a cluster, start a node in WSL "
             "or in a container, or test a job or a dataset on local files with runner='inline'."
         )
-    for name, minimum, installed in outdated(installed_here):
+    for name, minimum, installed in find_outdated(installed_here):
         raise ConfigurationError(
             f"{feature} needs {name} {minimum} or later; {sys.executable} has {installed}. Run "
             f"`{sys.executable} -m pip install --upgrade {name}`."

@@ -13,7 +13,7 @@ from typing import Any
 
 from peerdisco.dataflow.remembered import Pickled
 from peerdisco.dataflow.snapshot_records import copied
-from peerdisco.program.per_process import built
+from peerdisco.program.per_process import resolve_per_process
 from peerdisco.spec.asynchrony import defined, is_async, is_per_process
 from peerdisco.spec.call_limits import RESULT_BYTES_MAX
 from peerdisco.spec.counters import Counters
@@ -165,9 +165,9 @@ class Callee:
             return
         instance = function = self.function
         if is_per_process(function) and defined(function) and not is_async(function):
-            instance = await self.host.in_thread(partial(built, function))
+            instance = await self.host.in_thread(partial(resolve_per_process, function))
         elif is_per_process(function):
-            instance = built(function)
+            instance = resolve_per_process(function)
             await self.host.enter(instance.func if isinstance(instance, partial) else instance)
         self._is_async = is_async(instance)
         self._built = instance

@@ -64,12 +64,12 @@ def _is_plain(value: Any, depth: int) -> bool:
 class _Graph(LastingFingerprint):
     """An argument hash that includes the code of functions and classes, not just their names."""
 
-    def _function(self, function: FunctionType) -> Iterator[Any]:
+    def _function_parts(self, function: FunctionType) -> Iterator[Any]:
         fingerprint = LastingFingerprint(function)
         self.modules |= fingerprint.modules
         yield fingerprint.digest
 
-    def _class(self, kind: type) -> Iterator[Any]:
+    def _class_parts(self, kind: type) -> Iterator[Any]:
         if kind not in _digests:
             fingerprint = LastingFingerprint(kind)
             _digests[kind] = fingerprint.digest, fingerprint.modules

@@ -59,7 +59,7 @@ from peerdisco.dataflow.texts.csv_parts import header_of
 from peerdisco.dataflow.texts.decoding import origin_of, utf8
 from peerdisco.dataflow.texts.streams import READ_BYTES, measured
 from peerdisco.functions.commands import feeds_command
-from peerdisco.program.per_process import built
+from peerdisco.program.per_process import resolve_per_process
 from peerdisco.spec.input_versions import CHANGED, FileChanged, InputVersions, checksum, unchanged
 from peerdisco.spec.job_options import BYTES
 from peerdisco.util import call_reader
@@ -445,7 +445,7 @@ class Entries:
             reader = partial(reader, split=(local.split.number, local.split.count))
 
         def read(file: IO[Any], size: int) -> Iterator[Any]:
-            returned = call_reader(built(reader), file, size, name, self._params)
+            returned = call_reader(resolve_per_process(reader), file, size, name, self._params)
             entries = iter(watched("the reader", self.warn, returned))
             self._position.read_by(reader, file)
             if self.gauge is None or kind is not ReaderKind.ROW_GROUPS:

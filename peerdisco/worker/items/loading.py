@@ -34,7 +34,7 @@ from peerdisco.items.parcels import (
 from peerdisco.items.shared import Mapped
 from peerdisco.messages import ItemBatch
 from peerdisco.program.class_ids import id_of
-from peerdisco.program.per_process import built
+from peerdisco.program.per_process import resolve_per_process
 from peerdisco.program.pickling import LABEL
 from peerdisco.program.survey import NO_LABEL
 from peerdisco.spec.library_notes import UNLOADABLE
@@ -193,7 +193,7 @@ class ItemLoader:
                 self._bound |= {*loaded.functions, *_kept_functions(loaded)}
         self.restore()
         function: Function | None = self._function.named[VALUE] if self._function else None
-        return built(function) if builds and function is not None else function
+        return resolve_per_process(function) if builds and function is not None else function
 
     def end(self) -> None:
         """Drop the task's large texts."""

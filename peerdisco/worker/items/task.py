@@ -20,7 +20,7 @@ from peerdisco.functions import task as current
 from peerdisco.items.blocks import Entry
 from peerdisco.items.kinds import SCALARS
 from peerdisco.program import memmaps
-from peerdisco.program.per_process import built
+from peerdisco.program.per_process import resolve_per_process
 from peerdisco.spec.error_groups import (
     BATCH_GROUPS_MAX,
     FAILED_COMMAND,
@@ -204,7 +204,7 @@ class ItemsTask(Task):
             add_note(error, "The item cannot be unpickled on the node.")
             raise
         began = self._clock.now()
-        function = built(function)
+        function = resolve_per_process(function)
         self._loader.loading_s += self._clock.now() - began
         try:
             return function(*arguments, **keywords) if keywords else function(*arguments)

@@ -20,7 +20,7 @@ from pathlib import Path
 from types import FunctionType
 from typing import NoReturn
 
-from peerdisco.program.bytecode import codes, import_statements
+from peerdisco.program.bytecode import import_statements, walk_code
 from peerdisco.worker.loading import FunctionCache
 from peerdisco.worker.process.children import Children
 from peerdisco.worker.process.environment import set_variables
@@ -93,7 +93,7 @@ def _preload_imports(functions: Iterable[FunctionType]) -> None:
     modules = [
         module
         for function in functions
-        if all(ENVIRONMENT_NAMES.isdisjoint(code.co_names) for code in codes(function.__code__))
+        if all(ENVIRONMENT_NAMES.isdisjoint(code.co_names) for code in walk_code(function.__code__))
         for module, _ in import_statements(function)
         if not module.startswith(".")
     ]

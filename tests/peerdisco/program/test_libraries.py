@@ -19,7 +19,7 @@ from peerdisco.functions import parquet_reader
 from peerdisco.host.processes.installation import HostInstallation
 from peerdisco.items.blocks import BlockMaker
 from peerdisco.messages import Environment, Library, Need
-from peerdisco.program.distributions import find, normalised
+from peerdisco.program.distributions import find, normalise_name
 from peerdisco.program.libraries import lacking_in, with_requirements
 from peerdisco.worker.process.libraries import Libraries, libraries_of
 
@@ -82,7 +82,7 @@ def test_every_installed_module_has_the_distribution_that_python_names():
     installed.pop("peerdisco_sim", None)
     for module, names in installed.items():
         if module.isidentifier() and (found := find(module)) and found.file:
-            known = {(normalised(name), importlib.metadata.version(name)) for name in names}
+            known = {(normalise_name(name), importlib.metadata.version(name)) for name in names}
             assert found.distribution[:2] in known, module
 
 

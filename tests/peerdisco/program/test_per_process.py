@@ -7,7 +7,7 @@ import pytest
 
 from peerdisco import BadJob, Stage, per_process
 from peerdisco.client.jobs.planning import planned
-from peerdisco.program.per_process import OBJECTS_MAX, Objects, built
+from peerdisco.program.per_process import OBJECTS_MAX, Objects, resolve_per_process
 from peerdisco.program.pickling import dumps
 
 pytestmark = pytest.mark.quick
@@ -69,23 +69,27 @@ def test_the_program_can_call_it_and_does_not_send_what_that_has_built(monkeypat
     copy = pickle.loads(dumps(function))
     assert copy().startswith('"""')
     for one in (function, copy):
-        built(one).__self__.close()
+        resolve_per_process(one).__self__.close()
 
 
 @pytest.mark.usefixtures("in_a_task")
 def test_equal_ones_share_an_object_however_they_arrive():
     one, equal, other = (pickle.loads(dumps(per_process(Scaled, n))) for n in (2, 2, 3))
-    assert built(one) is built(equal) is built(partial(per_process(Scaled, 2), 5)).func
+    assert (
+        resolve_per_process(one)
+        is resolve_per_process(equal)
+        is resolve_per_process(partial(per_process(Scaled, 2), 5)).func
+    )
     assert (10, 15) == (one(5), other(5))
 
 
 @pytest.mark.usefixtures("in_a_task")
 def test_a_process_keeps_the_objects_that_were_used_last():
-    first, second = (built(per_process(Scaled, n)) for n in (-1, -2))
+    first, second = (resolve_per_process(per_process(Scaled, n)) for n in (-1, -2))
     for number in range(OBJECTS_MAX):
-        built(per_process(Scaled, number))
-        assert first is built(per_process(Scaled, -1))
-    assert second is not built(per_process(Scaled, -2))
+        resolve_per_process(per_process(Scaled, number))
+        assert first is resolve_per_process(per_process(Scaled, -1))
+    assert second is not resolve_per_process(per_process(Scaled, -2))
 
 
 @pytest.mark.usefixtures("in_a_task")
@@ -98,9 +102,9 @@ def test_classes_count_by_identity():
         return Local
 
     kind = new_class(1)
-    first = built(per_process(kind))
+    first = resolve_per_process(per_process(kind))
     assert {} == kind.__annotations__  # this adds an attribute
-    assert first is built(per_process(kind))
+    assert first is resolve_per_process(per_process(kind))
     assert [2, 3] == [per_process(new_class(value))() for value in (2, 3)]
 
 
