@@ -119,9 +119,9 @@ ARCHIVES = (".whl", ".zip", ".tar.gz")
     show_default=True,
     help="How long to wait for the cluster at each step.",
 )
-@click.option("--keep-options", is_flag=True, hidden=True)  # for deployments from the pages
+@click.option("--keep-options", is_flag=True, hidden=True)  # for deployments from the web UI
 @peer_command
-def deploy(words: Sequence[str], peer: str | None, output: Printer, **asked: Any) -> None:
+def deploy(words: Sequence[str], peer: str | None, output: Printer, **flags: Any) -> None:
     """Create a cluster over SSH, or add machines to the cluster in PEERDISCO.
 
     The command installs this build on each [USER@]HOST[:PORT], starts a node, and waits until the
@@ -139,40 +139,40 @@ def deploy(words: Sequence[str], peer: str | None, output: Printer, **asked: Any
     from peerdisco.deploy.target import TargetHost, Wishes
 
     hosts, options = _hosts_and_options(words)
-    _check_combination(asked, options)
-    key_file, patterns = asked["offer"] or ("", "")
-    dialogue = _Dialogue(output, hosts, asked["fingerprints"])
-    wishes = Wishes(
-        ssh=Ssh(asked["identity"] or "", asked["known_hosts"] or ""),
+    _check_combination(flags, options)
+    key_file, patterns = flags["offer"] or ("", "")
+    dialogue = _Dialogue(output, hosts, flags["fingerprints"])
+    request = Wishes(
+        ssh=Ssh(flags["identity"] or "", flags["known_hosts"] or ""),
         confirm=dialogue.confirm,
-        service=asked["service"],
-        directory=asked["directory"],
-        python=asked["python"],
-        extras=_extras(asked["extras"]),
+        service=flags["service"],
+        directory=flags["directory"],
+        python=flags["python"],
+        extras=_extras(flags["extras"]),
         options=options,
-        keeps_options=asked["keep_options"],
-        packages=_packages(asked["packages"], "--with"),
-        without=_packages(asked["without"], "--without"),
-        variables=asked["env_file"] and _variables(asked["env_file"]),
+        keeps_options=flags["keep_options"],
+        packages=_packages(flags["packages"], "--with"),
+        without=_packages(flags["without"], "--without"),
+        variables=flags["env_file"] and _variables(flags["env_file"]),
         patterns=parse_patterns(patterns) if key_file else (),
         key=_private_key(key_file) if key_file else "",
     )
-    targets = [TargetHost(host, wishes, dialogue.show) for host in hosts]
+    targets = [TargetHost(host, request, dialogue.show) for host in hosts]
     default = default_cluster.saved()
     peer = peer or ("" if default else configured_peer())
     with (
         tempfile.TemporaryDirectory(prefix="peerdisco-deploy-") as folder,
-        closing(Rollout(targets, peer, default, asked["timeout"])) as rollout,
+        closing(Rollout(targets, peer, default, flags["timeout"])) as rollout,
     ):
-        if asked["remove"]:
-            rollout.remove(force=asked["force"])
+        if flags["remove"]:
+            rollout.remove(force=flags["force"])
         else:
             builds = cache(lambda extras, packages: Build(extras, Path(folder), packages))
-            builds(wishes.extras, wishes.packages)  # refuses wrong extras before any login
-            rollout.deploy(builds, upgrade=asked["upgrade"])
-        failed = [str(one.host) for one in targets if one.has_failed]
+            builds(request.extras, request.packages)  # refuses wrong extras before any login
+            rollout.deploy(builds, upgrade=flags["upgrade"])
+        failed = [str(target.host) for target in targets if target.has_failed]
         _summarize(rollout, failed, output)
-    if asked["force"]:
+    if flags["force"]:
         _forget_default(targets, output)
     if failed:
         raise PeerdiscoError(
@@ -184,7 +184,8 @@ class _Dialogue:
     """Shows a deployment's steps, as text or JSON, and asks about host keys. Thread-safe."""
 
     def __init__(self, output: Printer, hosts: Sequence[Host], accepted: Sequence[str]) -> None:
-        self._output, self._accepted = output, accepted
+        self._output = output
+        self._accepted = accepted
         self._width = max(len(str(host)) for host in hosts)
         self._lock = threading.Lock()
         self._awaited = ""
@@ -216,7 +217,8 @@ class _Dialogue:
 
 def _hosts_and_options(words: Sequence[str]) -> tuple[list[Host], tuple[str, ...]]:
     count = next((place for place, word in enumerate(words) if word.startswith("-")), len(words))
-    hosts, options = list(dict.fromkeys(map(parse_host, words[:count]))), tuple(words[count:])
+    hosts = list(dict.fromkeys(map(parse_host, words[:count])))
+    options = tuple(words[count:])
     if not 0 < len(hosts) <= HOSTS_MAX:
         raise click.UsageError(f"name 1 to {HOSTS_MAX} hosts; none begins with a dash")
     for name in (word.partition("=")[0] for word in options):
@@ -233,12 +235,12 @@ def _hosts_and_options(words: Sequence[str]) -> tuple[list[Host], tuple[str, ...
     return hosts, options
 
 
-def _check_combination(asked: dict[str, Any], options: Sequence[str]) -> None:
-    if asked["remove"] and (asked["upgrade"] or asked["offer"] or options):
+def _check_combination(flags: dict[str, Any], options: Sequence[str]) -> None:
+    if flags["remove"] and (flags["upgrade"] or flags["offer"] or options):
         raise click.UsageError("--remove takes neither --upgrade, --offer nor options for nodes")
-    if asked["remove"] and (asked["packages"] or asked["without"] or asked["env_file"]):
+    if flags["remove"] and (flags["packages"] or flags["without"] or flags["env_file"]):
         raise click.UsageError("--remove deletes nodes: leave out --with, --without and --env-file")
-    if asked["force"] and not asked["remove"]:
+    if flags["force"] and not flags["remove"]:
         raise click.UsageError("--force is only for --remove")
 
 
@@ -250,7 +252,7 @@ def _packages(given: Sequence[str], option: str) -> tuple[str, ...]:
     """Accept only package names: a stored path would go stale, and a URL might leak a login."""
     from peerdisco.deploy.build import package_name
 
-    lines = tuple(re.sub(r" *([<>=!~,]+) *", r"\1", one.strip()) for one in given)
+    lines = tuple(re.sub(r" *([<>=!~,]+) *", r"\1", text.strip()) for text in given)
     for line in lines:
         if not PACKAGE.fullmatch(line) or line.endswith(ARCHIVES):
             raise click.UsageError(
@@ -310,6 +312,6 @@ def _summarize(rollout: Rollout, failed: Sequence[str], output: Printer) -> None
 def _forget_default(targets: Sequence[TargetHost], output: Printer) -> None:
     from peerdisco.deploy.default_cluster import forget_if_gone
 
-    clients = {one.cluster: one.client for one in targets if one.client}
+    clients = {target.cluster: target.client for target in targets if target.client}
     if any(map(forget_if_gone, clients.values())) and not output.json:
         click.echo(f"No node of the cluster responds, so {user_file()} no longer names it.")

@@ -1,1 +1,1 @@
-"""Puts nodes on machines."""
+"""Installs, upgrades and removes nodes on other machines. Start reading at `rollout.py`."""

@@ -1,7 +1,8 @@
-"""What runs on a host while it is deployed to. `ssh.py` sends this text to a bare Python there.
+"""The agent that performs a deployment's steps on the target host.
 
-So it imports only the standard library. Each line of standard input calls a method of `HostAgent`.
-All that it installs is in one directory:
+`ssh.py` sends this file's source to a bare Python on the host, so it may import only the standard
+library. Each line of standard input is a JSON call of a `HostAgent` method. Everything that the
+agent installs is in one directory:
 
     builds/NAME/    a virtual environment; it is usable once it has the file `complete`
     current         a link to the build that runs
@@ -35,10 +36,15 @@ from pathlib import Path
 from typing import IO, Any
 
 BOOT = "import sys; i = sys.stdin.buffer; exec(i.read(int(i.readline())))"
+"""The Python command that reads a length and then the agent's source, and runs the source."""
 MARK = b"peerdisco-agent "
-UNIT, ACCOUNT = "peerdisco.service", "peerdisco"  # must match units.py
-SYSTEM_ROOT, SYSTEM_DATA = "/opt/peerdisco", "/var/lib/peerdisco"
-SYSTEM_LINK, USER_LINK = "/usr/local/bin/peerdisco", "~/.local/bin/peerdisco"
+"""The prefix of the agent's replies, which distinguishes them from the output of login scripts."""
+UNIT = "peerdisco.service"
+ACCOUNT = "peerdisco"  # This must match units.py.
+SYSTEM_ROOT = "/opt/peerdisco"
+SYSTEM_DATA = "/var/lib/peerdisco"
+SYSTEM_LINK = "/usr/local/bin/peerdisco"
+USER_LINK = "~/.local/bin/peerdisco"
 VARIABLES = "environment"
 PYTHON = "{}.{}".format(*sys.version_info[:2])
 
@@ -70,7 +76,7 @@ class StepFailed(Exception):
 
 
 class HostAgent:
-    """The calls that a deployment makes on this host: `choose`, `survey`, then any other."""
+    """Performs deployment steps on this host. Call `choose` and `survey` before the others."""
 
     def __init__(self) -> None:
         self._root = Path()
@@ -79,42 +85,53 @@ class HostAgent:
 
     def choose(self, service: str, directory: str) -> Json:
         """Choose the kind of service and the directory, and report whether root is needed."""
-        own = Path("~/.local/share/peerdisco").expanduser()
-        roots = [Path(directory).expanduser().absolute()] if directory else [own, Path(SYSTEM_ROOT)]
-        places = roots if directory else [*roots, *_linked_roots()]
-        known = next((root for root in places if (root / "state.json").exists()), None)
+        if directory:
+            user_root = system_root = Path(directory).expanduser().absolute()
+            candidates = [user_root]
+        else:
+            user_root = Path("~/.local/share/peerdisco").expanduser()
+            system_root = Path(SYSTEM_ROOT)
+            candidates = [user_root, system_root, *_linked_roots()]
+        old_root = next((root for root in candidates if (root / "state.json").exists()), None)
         python = ""
-        if known is not None:
-            state = _load(known)
-            found, python = state["service"], state.get("setup", {}).get("python", "")
-            if service not in ("auto", found):
-                raise StepFailed(f"its node was deployed with --service {found}: --remove it first")
-            service = found
+        if old_root is not None:
+            state = _load_state(old_root)
+            old_service = state["service"]
+            python = state.get("setup", {}).get("python", "")
+            if service not in ("auto", old_service):
+                raise StepFailed(
+                    f"its node was deployed with --service {old_service}: --remove it first"
+                )
+            service = old_service
         elif service == "auto":
             service = _best_service()
         if service == "system" and not _can_be_root():
             raise StepFailed("a system service needs root, or sudo without a password")
         if service != "process" and not _has_systemd(service):
-            raise StepFailed(f"no systemd runs for a {service} service: use --service process")
+            raise StepFailed(f"systemd cannot run a {service} service there: use --service process")
         return {
             "service": service,
-            "root": str(known or roots[-1 if service == "system" else 0]),
+            "root": str(old_root or (system_root if service == "system" else user_root)),
             "needs_root": service == "system" and os.geteuid() != 0,
-            "earlier_python": python if python and _works(python, "-I", "-c", "") else "",
+            "earlier_python": python if python and _succeeds(python, "-I", "-c", "") else "",
             "user": pwd.getpwuid(os.geteuid()).pw_name,
             "home": os.path.expanduser("~"),  # under sudo the home is another user's
-            "address": _address(),
+            "address": _ssh_address(),
         }
 
     def become(self, python: str, as_root: bool) -> None:
-        """Replace this process with another Python, or one under sudo, that awaits the agent."""
+        """Replace this process with another Python, optionally under sudo.
+
+        The new process waits for the agent's source, which the caller must send again.
+        """
         _respond("", None)
         words = [*(("sudo", "-n") if as_root else ()), python or sys.executable, "-I", "-c", BOOT]
         os.execvp(words[0], words)  # noqa: S606
 
     def survey(self, service: str, root: str) -> Json:
         """Lock the directory against other deployments, and describe what is installed."""
-        self._service, self._root = service, Path(root)
+        self._service = service
+        self._root = Path(root)
         self._root.mkdir(parents=True, exist_ok=True)
         names = {entry.name for entry in self._root.iterdir()} - {"lost+found"}
         if (self._root / "data/format").exists():  # kept by --remove --force
@@ -128,26 +145,30 @@ class HostAgent:
             raise StepFailed(
                 f"another deployment is running in {root}; is the machine named twice?"
             )
-        self._state = _load(self._root) or {"service": service, "machine": socket.gethostname()}
+        self._state = _load_state(self._root) or {
+            "service": service,
+            "machine": socket.gethostname(),
+        }
         if self._state["machine"] != socket.gethostname():
             raise StepFailed(
                 f"{root} belongs to the machine {self._state['machine']}. If the two share it, "
                 "name a local disk with --directory; if this one was renamed, correct state.json"
             )
         setup = self._state.get("setup")
+        variables = self._variables()
         data = SYSTEM_DATA if service == "system" else "~/.local/state/peerdisco"
         return {
             "python": PYTHON,
             "interpreter": sys.executable,
             "system": f"{sys.platform} {platform.machine()}",
-            "library": _library(),
+            "library": _c_library(),
             "data": os.path.expanduser(data),
             "setup": setup,
-            "variables": digest(text) if (text := self._variables()) else "",
+            "variables": digest(variables) if variables else "",
             "cluster": self._state.get("cluster", "") if setup and _has_data(setup) else "",
             "node": self._state.get("node", ""),
             "is_running": bool(setup) and "trying" not in self._state and self._is_running(),
-            "client": _client(setup) if setup else "",
+            "client": _client_string(setup) if setup else "",
             "builds": [file.parent.name for file in self._root.glob("builds/*/complete")],
         }
 
@@ -158,19 +179,20 @@ class HostAgent:
         venv.create(self._build(build), symlinks=True)
 
     def unpack(self, build: str, size: int) -> None:
-        """Add the files of the archive that follows on standard input."""
+        """Read an archive of `size` bytes from standard input, and extract it into a build."""
         with tempfile.TemporaryFile(dir=self._build(build)) as file:
             _receive(size, file)
             self._extract(build, file)
 
     def fetch(self, build: str, requirements: list[str], pins: list[str]) -> None:
-        """Install libraries from this machine's index."""
+        """Install `requirements` into a build from this host's package index, within `pins`."""
         folder = self._build(build)
-        python, constraints = str(folder / "bin/python"), folder / "constraints.txt"
+        python = str(folder / "bin/python")
+        constraints = folder / "constraints.txt"
         constraints.write_text("\n".join(pins))
-        if _works(python, "-m", "ensurepip"):
+        if _succeeds(python, "-m", "ensurepip"):
             install = [python, "-m", "pip", "install"]
-        elif _works(sys.executable, "-m", "pip", "--python", python, "--version"):
+        elif _succeeds(sys.executable, "-m", "pip", "--python", python, "--version"):
             install = [sys.executable, "-m", "pip", "--python", python, "install"]
         elif shutil.which("uv"):
             install = ["uv", "pip", "install", "--python", python]
@@ -179,7 +201,10 @@ class HostAgent:
         _run(*install, "-q", "-c", str(constraints), *requirements)
 
     def check(self, build: str, modules: list[str]) -> str:
-        """Test that a build imports the modules; return why its C module is missing, or ""."""
+        """Verify that a build can import `modules`, or raise StepFailed.
+
+        Returns the reason why the build's C extension is missing, or "" if it is present.
+        """
         return _run(str(self._build(build) / "bin/python"), "-I", "-c", _CHECK, *modules)
 
     def finish(self, build: str) -> None:
@@ -187,45 +212,49 @@ class HostAgent:
         folder = self._build(build)
         python = str(folder / "bin/python")
         if self._service == "system":  # the node's user may not be allowed to write byte code
-            _works(python, "-I", "-m", "compileall", "-qq", str(folder / "lib"))
+            _succeeds(python, "-I", "-m", "compileall", "-qq", str(folder / "lib"))
         command = f'#!/bin/sh\nexec {shlex.quote(python)} -P -m peerdisco "$@"\n'
-        _write(folder / "bin/peerdisco", command, 0o755)
+        _write_atomically(folder / "bin/peerdisco", command, 0o755)
         # Sync first, so that a power cut cannot leave a complete build with empty files. Prefer
         # syncing one file system: syncing all hangs while an NFS server is down.
-        if not _works("sync", "-f", str(folder)):
+        if not _succeeds("sync", "-f", str(folder)):
             os.sync()
         (folder / "complete").touch()
 
     def start(self, setup: Json, host: str, join: str, key: str, variables: str | None) -> Json:
-        """Run the node with a setup. If it does not start, go back to the last one that did.
+        """Start the node with `setup`, and roll back to the last working setup if that fails.
 
-        This is one call, so that it completes even if the connection breaks. `host` is the
-        operator's name for this machine, and without `variables` the node keeps its own.
+        This is a single call, so that it completes even if the connection breaks. `host` is the
+        operator's name for this machine. If `variables` is None, the node keeps its environment
+        variables.
         """
-        before, earlier_variables = self._state.get("setup"), self._variables()
+        earlier_setup = self._state.get("setup")
+        earlier_variables = self._variables()
         self._prepare(setup)
         for name, secret in (("join", join), ("key", key)):
             if secret:
-                _write(self._root / name, secret, 0o600, self._owner())
+                _write_atomically(self._root / name, secret, 0o600, self._owner())
+        # If the agent dies now, "trying" makes the next deployment start the node again.
         self._state |= {"trying": setup, "host": host}
         self._save()
-        self._keep_variables(earlier_variables if variables is None else variables)
+        self._save_variables(earlier_variables if variables is None else variables)
         try:
-            facts = self._switch(setup)
+            facts = self._restart_with(setup)
         except StepFailed as error:
-            self._keep_variables(earlier_variables)
-            raise StepFailed(f"{error}\n{self._go_back(before)}") from None
+            self._save_variables(earlier_variables)
+            raise StepFailed(f"{error}\n{self._roll_back(earlier_setup)}") from None
         del self._state["trying"]
         self._state |= {"setup": setup, "cluster": facts["cluster"], "node": facts["node"]}
         self._save()
+        # Keep only the running build and the previous one.
         for folder in self._root.glob("builds/*"):
-            if folder.name not in (setup["build"], before and before["build"]):
+            if folder.name not in (setup["build"], earlier_setup and earlier_setup["build"]):
                 shutil.rmtree(folder)
         with suppress(OSError):  # the link is optional, and replaces no other program
             self._link().parent.mkdir(parents=True, exist_ok=True)
             self._link().symlink_to(self._root / "current/bin/peerdisco")
             _sync_folder(self._link().parent)
-        return {"cluster": facts["cluster"], "node": facts["node"], "client": _client(setup)}
+        return {"cluster": facts["cluster"], "node": facts["node"], "client": _client_string(setup)}
 
     def remove(self, with_data: bool) -> None:
         """Stop the node, and delete what was installed."""
@@ -244,7 +273,7 @@ class HostAgent:
         if self._link().is_symlink() and self._link().readlink().is_relative_to(self._root):
             self._link().unlink()
         shutil.rmtree(self._root / "builds", ignore_errors=True)
-        self._keep_variables("")
+        self._save_variables("")
         for name in ("current", "join", "key", "running", "log", "log.old", "state.json", "lock"):
             (self._root / name).unlink(missing_ok=True)
         with suppress(OSError):  # the node's data may still be in the folder
@@ -257,7 +286,8 @@ class HostAgent:
         with tarfile.open(fileobj=file, mode="r|gz") as archive:
             for entry in archive:
                 place, _, name = entry.name.partition("/")
-                path, source = places[place] / name, archive.extractfile(entry)
+                path = places[place] / name
+                source = archive.extractfile(entry)
                 assert source is not None
                 path.parent.mkdir(parents=True, exist_ok=True)
                 path.write_bytes(source.read())
@@ -272,7 +302,7 @@ class HostAgent:
         if unit.exists() and not self._has_unit():
             raise StepFailed(f"{unit} runs a node that was installed by hand: remove that first")
         if self._service == "user":
-            if not _lingers():
+            if not _enable_linger():
                 raise StepFailed(
                     "a user service would end with the last login: run `sudo loginctl "
                     "enable-linger $USER` there"
@@ -282,7 +312,7 @@ class HostAgent:
             raise StepFailed(
                 f"the service's user cannot run {sys.executable}: name another --python"
             )
-        if not _works("id", ACCOUNT):
+        if not _succeeds("id", ACCOUNT):
             login = ("--home-dir", SYSTEM_DATA, "--shell", "/usr/sbin/nologin")
             _run("useradd", "--system", "--user-group", "--no-create-home", *login, ACCOUNT)
         data = Path(setup["data"])
@@ -297,14 +327,18 @@ class HostAgent:
         file = self._root / VARIABLES
         return file.read_text("utf-8") if file.exists() else ""
 
-    def _keep_variables(self, text: str) -> None:
-        """Save the node's variables; for a system service as root, so that no job changes them."""
+    def _save_variables(self, text: str) -> None:
+        """Save the node's environment variables, or delete their file if `text` is empty.
+
+        For a system service, root owns the file, so that jobs cannot change it.
+        """
         if text:
-            _write(self._root / VARIABLES, text, 0o600)
+            _write_atomically(self._root / VARIABLES, text, 0o600)
         else:
             (self._root / VARIABLES).unlink(missing_ok=True)
 
-    def _switch(self, setup: Json) -> Json:
+    def _restart_with(self, setup: Json) -> Json:
+        """Restart the node with `setup`, wait until it is ready, and return its status facts."""
         self._stop()
         link = self._root / "current.new"
         link.unlink(missing_ok=True)
@@ -314,34 +348,35 @@ class HostAgent:
             self._spawn(setup["command"])
         else:
             self._unit().parent.mkdir(parents=True, exist_ok=True)
-            _write(self._unit(), setup["unit"], 0o644)
+            _write_atomically(self._unit(), setup["unit"], 0o644)
             _run(*self._systemctl("daemon-reload"))
             _run(*self._systemctl("enable", UNIT))
             for wanted in self._unit().parent.glob(f"*.wants/{UNIT}"):
                 _sync_folder(wanted.parent)
-            _works(*self._systemctl("start", UNIT))  # if it fails, the log says more
+            _succeeds(*self._systemctl("start", UNIT))  # if it fails, the log says more
         deadline = time.monotonic() + START_TIMEOUT_S
         while self._is_running() and time.monotonic() < deadline:
-            if facts := self._facts(setup):
+            if facts := self._ready_facts(setup):
                 return facts
             time.sleep(POLL_S)
-        raise StepFailed(f"the node did not start. Its log ends:\n{self._log()}")
+        raise StepFailed(f"the node did not start. Its log ends:\n{self._log_tail()}")
 
-    def _go_back(self, setup: Json | None) -> str:
+    def _roll_back(self, setup: Json | None) -> str:
+        """Restore the previous setup after a failed start, and return a sentence on the outcome."""
         if setup is None:
             self._uninstall()
             outcome = "No node runs there."
         else:
             try:
-                self._switch(setup)
+                self._restart_with(setup)
             except StepFailed as error:
-                return f"Going back has failed, too: {error}"
+                return f"Restoring the previous setup has also failed: {error}"
             outcome = "The node runs as before."
         del self._state["trying"]
         self._save()
         return outcome
 
-    def _facts(self, setup: Json) -> Json | None:
+    def _ready_facts(self, setup: Json) -> Json | None:
         """Return the facts from the node's status, or None until the node is ready."""
         data = Path(setup["data"])
         with suppress(OSError, ValueError, StepFailed):
@@ -351,7 +386,7 @@ class HostAgent:
             port = json.loads((data / "ports.json").read_text())["http"]
             socket.create_connection((setup["http"], port), POLL_S * 10).close()
             host = f"[{setup['http']}]" if ":" in setup["http"] else setup["http"]
-            peer = {"PEERDISCO": _client(setup) or f"{host}:{port}"}
+            peer = {"PEERDISCO": _client_string(setup) or f"{host}:{port}"}
             status = _run(str(self._root / "current/bin/peerdisco"), "status", "--json", **peer)
             facts: Json = json.loads(status)["facts"]
             return facts if facts["ready"] else None
@@ -379,14 +414,14 @@ class HostAgent:
 
     def _is_running(self) -> bool:
         if self._service != "process":
-            return _works(*self._systemctl("is-active", "--quiet", UNIT))
+            return _succeeds(*self._systemctl("is-active", "--quiet", UNIT))
         with (self._root / "running").open("a") as running:
             return not _try_lock(running)
 
     def _stop(self) -> None:
         if self._service != "process":
             if self._has_unit():
-                _works(*self._systemctl("stop", UNIT))
+                _succeeds(*self._systemctl("stop", UNIT))
         else:
             for number in (signal.SIGTERM, signal.SIGKILL):
                 if self._is_running():
@@ -402,11 +437,11 @@ class HostAgent:
         elif self._has_unit():
             self._stop()
             _run(*self._systemctl("disable", UNIT))
-            _works(*self._systemctl("reset-failed", UNIT))  # else systemd stays "degraded"
+            _succeeds(*self._systemctl("reset-failed", UNIT))  # else systemd stays "degraded"
             self._unit().unlink()
             _run(*self._systemctl("daemon-reload"))
 
-    def _log(self) -> str:
+    def _log_tail(self) -> str:
         if self._service == "process":
             return _tail((self._root / "log").read_text(errors="replace"))
         unit = "--user-unit" if self._service == "user" else "--unit"
@@ -435,7 +470,7 @@ class HostAgent:
         return self._root / "builds" / name
 
     def _save(self) -> None:
-        _write(self._root / "state.json", json.dumps(self._state, indent=2), 0o644)
+        _write_atomically(self._root / "state.json", json.dumps(self._state, indent=2), 0o644)
 
 
 def parse_variables(text: str, file: str) -> dict[str, str]:
@@ -443,12 +478,12 @@ def parse_variables(text: str, file: str) -> dict[str, str]:
     variables = {}
     for number, line in enumerate(map(str.strip, text.split("\n")), 1):
         if line and not line.startswith("#"):
-            if not (found := _VARIABLE.fullmatch(line)) or not line.isprintable():
+            if not (match := _VARIABLE.fullmatch(line)) or not line.isprintable():
                 raise StepFailed(
                     f"line {number} of {file} is not NAME=VALUE. Nothing is expanded: put a value "
                     "with spaces, quotes, $, ` or \\ between single quotes, on one line"
                 )
-            variables[found[1]] = "".join(shlex.split(found[2]))
+            variables[match[1]] = "".join(shlex.split(match[2]))
     return variables
 
 
@@ -459,40 +494,44 @@ def digest(text: str) -> str:
 
 def _linked_roots() -> list[Path]:
     """Find nodes deployed with --directory, by following the links of the `peerdisco` command."""
-    links = (Path(one).expanduser() for one in (USER_LINK, SYSTEM_LINK))
+    links = (Path(name).expanduser() for name in (USER_LINK, SYSTEM_LINK))
     programs = (link.readlink() for link in links if link.is_symlink())
-    roots = (one.parents[2] for one in programs if one.match("current/bin/peerdisco"))
-    return [root for root in roots if "setup" in _load(root)]
+    roots = (program.parents[2] for program in programs if program.match("current/bin/peerdisco"))
+    return [root for root in roots if "setup" in _load_state(root)]
 
 
 def _best_service() -> str:
-    """Choose how to run the node. A system service is best: it keeps jobs from the user's files."""
+    """Return the best available way to run the node: "system", "user" or "process".
+
+    A system service is preferred, because its jobs cannot access the operator's files.
+    """
     if _has_systemd("system") and _can_be_root() and _is_public(sys.executable):
         return "system"
-    return "user" if _has_systemd("user") and _lingers() else "process"
+    return "user" if _has_systemd("user") and _enable_linger() else "process"
 
 
 def _has_systemd(service: str) -> bool:
-    return _works("systemctl", f"--{service}", "show-environment")
+    return _succeeds("systemctl", f"--{service}", "show-environment")
 
 
 def _can_be_root() -> bool:
-    return os.geteuid() == 0 or _works("sudo", "-n", "true")
+    return os.geteuid() == 0 or _succeeds("sudo", "-n", "true")
 
 
-def _lingers() -> bool:
-    """Whether the user's services outlive logins; turns that on if the user may."""
+def _enable_linger() -> bool:
+    """Try to let the user's services keep running after logout, and return True on success."""
     user = str(os.geteuid())
     with suppress(StepFailed):
         if _run("loginctl", "show-user", user, "--property=Linger") == "Linger=yes":
             return True
     enable = ("loginctl", "--no-ask-password", "enable-linger", user)
-    return _works(*enable) or _works("sudo", "-n", *enable)
+    return _succeeds(*enable) or _succeeds("sudo", "-n", *enable)
 
 
 def _is_public(program: str) -> bool:
+    """Return True if every user of this machine can execute `program`."""
     path = Path(program).resolve()
-    return all(one.stat().st_mode & 0o001 for one in (path, *path.parents))
+    return all(part.stat().st_mode & 0o001 for part in (path, *path.parents))
 
 
 def _require_access(folder: Path, test: str, option: str) -> None:
@@ -507,8 +546,8 @@ def _require_access(folder: Path, test: str, option: str) -> None:
         )
 
 
-def _library() -> str:
-    """The C library and its version, as `host/hardware/own_platform.py` reports them."""
+def _c_library() -> str:
+    """Return the C library and its version, in the format of `own_platform.py`."""
     if sys.platform == "darwin":
         return f"macos {platform.mac_ver()[0]}"
     with suppress(OSError, ValueError):
@@ -516,9 +555,13 @@ def _library() -> str:
     return "musl"
 
 
-def _address() -> str:
-    """The address at which ssh has reached this machine, unless a node would find it by itself."""
-    host = [*os.environ.get("SSH_CONNECTION", "").split()[2:], ""][0].removeprefix("::ffff:")
+def _ssh_address() -> str:
+    """Return the address at which ssh reached this machine, for the node to advertise.
+
+    Returns "" if the address is local, or if the node would choose the same address by itself.
+    """
+    fields = os.environ.get("SSH_CONNECTION", "").split()  # The third is the server's address.
+    host = fields[2].removeprefix("::ffff:") if len(fields) > 2 else ""
     if not host or host.startswith(("127.", "fe80:")) or host == "::1":
         return ""
     with suppress(OSError), socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
@@ -528,7 +571,7 @@ def _address() -> str:
     return host
 
 
-def _load(root: Path) -> Json:
+def _load_state(root: Path) -> Json:
     file = root / "state.json"
     return json.loads(file.read_text()) if file.exists() else {}
 
@@ -537,8 +580,8 @@ def _has_data(setup: Json) -> bool:
     return Path(setup["data"], "format").exists()
 
 
-def _client(setup: Json) -> str:
-    """The client string that the node has saved at its start, if its port is open."""
+def _client_string(setup: Json) -> str:
+    """Return the client string that the node saved, or "" if only this host can reach it."""
     with suppress(OSError):
         text = Path(setup["data"], "identity/client").read_text().strip()
         if setup["is_open"] and text.startswith("pdc1."):
@@ -546,7 +589,8 @@ def _client(setup: Json) -> str:
     return ""
 
 
-def _write(path: Path, text: str, mode: int, owner: tuple[int, int] = (-1, -1)) -> None:
+def _write_atomically(path: Path, text: str, mode: int, owner: tuple[int, int] = (-1, -1)) -> None:
+    """Replace a file atomically and durably, with the given mode and (user, group) owner."""
     with tempfile.NamedTemporaryFile("w", encoding="utf-8", dir=path.parent, delete=False) as file:
         file.write(text)
         file.flush()
@@ -558,7 +602,7 @@ def _write(path: Path, text: str, mode: int, owner: tuple[int, int] = (-1, -1)) 
 
 
 def _sync_folder(folder: Path) -> None:
-    """Let the names in a folder outlast a power cut, where the file system can."""
+    """Sync a folder, so that its entries survive a power cut. Errors are ignored."""
     with suppress(OSError):
         descriptor = os.open(folder, os.O_RDONLY)
         try:
@@ -599,7 +643,7 @@ def _wait(condition: Any, timeout_s: float) -> bool:
 def _run(*words: str, **variables: str) -> str:
     """Run a program and return its output. Raises StepFailed."""
     try:
-        done = subprocess.run(  # noqa: S603 - no shell
+        process = subprocess.run(  # noqa: S603 - no shell
             words,
             stdin=subprocess.DEVNULL,
             capture_output=True,
@@ -610,12 +654,14 @@ def _run(*words: str, **variables: str) -> str:
         )
     except (OSError, subprocess.TimeoutExpired) as error:
         raise StepFailed(f"cannot run {words[0]}: {error}") from None
-    if done.returncode:
-        raise StepFailed(f"{Path(words[0]).name} has failed:\n{_tail(done.stderr or done.stdout)}")
-    return done.stdout.strip()
+    if process.returncode:
+        raise StepFailed(
+            f"{Path(words[0]).name} has failed:\n{_tail(process.stderr or process.stdout)}"
+        )
+    return process.stdout.strip()
 
 
-def _works(*words: str) -> bool:
+def _succeeds(*words: str) -> bool:
     try:
         _run(*words)
     except StepFailed:

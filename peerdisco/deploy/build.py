@@ -1,8 +1,9 @@
-"""`Build`: the running installation of peerdisco and its libraries, as archives for other machines.
+"""Packs the running installation of peerdisco and its libraries into archives for other hosts.
 
-The files are taken from where Python imports them, so a clone with changes, an installed wheel and
-a node that was itself deployed all give what runs. Neither side needs pip, a compiler or an index,
-except for further packages and for hosts with another Python or platform; see `fetching.py`.
+The files are taken from where Python imports them. A modified clone, an installed wheel and a
+deployed node therefore all send exactly the code that they run. Neither side needs pip, a compiler
+or a package index, except for additional packages and for hosts with another Python or platform
+(see `fetching.py`).
 """
 
 from __future__ import annotations
@@ -26,13 +27,13 @@ from peerdisco.host.own_build import PACKAGES, own_build
 from peerdisco.jobpack import PYTHON
 
 IMPORTED = ("peerdisco.cli.start", "peerdisco.node.startup.daemon", "peerdisco.worker.__main__")
-REST_CHARACTERS = 6
+ID_HASH_CHARACTERS = 6
 
 _LOCAL = re.compile(r"\.pyc$|\.dist-info/(direct_url\.json|INSTALLER|REQUESTED)$")
 _EXTRA = re.compile(r"""(?: and )?extra == ["']([\w.-]+)["']""")
 
 Files = Mapping[str, Path]
-"""Files by their names in an archive: modules are below `site/`, programs below `bin/`."""
+"""Maps names in an archive to local files. Modules are under `site/`, programs under `bin/`."""
 
 
 class Build:
@@ -54,28 +55,31 @@ class Build:
     def __init__(
         self, extras: Sequence[str] | None, folder: Path, packages: Sequence[str] = ()
     ) -> None:
-        self._folder, self._lock = Path(tempfile.mkdtemp(dir=folder)), threading.Lock()
-        own = _installed("peerdisco")
+        self._folder = Path(tempfile.mkdtemp(dir=folder))
+        self._lock = threading.Lock()
+        own = _find_installed("peerdisco")
         if own is None:
             raise PeerdiscoError("peerdisco runs without being installed: `pip install .` first")
         by_extra = _requirements(own)
-        self.extras = _checked(extras, by_extra)
+        self.extras = _choose_extras(extras, by_extra)
         self.requirements = [line for extra in ("", *self.extras) for line in by_extra[extra]]
-        self._libraries = _closure(self.requirements)
-        self.pins = [f"{name}=={one.version}" for name, one in sorted(self._libraries.items())]
+        self._libraries = _transitive_dependencies(self.requirements)
+        self.pins = [
+            f"{name}=={library.version}" for name, library in sorted(self._libraries.items())
+        ]
         self.packages = tuple(packages)
         self.pins += filter(None, map(_pin, packages))
         self._fetcher = Fetcher(self._folder, by_extra.get("packages", ["uv"]))
-        direct = (
-            package_name(one).replace("-", "_") for one in self.requirements if ";" not in one
+        direct_modules = (
+            package_name(line).replace("-", "_") for line in self.requirements if ";" not in line
         )
-        self.modules = [*IMPORTED, *filter(util.find_spec, direct)]
+        self.modules = [*IMPORTED, *filter(util.find_spec, direct_modules)]
         self._own = dict(sorted(_own_files(own)))
         digest = hashlib.sha256(" ".join((*self.pins, *packages)).encode())
         for name, file in self._own.items():
             if ".dist-info/" not in name:
                 digest.update(name.encode() + hashlib.sha256(file.read_bytes()).digest())
-        self.id = f"{__version__}-{own_build()}-{digest.hexdigest()[:REST_CHARACTERS]}"
+        self.id = f"{__version__}-{own_build()}-{digest.hexdigest()[:ID_HASH_CHARACTERS]}"
 
     def fits(self, python: str, system: str) -> bool:
         """Return True if the local libraries may work on a host with this Python and system.
@@ -126,21 +130,23 @@ def _requirements(own: metadata.Distribution) -> dict[str, list[str]]:
     return by_extra
 
 
-def _checked(extras: Sequence[str] | None, by_extra: Mapping[str, list[str]]) -> tuple[str, ...]:
+def _choose_extras(
+    extras: Sequence[str] | None, by_extra: Mapping[str, list[str]]
+) -> tuple[str, ...]:
     installed_extras = [
         extra
         for extra, lines in by_extra.items()
-        if extra and all(_installed(package_name(line)) for line in lines)
+        if extra and all(_find_installed(package_name(line)) for line in lines)
     ]
     if missing := [extra for extra in extras or () if extra not in installed_extras]:
         raise PeerdiscoError(
-            f"the extra {missing[0]!r} is not installed here, so it cannot be sent; these are: "
+            f"the extra {missing[0]!r} is not installed here, so it cannot be sent. Installed: "
             f"{', '.join(installed_extras) or 'none'}"
         )
     return tuple(sorted(installed_extras if extras is None else extras))
 
 
-def _closure(requirements: Iterable[str]) -> dict[str, metadata.Distribution]:
+def _transitive_dependencies(requirements: Iterable[str]) -> dict[str, metadata.Distribution]:
     """Return the installed distributions that `requirements` need, directly or indirectly.
 
     The result may include distributions that are not really needed.
@@ -149,7 +155,7 @@ def _closure(requirements: Iterable[str]) -> dict[str, metadata.Distribution]:
     waiting = list(map(package_name, requirements))
     while waiting:
         name = waiting.pop()
-        if name not in (*needed, "peerdisco") and (library := _installed(name)) is not None:
+        if name not in (*needed, "peerdisco") and (library := _find_installed(name)) is not None:
             needed[name] = library
             waiting += [
                 package_name(line) for line in library.requires or () if not _EXTRA.search(line)
@@ -159,7 +165,7 @@ def _closure(requirements: Iterable[str]) -> dict[str, metadata.Distribution]:
 
 def _pin(requirement: str) -> str:
     """Pin a bare package name to the version installed here; "" if that is a local build."""
-    library = _installed(package_name(requirement))
+    library = _find_installed(package_name(requirement))
     if library is None or re.search("[<=>]", requirement):
         return ""
     is_local_build = "+" in library.version or library.read_text("direct_url.json")
@@ -171,7 +177,7 @@ def package_name(requirement: str) -> str:
     return re.sub(r"[-_.]+", "-", re.split(r"[^\w.-]", requirement)[0]).lower()
 
 
-def _installed(name: str) -> metadata.Distribution | None:
+def _find_installed(name: str) -> metadata.Distribution | None:
     return next(iter(metadata.distributions(name=name)), None)
 
 
@@ -218,8 +224,7 @@ def _add(archive: tarfile.TarFile, name: str, data: bytes, file: Path | None = N
     entry.size = len(data)
     if file is not None:
         status = file.stat()
-        entry.mtime = int(
-            status.st_mtime
-        )  # byte code is valid only for a source with the same time
+        # Bytecode is valid only if its source file keeps its modification time.
+        entry.mtime = int(status.st_mtime)
         entry.mode = 0o755 if status.st_mode & 0o100 else 0o644
     archive.addfile(entry, io.BytesIO(data))

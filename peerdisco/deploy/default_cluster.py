@@ -1,4 +1,4 @@
-"""Makes a deployed cluster the operator's default, by `peer` in the user's configuration file.
+"""Makes a deployed cluster the default, by setting `peer` in the user's configuration file.
 
 The default is set only if the user has chosen none. A file that the user wrote never gets a token,
 since it may be shared or under version control.
@@ -36,7 +36,10 @@ def saved() -> str:
 
 
 def adopt(client: str) -> bool:
-    """Make a cluster the default, or renew its token; False if the user has another default."""
+    """Make a cluster the user's default, or renew its token.
+
+    Return False if that is not possible.
+    """
     lines = f'{_COMMENT}\npeer = "{client}"\n'
     if earlier := saved():
         if is_same := _is_same(earlier, client):
@@ -49,7 +52,7 @@ def adopt(client: str) -> bool:
 
 
 def forget_if_gone(client: str) -> bool:
-    """Unset the default if it is this cluster, and none of its nodes responds."""
+    """Unset the default cluster if it matches `client` and is down. Return True if it was unset."""
     if not (earlier := saved()) or not _is_same(earlier, client):
         return False
     with closing(Session(parse_target(earlier))) as session, suppress(PeerdiscoError):

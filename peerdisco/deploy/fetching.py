@@ -32,7 +32,9 @@ class Fetcher:
     """
 
     def __init__(self, folder: Path, tools: Sequence[str]) -> None:
-        self._folder, self._tools, self._lock = folder, tools, threading.Lock()
+        self._folder = folder
+        self._tools = tools
+        self._lock = threading.Lock()
         self._sites: dict[tuple[str, ...], Path] = {}
 
     def install(
@@ -55,13 +57,13 @@ class Fetcher:
         (prefix / "pins").write_text("\n".join(pins))
         (prefix / "excluded").write_text("peerdisco")
         settings = uv.Settings(prefix)
-        options, variables = settings.options, settings.variables
-        command = [self._uv(), "pip", "install", "--quiet", "--no-python-downloads", *options]
+        command = [self._uv(), "pip", "install", "--quiet", "--no-python-downloads"]
+        command += settings.options
         command += ["--python", sys.executable, "--python-version", python, *target.options]
         command += ["--prefix", str(prefix), "--constraints", str(prefix / "pins")]
         command += ["--excludes", str(prefix / "excluded"), "--color", "never", *requirements]
         # Keep uv from wrapping lines: credentials are redacted only from a URL on one line.
-        _run("uv", command, {**variables, **target.variables, "UV_NO_WRAP": "1"})
+        _run("uv", command, {**settings.variables, **target.variables, "UV_NO_WRAP": "1"})
         return next(prefix.glob("lib/*/site-packages"))
 
     def _uv(self) -> str:

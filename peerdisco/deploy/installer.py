@@ -1,6 +1,6 @@
-"""What runs on a machine that is added by hand: the `__main__` of the archive of `pack.py`.
+"""Installs peerdisco on a manually added machine, as the `__main__` of `pack.py`'s archive.
 
-It installs the build in the archive once, as a deployment would, and then runs its `peerdisco`.
+It installs the archive's build once, as a deployment would, and then runs that build's `peerdisco`.
 Like `agent.py`, it imports only the standard library.
 """
 
@@ -19,7 +19,8 @@ from pathlib import Path
 from peerdisco.deploy.agent import PYTHON, USER_LINK, HostAgent, Json, StepFailed
 
 ROOT = "~/.local/share/peerdisco-builds"
-OLDEST, NEWEST = (3, 11), (3, 15)
+OLDEST = (3, 11)
+NEWEST = (3, 15)
 
 
 class _Installer(HostAgent):
@@ -27,7 +28,8 @@ class _Installer(HostAgent):
 
     def __init__(self, root: Path, archive: zipfile.ZipFile) -> None:
         super().__init__()
-        self._root, self._archive = root, archive
+        self._root = root
+        self._archive = archive
 
     def install(self, name: str, about: Json) -> str:
         """Install the build; return why its C module is missing, or an empty string."""
@@ -77,7 +79,7 @@ def main() -> None:
 
 
 def _choose_python(wanted: str) -> None:
-    """Continue with the node's version of Python if it is here, since jobs need that."""
+    """Restart this script with the cluster's Python version, if that version is installed."""
     if wanted == PYTHON:
         return
     other = shutil.which(f"python{wanted}")

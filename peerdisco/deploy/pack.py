@@ -1,6 +1,6 @@
 """Writes this build to standard output, as a zip archive that Python runs; see `installer.py`.
 
-A node runs this in a process of its own, with a temporary folder as the argument.
+A node runs this module in a separate process, with a temporary folder as the argument.
 """
 
 from __future__ import annotations

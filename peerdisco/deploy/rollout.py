@@ -1,6 +1,6 @@
-"""`Rollout`: a deployment to several hosts, in the order that keeps their cluster whole.
+"""Deploys to several hosts, in an order that keeps their cluster available.
 
-Hosts are installed and joined in parallel, and one that fails does not stop the others. Running
+Hosts are installed and joined in parallel, and a failed host does not stop the others. Running
 nodes are restarted or removed one at a time, and there the first failure ends the rollout.
 """
 
@@ -29,7 +29,7 @@ from peerdisco_common.units import size
 PARALLEL_HOSTS_MAX = 8
 POLL_S = 0.5
 CALM_POLLS = 3
-"""How many polls in a row must find the cluster safe: gossip reports a restart with a delay."""
+"""The number of consecutive polls that must find the cluster safe, since gossip lags."""
 STORAGE_WAIT_S = 120.0
 """How long to wait for a new node to store data; its host may be configured `no-storage`."""
 CONFLICT = 409
@@ -50,62 +50,74 @@ class Rollout:
     def __init__(
         self, targets: Sequence[TargetHost], peer: str, default: str, timeout_s: float
     ) -> None:
-        self._default, self._is_peer_given = default, bool(peer)
-        self._targets, self._peer, self._timeout_s = targets, peer, timeout_s
+        self._targets = targets
+        self._peer = peer
+        self._is_peer_given = bool(peer)
+        self._default = default
+        self._timeout_s = timeout_s
         self._pool = ThreadPoolExecutor(PARALLEL_HOSTS_MAX)
         self._waited_s = 0.0
         self.cluster: Cluster | None = None
 
     def deploy(self, builds: Builds, *, upgrade: bool) -> None:
-        """Make each host a running member; with `upgrade`, one that runs this build."""
+        """Make each host a running member of the cluster. With `upgrade`, replace its build."""
         self._connect()
         for target in self._healthy():
             target.check(upgrade=upgrade)
-        if self._peer and not any(one.cluster and not one.is_running for one in self._targets):
-            self._reach()  # fail before anything is installed if the cluster is unreachable
-        build = {one: one.choose_build(builds, upgrade=upgrade) for one in self._healthy()}
-        wanted = {one: one.wanted(build[one], upgrade=upgrade) for one in build}
-        changed = [one for one in wanted if one.needs_restart(wanted[one])]
-        self._each(lambda one: one.install(build[one], wanted[one].build))
+        if self._peer and not any(host.cluster and not host.is_running for host in self._targets):
+            self._reach_cluster()  # fail before anything is installed if the cluster is unreachable
+        build_of = {host: host.choose_build(builds, upgrade=upgrade) for host in self._healthy()}
+        setup_of = {host: host.desired_setup(build_of[host], upgrade=upgrade) for host in build_of}
+        changed = [host for host in setup_of if host.needs_restart(setup_of[host])]
+        self._run_in_parallel(lambda host: host.install(build_of[host], setup_of[host].build))
         for target in self._healthy():
             if target.cluster and target.is_running and target not in changed:
                 target.done("start", "runs already")
         # Members that are down need no token, and the cluster may need them.
-        down = [one for one in self._targets if one.cluster and not one.is_running]
-        self._each(lambda one: one.start(wanted[one]), down)
-        if not self._peer and not any(one.cluster for one in self._targets):
-            self._found(wanted.get(self._targets[0]))
+        down = [host for host in self._targets if host.cluster and not host.is_running]
+        self._run_in_parallel(lambda host: host.start(setup_of[host]), down)
+        # No cluster exists yet, so the first host creates one.
+        if not self._peer and not any(host.cluster for host in self._targets):
+            self._create_cluster(setup_of.get(self._targets[0]))
         if not self._healthy():
             return
-        cluster = self._reach()
-        new = [one for one in self._healthy() if not one.cluster]
+        cluster = self._reach_cluster()
+        new = [host for host in self._healthy() if not host.cluster]
         if new:
             join = _join_token(cluster)
-            self._each(lambda one: one.start(wanted[one], join), new)
+            self._run_in_parallel(lambda host: host.start(setup_of[host], join), new)
             self._check_membership(cluster)
-        restarted = [one for one in changed if one not in new]
-        self._in_turn(lambda one: self._restart(one, wanted[one]), restarted)
+        restarted = [host for host in changed if host not in new]
+        self._run_one_by_one(lambda host: self._restart(host, setup_of[host]), restarted)
         self._finish(is_strict=bool(restarted))
 
     def remove(self, *, force: bool) -> None:
         """Drain each host's node and delete it; with `force`, only stop it and keep its data."""
         self._connect()
         # A node without data may have ended by itself, and has nothing to hand over.
-        ended = [one for one in self._targets if not one.is_running and not is_storing(one.setup)]
-        members = [one for one in self._healthy() if one.cluster and one not in ended and not force]
-        if members:
-            leaving = [one.node for one in members]
-            if all(one.id in leaving or not one.storage for one in self._reach().members()):
+        ended = [
+            host for host in self._targets if not host.is_running and not is_storing(host.setup)
+        ]
+        to_drain = [
+            host for host in self._healthy() if host.cluster and host not in ended and not force
+        ]
+        if to_drain:
+            leaving = [host.node for host in to_drain]
+            if all(
+                node.id in leaving or not node.storage for node in self._reach_cluster().members()
+            ):
                 raise PeerdiscoError(
                     "no node would be left to take the data, so nothing was removed. To stop the "
                     "whole cluster and keep its data on the hosts, add --force"
                 )
-        others = [one for one in self._targets if one not in members]
-        self._each(lambda one: one.remove(with_data=one in ended and not force), others)
-        self._in_turn(self._drain_and_remove, members)
+        others = [host for host in self._targets if host not in to_drain]
+        self._run_in_parallel(
+            lambda host: host.remove(with_data=host in ended and not force), others
+        )
+        self._run_one_by_one(self._drain_and_remove, to_drain)
 
     def client_string(self) -> str:
-        """A value for PEERDISCO that names several nodes; empty if `peer` was given."""
+        """Return a value for PEERDISCO that names several nodes, or "" if `peer` was given."""
         if self._is_peer_given or self.cluster is None:
             return ""
         target = self.cluster.session.target
@@ -119,34 +131,41 @@ class Rollout:
             self.cluster.session.close()
 
     def _connect(self) -> None:
-        self._each(TargetHost.connect)
-        unknown = [one for one in self._healthy() if one.unknown_key]
+        self._run_in_parallel(TargetHost.connect)
+        unknown = [host for host in self._healthy() if host.unknown_key]
         for target in unknown:  # in this thread, which Ctrl-C interrupts
             _attempt(TargetHost.confirm_key, target)
-        self._each(TargetHost.connect, unknown)
-        if not any(one.cluster and one.client for one in self._targets):
+        self._run_in_parallel(TargetHost.connect, unknown)
+        if not any(host.cluster and host.client for host in self._targets):
             self._peer = self._peer or self._default
 
-    def _found(self, setup: NodeSetup | None) -> None:
-        """Found the cluster on the first host. Never try another: a failed start may found one."""
+    def _create_cluster(self, setup: NodeSetup | None) -> None:
+        """Create the cluster on the first host, and fail all hosts if that does not work.
+
+        No other host is tried, because even a failed start may have created a cluster.
+        """
         first = self._targets[0]
         if setup is not None:
-            self._each(lambda one: one.found(setup), [first])
+            self._run_in_parallel(lambda host: host.start_first_node(setup), [first])
         if first.has_failed:
             for target in self._healthy():
                 target.fail(f"not started, since the cluster begins on {first.host}", "start")
 
-    def _reach(self) -> Cluster:
+    def _reach_cluster(self) -> Cluster:
         """Connect to the cluster through any of its nodes."""
         if self.cluster is None:
-            source = next((one for one in self._targets if one.cluster and one.client), None)
+            source = next((host for host in self._targets if host.cluster and host.client), None)
             if not self._peer and source is None:
                 raise NoCluster("no host has an open client port: set PEERDISCO to their cluster")
             target = parse_target(self._peer or (source.client if source else ""))
             if not self._peer:
-                ours = (one for one in self._targets if source and one.cluster == source.cluster)
-                more = (parse_target(one.client).addresses[0] for one in ours if one.client)
-                target = replace(target, addresses=tuple(more))
+                same_cluster = (
+                    host for host in self._targets if source and host.cluster == source.cluster
+                )
+                host_addresses = (
+                    parse_target(host.client).addresses[0] for host in same_cluster if host.client
+                )
+                target = replace(target, addresses=tuple(host_addresses))
             cluster = Cluster(Session(target))
             try:
                 cluster.status()
@@ -166,76 +185,81 @@ class Rollout:
 
     def _addresses(self) -> tuple[tuple[str, int], ...]:
         assert self.cluster is not None
-        members = [one for one in self.cluster.members() if one.state is MemberState.ALIVE]
-        members.sort(key=lambda one: not one.storage)
-        found = filter(None, (parse_http(one.http) for one in members))
-        public = tuple(one for one in found if not is_loopback(one[0]))
+        members = [member for member in self.cluster.members() if member.state is MemberState.ALIVE]
+        members.sort(key=lambda member: not member.storage)
+        addresses = filter(None, (parse_http(member.http) for member in members))
+        public = tuple(address for address in addresses if not is_loopback(address[0]))
         return (public or self.cluster.session.target.addresses)[:ADDRESSES_MAX]
 
     def _check_membership(self, cluster: Cluster) -> None:
-        ours = cluster.status().facts.cluster
+        cluster_id = cluster.status().facts.cluster
         for target in self._healthy():
-            if target.cluster not in ("", ours):
+            if target.cluster not in ("", cluster_id):
                 target.fail("its node belongs to another cluster: --remove it from that first")
 
     def _restart(self, target: TargetHost, setup: NodeSetup) -> None:
-        self._wait([target], "start", lambda: self._unsafe([]), CALM_POLLS)
+        self._wait([target], "start", lambda: self._why_unsafe([]), CALM_POLLS)
         target.start(setup)
-        self._wait([target], "join", lambda: self._unsafe([target]), CALM_POLLS)
+        self._wait([target], "join", lambda: self._why_unsafe([target]), CALM_POLLS)
 
     def _finish(self, *, is_strict: bool) -> None:
-        """Wait until the hosts are full members; only `is_strict` also waits for other nodes."""
+        """Wait until the hosts are full members. With `is_strict`, wait for other nodes too."""
         targets = self._healthy()
         try:
-            self._wait(targets, "join", lambda: self._unsafe(targets, is_strict=is_strict))
+            self._wait(targets, "join", lambda: self._why_unsafe(targets, is_strict=is_strict))
         except PeerdiscoError as error:
             for target in targets:
                 target.fail(str(error), "join")
-        names = {one.id: one.name for one in self._reach().members()}
+        names = {member.id: member.name for member in self._reach_cluster().members()}
         for target in self._healthy():
             target.done("join", f"is the member {names.get(target.node, target.node)}")
 
-    def _unsafe(self, targets: Sequence[TargetHost], *, is_strict: bool = True) -> str:
-        """Say why the cluster, with these hosts, is not yet as safe as it can be; "" if it is."""
+    def _why_unsafe(self, targets: Sequence[TargetHost], *, is_strict: bool = True) -> str:
+        """Return why the cluster with `targets` is not yet as safe as it can be, or "" if it is."""
         assert self.cluster is not None
-        members = {one.id: one for one in self.cluster.members()}
-        alive = {one for one in members if members[one].state is MemberState.ALIVE}
-        if absent := [str(one.host) for one in targets if one.node not in alive]:
+        members = {member.id: member for member in self.cluster.members()}
+        alive = {member.id for member in members.values() if member.state is MemberState.ALIVE}
+        if absent := [str(target.host) for target in targets if target.node not in alive]:
             return f"the cluster does not hear from {few(absent)}; is port 8990 open, UDP and TCP?"
-        if new := [
-            one for one in targets if is_storing(one.setup) and not members[one.node].storage
-        ]:
-            drained = [one.id for one in self.cluster.layout().nodes]
-            if self._waited_s < STORAGE_WAIT_S and any(one.node not in drained for one in new):
+        storing = (target.node for target in targets if is_storing(target.setup))
+        without_data = [node for node in storing if not members[node].storage]
+        if without_data:
+            # A node that is in the layout but stores nothing was drained, so do not wait for it.
+            in_layout = {node.id for node in self.cluster.layout().nodes}
+            if self._waited_s < STORAGE_WAIT_S and not in_layout.issuperset(without_data):
                 return "new nodes store data after half a minute"
         status = self.cluster.status()
-        is_down = any(one.storage and one.id not in alive for one in members.values())
+        is_down = any(member.storage and member.id not in alive for member in members.values())
         if is_down or status.verdict.level is Level.DANGER:
             return status.verdict.headline if is_strict else ""
         return status.facts.lacking[0].what if status.facts.lacking else ""
 
     def _drain_and_remove(self, target: TargetHost) -> None:
-        cluster = self._reach()
+        cluster = self._reach_cluster()
         if not target.is_running:
             raise HostFailed(
                 "its node is not running, so it cannot hand over its data: start it by deploying "
                 "again, or add --force and then run `peerdisco layout remove NODE --force`"
             )
-        self._wait([target], "drain", lambda: self._unsafe([]))
+        self._wait([target], "drain", lambda: self._why_unsafe([]))
         target.begin("drain", "moving its data to other nodes")
         with suppress(NotFound):  # a node without data is not in the layout
-            if any(one.id == target.node and one.state == "up" for one in cluster.layout().nodes):
+            if any(
+                node.id == target.node and node.state == "up" for node in cluster.layout().nodes
+            ):
                 cluster.change_layout(LayoutRequest(action=LayoutAction.DRAIN, node=target.node))
         cluster.pause_node(target.node, "it is being removed")
-        self._wait([target], "drain", lambda: self._undrained(target), CALM_POLLS)
+        self._wait([target], "drain", lambda: self._why_not_drained(target), CALM_POLLS)
         target.done("drain", "other nodes have all its data")
         target.remove(with_data=True)
-        self._wait([target], "remove", lambda: self._remembered(target))
+        self._wait([target], "remove", lambda: self._why_not_forgotten(target))
         target.done("remove", "the cluster no longer expects it")
 
-    def _undrained(self, target: TargetHost) -> str:
+    def _why_not_drained(self, target: TargetHost) -> str:
+        """Try to remove a draining node from the layout. Return why it cannot stop yet, or ""."""
         assert self.cluster is not None
-        layout, members = self.cluster.layout(), self.cluster.members()
+        layout = self.cluster.layout()
+        members = self.cluster.members()
         for node in layout.nodes:
             if node.id == target.node and node.state != "gone":
                 if node.leaving_blobs > 0:
@@ -246,16 +270,18 @@ class Rollout:
                     if error.status != CONFLICT:
                         raise
                     return str(error)
-        if any(one.id == target.node and one.slots_busy for one in members):
+        if any(member.id == target.node and member.slots_busy for member in members):
             return "its last tasks are running"
-        others = [one for one in members if one.id != target.node]
-        votes = sum(one.state is MemberState.ALIVE and one.name in layout.voters for one in others)
+        others = [member for member in members if member.id != target.node]
+        votes = sum(
+            member.state is MemberState.ALIVE and member.name in layout.voters for member in others
+        )
         if votes <= len(layout.voters) // 2:
             return "the layout's Raft group needs its vote"
-        return self._unsafe([])
+        return self._why_unsafe([])
 
-    def _remembered(self, target: TargetHost) -> str:
-        """Ask the cluster to forget a stopped node; returns what is still awaited, if anything."""
+    def _why_not_forgotten(self, target: TargetHost) -> str:
+        """Ask the cluster to forget a stopped node. Return what is still pending, or ""."""
         assert self.cluster is not None
         for node in self.cluster.layout().nodes:
             if node.id == target.node:
@@ -263,40 +289,46 @@ class Rollout:
                     with suppress(NotFound):
                         self.cluster.change_layout(_removal(target, force=True))
                 return "the cluster has yet to notice that it has left"
-        return self._unsafe([])
+        return self._why_unsafe([])
 
     def _wait(
         self, targets: Sequence[TargetHost], step: str, obstacle: Callable[[], str], polls: int = 1
     ) -> None:
-        """Wait until several polls in a row find no obstacle. Raises HostFailed."""
-        began, calm = time.monotonic(), 0
+        """Wait until `obstacle` returns "" `polls` times in a row. Raises HostFailed on timeout."""
+        began = time.monotonic()
+        clear_polls = 0
         while True:
             self._waited_s = time.monotonic() - began
             try:
-                why = obstacle()
+                reason = obstacle()
             except (NoCluster, Unavailable) as error:
-                why = str(error)
-            calm = 0 if why else calm + 1
-            if calm >= polls:
+                reason = str(error)
+            clear_polls = 0 if reason else clear_polls + 1
+            if clear_polls >= polls:
                 return
-            if why and self._waited_s > self._timeout_s:
+            if reason and self._waited_s > self._timeout_s:
                 raise HostFailed(
-                    f"still waiting after {self._timeout_s:g} s: {why}. See `peerdisco status`, "
+                    f"still waiting after {self._timeout_s:g} s: {reason}. See `peerdisco status`, "
                     "then repeat this command, perhaps with a longer --timeout"
                 )
-            for target in targets if why else ():
-                target.begin(step, f"waiting: {why}")
+            if reason:
+                for target in targets:
+                    target.begin(step, f"waiting: {reason}")
             time.sleep(POLL_S)
 
-    def _each(
+    def _run_in_parallel(
         self, step: Callable[[TargetHost], None], among: Iterable[TargetHost] | None = None
     ) -> None:
-        chosen = [one for one in (self._targets if among is None else among) if not one.has_failed]
-        list(self._pool.map(lambda one: _attempt(step, one), chosen))
+        chosen = [
+            host for host in (self._targets if among is None else among) if not host.has_failed
+        ]
+        list(self._pool.map(lambda host: _attempt(step, host), chosen))
 
-    def _in_turn(self, step: Callable[[TargetHost], None], targets: Sequence[TargetHost]) -> None:
+    def _run_one_by_one(
+        self, step: Callable[[TargetHost], None], targets: Sequence[TargetHost]
+    ) -> None:
         failed = None
-        for target in [one for one in targets if not one.has_failed]:
+        for target in [host for host in targets if not host.has_failed]:
             if failed is not None:
                 target.fail(f"left as it was, since {failed.host} has failed")
                 continue
@@ -304,7 +336,7 @@ class Rollout:
             failed = target if target.has_failed else None
 
     def _healthy(self) -> list[TargetHost]:
-        return [one for one in self._targets if not one.has_failed]
+        return [host for host in self._targets if not host.has_failed]
 
 
 def _attempt(step: Callable[[TargetHost], None], target: TargetHost) -> None:

@@ -1,7 +1,7 @@
-"""One connection to a host by the system's ssh, with `agent.py` at its other end.
+"""Connects to a host with the system's ssh, and calls the agent (`agent.py`) there.
 
-The remote command only finds a Python. All else, tokens included, travels on standard input. ssh
-runs in batch mode and without a terminal, so nothing can ask for a password.
+The remote command only starts a Python. Everything else, including tokens, is sent on standard
+input. ssh runs in batch mode and without a terminal, so nothing can ask for a password.
 """
 
 from __future__ import annotations
@@ -29,12 +29,14 @@ from peerdisco.security.host_names import Host
 CONNECT_TIMEOUT_S = 20
 HELLO_TIMEOUT_S = 120.0
 CALL_TIMEOUT_S = 3600.0
-"""The timeout of a call, enough to install over a slow line. ssh notices a dead line sooner."""
+"""The timeout of an agent call, long enough to install over a slow connection."""
 ERROR_LINES_MAX = 6
 PYTHONS = ("3.15", "3.14", "3.13", "3.12", "3.11")
-NO_PYTHON, SSH_FAILED = 97, 255
+NO_PYTHON = 97
+"""The exit status of the remote command if the host has no suitable Python."""
+SSH_FAILED = 255
 
-_FITS = (
+_VERSION_CHECK = (
     "import sys, venv; assert (3, 11) <= sys.version_info < (3, 16); "
     'assert sys.implementation.name == "cpython" and "t" not in sys.abiflags'
 )
@@ -61,15 +63,15 @@ class Ssh:
     """Runs the system's ssh with the user's configuration. Methods raise HostFailed.
 
     Attributes:
-        identity: The file of the only key to log in with; empty for those of the configuration.
-        known_hosts: The file that confirmed keys go to, in place of the user's.
+        identity: The only private key file to log in with, or "" to use the configured keys.
+        known_hosts: A file to use instead of the user's `known_hosts`, or "".
     """
 
     identity: str = ""
     known_hosts: str = ""
 
     def start(self, host: Host, command: str, errors: IO[bytes]) -> subprocess.Popen[bytes]:
-        return self._start([*self._words(host), command], errors)
+        return self._start([*self._command_line(host), command], errors)
 
     def host_key(self, host: Host) -> HostKey:
         """Fetch the key that a host presents, without logging in or changing `known_hosts`."""
@@ -79,7 +81,7 @@ class Ssh:
             self._run(
                 host,
                 *("-o", "StrictHostKeyChecking=accept-new"),
-                *("-o", f"UserKnownHostsFile={_quoted(str(file))}"),
+                *("-o", f"UserKnownHostsFile={_quote(str(file))}"),
                 *("-o", "PreferredAuthentications=none"),
                 *("-o", "ControlPath=none"),
             )
@@ -94,19 +96,20 @@ class Ssh:
         return HostKey(kind, f"SHA256:{digest.rstrip('=')}", lines[0])
 
     def trust(self, host: Host, key: HostKey) -> None:
+        """Append a host's key to the `known_hosts` file."""
         name = self.known_hosts or self.setting(host, "userknownhostsfile").split()[0]
         file = Path(name).expanduser()
         file.parent.mkdir(0o700, parents=True, exist_ok=True)
-        is_open = file.exists() and file.read_bytes()[-1:] not in (b"", b"\n")
+        lacks_newline = file.exists() and file.read_bytes()[-1:] not in (b"", b"\n")
         with file.open("a") as lines:
-            lines.write("\n" * is_open + key.line + "\n")
+            lines.write("\n" * lacks_newline + key.line + "\n")
 
     def setting(self, host: Host, name: str) -> str:
-        """What ssh's configuration says for a host."""
+        """Return the value of an ssh configuration option for a host, or "none" if unset."""
         pairs = (line.partition(" ") for line in self._run(host, "-G").splitlines())
         return next((value for key, _, value in pairs if key == name), "none")
 
-    def _words(self, host: Host, *first: str) -> list[str]:
+    def _command_line(self, host: Host, *first: str) -> list[str]:
         """Build ssh's command line; options in `first` win, since ssh takes the first value."""
         options = [
             "BatchMode=yes",
@@ -118,17 +121,25 @@ class Ssh:
             "RemoteCommand=none",
         ]
         if self.known_hosts:
-            options += [f"UserKnownHostsFile={_quoted(self.known_hosts)}"]
+            options += [f"UserKnownHostsFile={_quote(self.known_hosts)}"]
             options += ["StrictHostKeyChecking=yes"]
         if self.identity:
-            options += [f"IdentityFile={_quoted(self.identity)}", "IdentitiesOnly=yes"]
-        words = ["ssh", "-T", "-x", *first, *(word for one in options for word in ("-o", one))]
+            options += [f"IdentityFile={_quote(self.identity)}", "IdentitiesOnly=yes"]
+        words = [
+            "ssh",
+            "-T",
+            "-x",
+            *first,
+            *(word for option in options for word in ("-o", option)),
+        ]
         words += ["-l", host.user] if host.user else []
         words += ["-p", str(host.port)] if host.port else []
         return [*words, "--", host.name]
 
     def _run(self, host: Host, *first: str) -> str:
-        with self._start([*self._words(host, *first), "true"], subprocess.DEVNULL) as process:
+        with self._start(
+            [*self._command_line(host, *first), "true"], subprocess.DEVNULL
+        ) as process:
             try:
                 return process.communicate(timeout=HELLO_TIMEOUT_S)[0].decode(errors="replace")
             except subprocess.TimeoutExpired:
@@ -192,7 +203,8 @@ class SshSession:
     def _exchange(
         self, request: bytes, archive: Path | None, timeout_s: float = CALL_TIMEOUT_S
     ) -> Any:
-        stdin, stdout = self._process.stdin, self._process.stdout
+        stdin = self._process.stdin
+        stdout = self._process.stdout
         assert stdin is not None
         assert stdout is not None
         timer = threading.Timer(timeout_s, self._process.kill)
@@ -216,9 +228,11 @@ class SshSession:
             timer.cancel()
 
     def _failure(self, status: int) -> HostFailed:
+        """Return the error that explains ssh's exit status and error output."""
         self._errors.seek(0)
-        text, name = self._errors.read().decode(errors="replace").strip(), self._host.name
-        said = "\n".join(text.splitlines()[-ERROR_LINES_MAX:]) or "no response"
+        text = self._errors.read().decode(errors="replace").strip()
+        name = self._host.name
+        last_lines = "\n".join(text.splitlines()[-ERROR_LINES_MAX:]) or "no response"
         if status == NO_PYTHON:
             what = f"{self._python} on {name} is no" if self._python else f"{name} has no"
             return HostFailed(
@@ -227,20 +241,20 @@ class SshSession:
                 f"or `uv python install {PYTHON}`), or name one with --python"
             )
         if status != SSH_FAILED:
-            return HostFailed(f"the connection to {name} has ended: {said}")
+            return HostFailed(f"the connection to {name} has ended: {last_lines}")
         if "HAS CHANGED" in text or "REVOKED" in text:
             return HostFailed(
                 f"the key of {name} is not the one that ssh knows. Somebody may be intercepting "
-                f"the connection; remove the old key only if you know why it changed.\n{said}"
+                f"the connection; remove the old key only if you know why it changed.\n{last_lines}"
             )
         if "Host key verification failed" in text:
-            return UnknownKey(said)
+            return UnknownKey(last_lines)
         if "Permission denied" in text:
             return HostFailed(
-                f"{said}\nNo password is ever asked for: put your public key on {name} with "
+                f"{last_lines}\nNo password is ever asked for: put your public key on {name} with "
                 "ssh-copy-id, and add a key that has a passphrase to ssh-agent"
             )
-        return HostFailed(f"ssh cannot reach {name}: {said}")
+        return HostFailed(f"ssh cannot reach {name}: {last_lines}")
 
 
 def _remote_command(python: str) -> str:
@@ -252,13 +266,13 @@ def _remote_command(python: str) -> str:
         f'for n in {" ".join(names)}; do for p in /usr/bin/"$n" {places}; do t "$p"; done; done'
     )
     script = (
-        f't() {{ "$1" -I -c {shlex.quote(_FITS)} </dev/null >/dev/null 2>&1 && '
+        f't() {{ "$1" -I -c {shlex.quote(_VERSION_CHECK)} </dev/null >/dev/null 2>&1 && '
         f'exec "$1" -I -c {shlex.quote(agent.BOOT)}; }}; '
         f"{f't {shlex.quote(python)}' if python else search}; exit {NO_PYTHON}"
     )
     return f"sh -c {shlex.quote(script)}"
 
 
-def _quoted(path: str) -> str:
-    """A path as the value of an option of ssh."""
+def _quote(path: str) -> str:
+    """Quote a path for use as the value of an ssh option."""
     return '"' + path.replace("\\", "\\\\").replace('"', '\\"').replace("%", "%%") + '"'

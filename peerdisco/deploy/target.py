@@ -1,4 +1,4 @@
-"""`TargetHost`: the steps of a deployment on one host. `rollout.py` decides when each is taken."""
+"""Performs the steps of a deployment on one host. `rollout.py` decides when each step runs."""
 
 from __future__ import annotations
 
@@ -38,8 +38,8 @@ Builds = Callable[[tuple[str, ...] | None, tuple[str, ...]], Build]
 
 
 @dataclass(frozen=True, slots=True)
-class Wishes:
-    """What the operator has asked for; see `peerdisco deploy --help`.
+class DeployRequest:
+    """The options that the operator has passed. See `peerdisco deploy --help`.
 
     Attributes:
         options: The nodes' options. Without any, a deployed node keeps its own; it also keeps
@@ -48,7 +48,7 @@ class Wishes:
         packages: Requirements to add to a host's packages; `without` names those to remove.
         variables: The text of the nodes' file of environment variables; None to keep theirs.
         key: The private key with which the nodes deploy to the hosts of `patterns`.
-        confirm: Asked whether to trust the unknown key of a host.
+        confirm: A callback that returns True if a host's unknown key should be trusted.
     """
 
     ssh: Ssh
@@ -67,7 +67,7 @@ class Wishes:
 
 
 class NodeSetup(msgspec.Struct, frozen=True):
-    """How a node is run. Its host stores this, so later releases must be able to read it.
+    """The configuration of a deployed node. The host stores it, so later releases must read it.
 
     Attributes:
         build: The name of the folder of the node's build.
@@ -94,40 +94,46 @@ class NodeSetup(msgspec.Struct, frozen=True):
 
 
 class TargetHost:
-    """The steps of a deployment on one host. They raise HostFailed.
+    """Performs the steps of a deployment on one host. The steps raise HostFailed.
 
     Attributes:
-        setup: The setup of the node that is deployed there.
-        cluster: The id of the cluster whose data is on the host; `node` is the id of its node.
-        client: A client string that its node has made; empty if its port is closed.
-        has_failed: Whether a step has failed, so that no further one is taken.
-        unknown_key: The unknown key that the host has shown, until `confirm_key`.
+        setup: The configuration of the node that is deployed on the host, if any.
+        cluster: The id of the cluster whose data is on the host, or "".
+        node: The id of the host's node.
+        client: The client string that the node has created, or "" if its client port is closed.
+        has_failed: Whether a step has failed. No further steps run after that.
+        unknown_key: The host's unknown ssh key, until `confirm_key` is called.
     """
 
-    def __init__(self, host: Host, wishes: Wishes, report: Callable[[DeployStep], None]) -> None:
-        self.host, self._wishes, self._report = host, wishes, report
+    def __init__(
+        self, host: Host, request: DeployRequest, report: Callable[[DeployStep], None]
+    ) -> None:
+        self.host = host
+        self._request = request
+        self._report = report
         self.setup: NodeSetup | None = None
         self.cluster = self.node = self.client = ""
         self.is_running = self.has_failed = False
         self.unknown_key: HostKey | None = None
         self._is_confirmed = False
-        self._step, self._said = "connect", ""
+        self._step = "connect"
+        self._detail = ""
         self._connection: SshSession | None = None
         self._facts: dict[str, Any] = {}
 
     def begin(self, step: str, detail: str) -> None:
-        """Report what is happening, unless that was reported already."""
-        if (step, detail) != (self._step, self._said):
-            self._say(step, DeployState.RUNNING, detail)
+        """Report that a step is in progress, unless the same progress was just reported."""
+        if (step, detail) != (self._step, self._detail):
+            self._report_step(step, DeployState.RUNNING, detail)
 
     def done(self, step: str, detail: str) -> None:
-        self._say(step, DeployState.DONE, detail)
+        self._report_step(step, DeployState.DONE, detail)
 
     def fail(self, reason: str, step: str = "") -> None:
         """Report that a step, by default the current one, has failed."""
         if not self.has_failed:
             self.has_failed = True
-            self._say(step or self._step, DeployState.FAILED, reason)
+            self._report_step(step or self._step, DeployState.FAILED, reason)
 
     def connect(self) -> None:
         """Log in and survey the host. If its key is unknown, only set `unknown_key`."""
@@ -137,26 +143,28 @@ class TargetHost:
         except UnknownKey:
             if self._is_confirmed:
                 raise
-            self.unknown_key = self._wishes.ssh.host_key(self.host)
+            self.unknown_key = self._request.ssh.host_key(self.host)
             return
-        wishes = self._wishes
-        facts = connection.call("choose", service=wishes.service, directory=wishes.directory)
-        python = "" if wishes.python else facts["earlier_python"]
+        request = self._request
+        facts = connection.call("choose", service=request.service, directory=request.directory)
+        python = "" if request.python else facts["earlier_python"]
         if python or facts["needs_root"]:
             connection.call("become", python=python, as_root=facts["needs_root"])
             connection.hello()
         facts |= connection.call("survey", service=facts["service"], root=facts["root"])
-        self._facts, self.setup = facts, msgspec.convert(facts["setup"], NodeSetup | None)
-        self.cluster, self.node, self.client = facts["cluster"], facts["node"], facts["client"]
+        self._facts = facts
+        self.setup = msgspec.convert(facts["setup"], NodeSetup | None)
+        self._set_identity(facts)
         self.is_running = facts["is_running"]
         self.done("connect", f"{facts['system']}, Python {facts['python']}")
 
     def confirm_key(self) -> None:
-        """Ask about the unknown key, and trust it for the next `connect`."""
-        key, self.unknown_key = self.unknown_key, None
+        """Ask the operator about the host's unknown ssh key, and trust it or fail the host."""
+        key = self.unknown_key
+        self.unknown_key = None
         assert key is not None
-        if self._wishes.confirm(self.host, key):
-            self._wishes.ssh.trust(self.host, key)
+        if self._request.confirm(self.host, key):
+            self._request.ssh.trust(self.host, key)
             self._is_confirmed = True
             return
         detail = (
@@ -164,20 +172,20 @@ class TargetHost:
             "`ssh-keyscan localhost | ssh-keygen -lf -` prints there"
         )
         self.has_failed = True
-        self._say("connect", DeployState.UNKNOWN_KEY, detail, key.fingerprint)
+        self._report_step("connect", DeployState.UNKNOWN_KEY, detail, key.fingerprint)
 
     def check(self, *, upgrade: bool) -> None:
-        """Refuse a request that would leave the host in another state than the operator expects."""
+        """Fail this host if the request needs `--upgrade` but lacks it, or the reverse."""
         if upgrade and self.setup is None:
             self.fail("no node is deployed there: leave out --upgrade to add one", "install")
-        had = self.setup.packages if self.setup else ()
-        if not upgrade and self.setup and self._packages() != had:
+        old_packages = self.setup.packages if self.setup else ()
+        if not upgrade and self.setup and self._packages() != old_packages:
             self.fail("changing the packages needs a new build: add --upgrade", "install")
 
     def choose_build(self, builds: Builds, *, upgrade: bool) -> Build:
         """Choose the build: this installation, with the requested or the host's own packages."""
         packages = self._packages()
-        if self._wishes.extras is None and self.setup is not None:
+        if self._request.extras is None and self.setup is not None:
             try:
                 return builds(self.setup.extras, packages)
             except PeerdiscoError as error:
@@ -186,46 +194,54 @@ class TargetHost:
                         f"{self.host} would lose an extra: {error}. Install it here, or name "
                         "those to keep with --extras"
                     ) from None
-        return builds(self._wishes.extras, packages)
+        return builds(self._request.extras, packages)
 
-    def wanted(self, build: Build, *, upgrade: bool) -> NodeSetup:
-        """Merge the operator's wishes into the host's current setup, and return the result."""
-        old, wishes = self.setup or NodeSetup(""), self._wishes
+    def desired_setup(self, build: Build, *, upgrade: bool) -> NodeSetup:
+        """Return the setup that the node should have: its current one with the requested changes."""
+        setup = self.setup or NodeSetup("")
+        request = self._request
         if upgrade or self.setup is None:
-            name, python = self._name_of(build), self._facts["interpreter"]
-            old = msgspec.structs.replace(
-                old, build=name, python=python, extras=build.extras, packages=build.packages
+            name = self._name_of(build)
+            python = self._facts["interpreter"]
+            setup = msgspec.structs.replace(
+                setup, build=name, python=python, extras=build.extras, packages=build.packages
             )
-        is_kept = not wishes.options or (wishes.keeps_options and self.setup is not None)
-        patterns = (one._replace(user=one.user or self._facts["user"]) for one in wishes.patterns)
+        is_kept = not request.options or (request.keeps_options and self.setup is not None)
+        patterns = (
+            pattern._replace(user=pattern.user or self._facts["user"])
+            for pattern in request.patterns
+        )
         return msgspec.structs.replace(
-            old,
-            options=old.options if is_kept else wishes.options,
-            patterns=",".join(map(str, patterns)) or old.patterns,
-            key=digest(wishes.key)[:16] if wishes.key else old.key,
+            setup,
+            options=setup.options if is_kept else request.options,
+            patterns=",".join(map(str, patterns)) or setup.patterns,
+            key=digest(request.key)[:16] if request.key else setup.key,
         )
 
     def needs_restart(self, wanted: NodeSetup) -> bool:
-        """Whether its node runs, but with another setup or other variables."""
-        is_same = wanted == self.setup and self._variables() == self._facts["variables"]
+        """Return True if the node is running with an outdated setup or outdated variables."""
+        is_same = wanted == self.setup and self._variables_hash() == self._facts["variables"]
         return self.is_running and not is_same
 
     def install(self, build: Build, name: str) -> None:
         """Install a build on the host, beside its earlier builds."""
-        if name != (new := self._name_of(build)):
+        new = self._name_of(build)
+        if name != new:
             self.done("install", f"keeps the build {name}; --upgrade replaces it by {new}")
             return
         if name in self._facts["builds"]:
-            self.done("install", f"has {_described(build)} already")
+            self.done("install", f"has {_describe_build(build)} already")
             return
         python = self._facts["python"]
-        missing, why = None, f"ours are not for Python {python} on {self._facts['system']}"
+        # `missing` stays None until a check passes. It then says why the C extension is absent.
+        missing = None
+        why = f"the local ones are not for Python {python} on {self._facts['system']}"
         if build.fits(python, self._facts["system"]):
             self._send(build, name, with_libraries=True)
             try:
                 missing = self._call("check", build=name, modules=build.modules)
             except HostFailed as error:
-                why = f"ours do not work there ({str(error).splitlines()[-1].strip()})"
+                why = f"the local ones do not work there ({str(error).splitlines()[-1].strip()})"
         if missing is None:
             self._send(build, name, with_libraries=False)
             self._fetch(build, name, f"libraries from its index, since {why}", has_libraries=False)
@@ -234,16 +250,16 @@ class TargetHost:
         if missing is None or build.packages:
             missing = self._call("check", build=name, modules=build.modules)
         self._call("finish", build=name)
-        notes = [f"{_described(build)} in {self._facts['root']}"]
+        notes = [f"{_describe_build(build)} in {self._facts['root']}"]
         if missing:
             notes.append(f"without the compiled module, so jobs take more CPU time: {missing}")
         if python != PYTHON:
             notes.append(f"jobs from Python {PYTHON} need that version there, and [packages]")
         self.done("install", "; ".join(notes))
 
-    def found(self, wanted: NodeSetup) -> None:
+    def start_first_node(self, wanted: NodeSetup) -> None:
         """Start the first node of a cluster."""
-        if not self._completed(wanted, joins=False).is_open:
+        if not self._complete_setup(wanted, joins=False).is_open:
             raise HostFailed("this machine must reach the first node: leave out --http")
         if not is_storing(wanted):
             raise HostFailed("the first node must store data: set PEERDISCO to add this one")
@@ -254,26 +270,23 @@ class TargetHost:
         what = "restarting the node" if self.is_running else "starting the node"
         if self.setup and self.setup.options not in ((), wanted.options):
             what += f" with new options in place of `{shlex.join(self.setup.options)}`"
-        if self._variables() != self._facts["variables"]:
-            what += ", with new variables" if self._variables() else ", without its variables"
+        if self._variables_hash() != self._facts["variables"]:
+            what += ", with new variables" if self._variables_hash() else ", without its variables"
         self.begin("start", what)
-        # Without its token, a node that has lost its disk would found a cluster of its own.
+        # Without its join token, a node that has lost its disk would create a new cluster.
         has_joined = bool(self.cluster) and "--join-file" in wanted.command
-        setup = self._completed(wanted, joins=bool(join) or has_joined)
+        setup = self._complete_setup(wanted, joins=bool(join) or has_joined)
         started = self._call(
             "start",
             setup=msgspec.to_builtins(setup),
             host=str(self.host),
             join=join,
-            key=self._wishes.key,
-            variables=self._wishes.variables,
+            key=self._request.key,
+            variables=self._request.variables,
         )
-        self.setup, self.is_running = setup, True
-        self.cluster, self.node, self.client = (
-            started["cluster"],
-            started["node"],
-            started["client"],
-        )
+        self.setup = setup
+        self.is_running = True
+        self._set_identity(started)
         self.done("start", f"runs {RUNS_AS[self._facts['service']]}")
 
     def remove(self, *, with_data: bool) -> None:
@@ -290,9 +303,14 @@ class TargetHost:
         if self._connection is not None:
             self._connection.close()
 
+    def _set_identity(self, reply: dict[str, Any]) -> None:
+        self.cluster = reply["cluster"]
+        self.node = reply["node"]
+        self.client = reply["client"]
+
     def _log_in(self) -> SshSession:
         self.close()
-        self._connection = SshSession(self._wishes.ssh, self.host, self._wishes.python)
+        self._connection = SshSession(self._request.ssh, self.host, self._request.python)
         self._connection.hello()
         return self._connection
 
@@ -300,14 +318,14 @@ class TargetHost:
         return f"{build.id}-py{self._facts['python']}-{digest(self._facts['interpreter'])[:4]}"
 
     def _packages(self) -> tuple[str, ...]:
-        lines = (*(self.setup.packages if self.setup else ()), *self._wishes.packages)
+        lines = (*(self.setup.packages if self.setup else ()), *self._request.packages)
         by_name = {package_name(line): line for line in lines}
-        dropped = list(map(package_name, self._wishes.without))
+        dropped = list(map(package_name, self._request.without))
         return tuple(by_name[name] for name in sorted(by_name) if name not in dropped)
 
-    def _variables(self) -> str:
-        """The hash of the variables that the node is to have; empty for none."""
-        text = self._wishes.variables
+    def _variables_hash(self) -> str:
+        """Return the hash of the environment variables that the node should have, or ""."""
+        text = self._request.variables
         return str(self._facts["variables"]) if text is None else text and digest(text)
 
     def _send(self, build: Build, name: str, *, with_libraries: bool) -> None:
@@ -318,7 +336,7 @@ class TargetHost:
         self._unpack(name, *archives)
 
     def _unpack(self, name: str, *archives: Path) -> None:
-        self.begin("install", f"sending {size(sum(one.stat().st_size for one in archives))}")
+        self.begin("install", f"sending {size(sum(file.stat().st_size for file in archives))}")
         for archive in archives:
             self._call("unpack", archive, build=name)
         self.begin("install", "checking the installation")
@@ -341,10 +359,11 @@ class TargetHost:
         self._send(build, name, with_libraries=has_libraries)  # start afresh after the failed fetch
         self._unpack(name, archive)
 
-    def _completed(self, wanted: NodeSetup, *, joins: bool) -> NodeSetup:
+    def _complete_setup(self, wanted: NodeSetup, *, joins: bool) -> NodeSetup:
         """Fill in a setup's data directory, addresses, command line and systemd unit."""
-        root, address = self._facts["root"], self._facts["address"]
-        default = f"{root}/data" if self._wishes.directory else self._facts["data"]
+        root = self._facts["root"]
+        address = self._facts["address"]
+        default = f"{root}/data" if self._request.directory else self._facts["data"]
         data, options = split_option(wanted.options, "--data")
         if data.startswith("~/"):
             data = self._facts["home"] + data[1:]
@@ -355,7 +374,8 @@ class TargetHost:
         listen = parse_address(given["--listen"] or "0.0.0.0", DEFAULT_PEER_PORT)[0]  # noqa: S104
         if address and not given["--advertise"] and listen in ALL_INTERFACES:
             options += ["--advertise", f"[{address}]" if ":" in address else address]
-        if not (http := split_option(options, "--http")[0]):
+        http = split_option(options, "--http")[0]
+        if not http:
             is_v6 = split_option(options, "--advertise")[0].startswith("[") or ":" in listen
             http = f"{'[::]' if is_v6 else '0.0.0.0'}:{DEFAULT_HTTP_PORT}"  # noqa: S104
             options += ["--http", http]
@@ -363,7 +383,7 @@ class TargetHost:
             options += ["--deploy-key", f"{root}/key", "--deploy-hosts", wanted.patterns]
         words = (f"{root}/current/bin/peerdisco", data, options, f"{root}/join" if joins else None)
         unit = UNITS.get(self._facts["service"])
-        variables = f"{root}/{VARIABLES}" if self._variables() else ""
+        variables = f"{root}/{VARIABLES}" if self._variables_hash() else ""
         host = parse_address(http, DEFAULT_HTTP_PORT)[0]
         return msgspec.structs.replace(
             wanted,
@@ -378,8 +398,11 @@ class TargetHost:
         assert self._connection is not None
         return self._connection.call(name, *archive, **arguments)
 
-    def _say(self, step: str, state: DeployState, detail: str, fingerprint: str = "") -> None:
-        self._step, self._said = step, detail
+    def _report_step(
+        self, step: str, state: DeployState, detail: str, fingerprint: str = ""
+    ) -> None:
+        self._step = step
+        self._detail = detail
         self._report(
             DeployStep(
                 host=str(self.host),
@@ -392,21 +415,23 @@ class TargetHost:
         )
 
 
-def _described(build: Build) -> str:
+def _describe_build(build: Build) -> str:
     parts = [f"[{','.join(build.extras)}]"] if build.extras else []
     more = " ".join((*parts, *build.packages))
     return f"{build.id} with {more}" if more else build.id
 
 
 def is_storing(setup: NodeSetup | None) -> bool:
-    """Whether the options of a node let it store data."""
+    """Return True if a node's options allow it to store data."""
     options = setup.options if setup else ()
     return not any(word.partition("=")[0] in WITHOUT_STORAGE for word in options)
 
 
 def split_option(words: Sequence[str], option: str) -> tuple[str, list[str]]:
     """Split one option from a command line: return its last value or "", and the other words."""
-    value, others, rest = "", [], iter(words)
+    value = ""
+    others = []
+    rest = iter(words)
     for word in rest:
         if word == option:
             value = next(rest, "")

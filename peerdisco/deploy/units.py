@@ -88,9 +88,9 @@ def system_unit(
     if not re.fullmatch(r"\w[\w.@-]*", user, re.ASCII):
         raise ConfigurationError(f"a service cannot run as {user!r}: choose a plain user name")
     # ProtectSystem makes /usr/local read-only, too.
-    state = _STATE if data == SYSTEM_DATA else f"ReadWritePaths={_quoted(data)}\n"
+    state = _STATE if data == SYSTEM_DATA else f"ReadWritePaths={_quote(data)}\n"
     return _UNIT.format(
-        ordering=_ORDERING.format(data=_quoted(data)),
+        ordering=_ORDERING.format(data=_quote(data)),
         command=_exec_start(executable, data, options, join_file),
         variables=_environment_file(variables_file),
         account=_ACCOUNT.format(user=user, state=state),
@@ -120,7 +120,7 @@ def user_unit(
 
 
 def _environment_file(path: str) -> str:
-    """The line for `EnvironmentFile`, which takes no quotes and treats its path as a pattern."""
+    """Return a unit's `EnvironmentFile` line, whose path systemd treats as an unquoted glob."""
     if re.search(r"[*?[{\\]", path) or not path.isprintable():
         raise ConfigurationError(f"systemd cannot read {path}: choose a path without * ? [ and {{")
     return f"EnvironmentFile={path.replace('%', '%%')}\n" if path else ""
@@ -129,17 +129,17 @@ def _environment_file(path: str) -> str:
 def _exec_start(executable: str, data: str, options: Sequence[str], join_file: str | None) -> str:
     for path in (executable, data, join_file or "/"):
         if not path.startswith("/"):
-            raise ConfigurationError(f"a service needs absolute paths, and {path!r} is none")
+            raise ConfigurationError(f"a service needs absolute paths, but {path!r} is relative")
     if re.search(r"""["'\\$]""", executable):
         raise ConfigurationError(
             f"systemd cannot start {executable}: install peerdisco in a path without quotes, "
             "backslashes and dollar signs"
         )
     command = node_command(executable, data, options, join_file)
-    return " ".join(_quoted(word).replace("$", "$$") for word in command)
+    return " ".join(_quote(word).replace("$", "$$") for word in command)
 
 
-def _quoted(word: str) -> str:
+def _quote(word: str) -> str:
     """Quote a word by the rules of systemd.syntax(7), and escape `%`."""
     if not word.isprintable():
         raise ConfigurationError(f"a unit cannot hold {word!r}: leave out control characters")

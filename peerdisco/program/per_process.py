@@ -184,7 +184,7 @@ class PerProcess:
         return self._digest
 
     def _hash(self, *, with_code: bool) -> bytes:
-        """Hash everything that building the object may use, including the class's methods."""
+        """Hash everything that building the object may use."""
         # Imported late, because tasks rarely need it.
         from peerdisco.program.fingerprint import Fingerprint, Spare, Unkeyable
 
