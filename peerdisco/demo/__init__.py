@@ -1,7 +1,8 @@
-"""`peerdisco demo`: the main job on three real daemons, one of which is killed in the middle.
+"""Implements `peerdisco demo`: a word count on three real daemons, one of which is killed.
 
-Nothing is faked: separate processes joined by token, real text in DDFS, SIGKILL of the job's
-coordinator while maps run, and every count compared with a plain count.
+The daemons are separate processes that join by token, and the text is stored in DDFS. The job's
+coordinator is killed with SIGKILL while map tasks run. Every count is then compared with the result
+of counting in a single process.
 """
 
 from peerdisco.demo.story import DemoReport, run_demo

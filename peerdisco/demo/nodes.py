@@ -1,4 +1,4 @@
-"""Real daemons as processes on loopback, for the demo, the benchmarks and the tests."""
+"""Runs real daemons as processes on loopback, for the demo, the benchmarks and the tests."""
 
 from __future__ import annotations
 
@@ -75,11 +75,18 @@ class DaemonProcess:
         )
 
     def is_ready(self, members: int = 1) -> bool:
-        """Whether the node sees `members` living storage nodes. PeerdiscoError if it exited."""
+        """Return True if the node sees at least `members` live storage nodes.
+
+        Raises PeerdiscoError if the daemon has exited.
+        """
         if self.process is not None and self.process.poll() is not None:
             raise PeerdiscoError(f"{self.name} exited during startup:\n{self.tail()}")
         with contextlib.suppress(OSError, ValueError):
-            seen = [m for m in self._members() if m["state"] == "alive" and m["storage"]]
+            seen = [
+                member
+                for member in self._members()
+                if member["state"] == "alive" and member["storage"]
+            ]
             return len(seen) >= members
         return False
 
@@ -88,7 +95,7 @@ class DaemonProcess:
         _wait_for_all([self], lambda node: node.is_ready(members), timeout_s)
 
     def kill(self) -> None:
-        """End the process as a power cut would: SIGKILL."""
+        """Kill the daemon with SIGKILL, and wait until it has exited."""
         assert self.process is not None
         self.process.kill()
         self.process.wait()
@@ -105,6 +112,7 @@ class DaemonProcess:
             return None
 
     def tail(self) -> str:
+        """Return the last lines of the daemon's log."""
         with contextlib.suppress(OSError):
             return "\n".join(self.log.read_text(errors="replace").splitlines()[-15:])
         return ""
@@ -142,14 +150,14 @@ def daemons(
             node.start(join_token_of(nodes[0]))
         _wait_for_all(nodes, lambda node: node.is_ready(count), START_TIMEOUT_S)
         # Until the layout has moved, only the first node has the tags and jobs: it must survive.
-        _wait_for_all(nodes, _has_handed_over, START_TIMEOUT_S)
+        _wait_for_all(nodes, _layout_is_settled, START_TIMEOUT_S)
         yield nodes
     finally:
         for node in nodes:
             node.stop()
 
 
-def _has_handed_over(node: DaemonProcess) -> bool:
+def _layout_is_settled(node: DaemonProcess) -> bool:
     try:
         return not node.ask("GET", "/api/v1/layout")["moving"]
     except OSError:

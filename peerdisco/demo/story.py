@@ -64,14 +64,14 @@ class DemoReport(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def count_words(line: str, params: object) -> Iterator[tuple[str, int]]:
-    """The map function."""
+    """Yield (word, 1) for each word of a line. This is the demo's map function."""
     del params
     for word in line.split():
         yield word, 1
 
 
 def sum_counts(pairs: Any, params: object) -> Iterator[tuple[str, int]]:
-    """The reduce function."""
+    """Yield each word with its total count. This is the demo's reduce function."""
     del params
     for word, counts in kvgroup(sorted(pairs)):
         yield word, sum(counts)
@@ -166,7 +166,9 @@ def _wait_for_successor(job: Job, victim: str, killed_at: float) -> tuple[JobVie
     deadline = time.monotonic() + FAILOVER_WAIT_S
     while time.monotonic() < deadline:
         view = job.status()
-        started = [a.started_at for a in view.attempts if a.started_at > killed_at]
+        started = [
+            attempt.started_at for attempt in view.attempts if attempt.started_at > killed_at
+        ]
         if started and view.coordinator not in ("", victim):
             return view, min(started) - killed_at
         if view.state.is_final:
@@ -176,7 +178,7 @@ def _wait_for_successor(job: Job, victim: str, killed_at: float) -> tuple[JobVie
 
 
 def _plain_count(text: Path) -> Counter[str]:
-    """The reference count; undecodable bytes are escaped, as in a job."""
+    """Count the words in one process, escaping undecodable bytes as a job does."""
     counts: Counter[str] = Counter()
     with text.open(encoding="utf-8-sig", errors="backslashreplace", newline="\n") as lines:
         for line in lines:
@@ -189,10 +191,10 @@ def _names(nodes: list[DaemonProcess]) -> str:
 
 
 def write_text(target: Path, files: list[Path], size_min: int = TEXT_BYTES_MIN) -> int:
-    """Write the given files, or the interpreter's sources, to `target`; returns its size in bytes.
+    """Write the demo's input text to `target`, and return its size in bytes.
 
-    The interpreter's sources come in a fixed order, and again from the start until `size_min`;
-    given files are taken once, as they are.
+    The given files are written once each. Without files, the Python installation's source files are
+    repeated in a fixed order until the text has `size_min` bytes.
     """
     size = 0
     with target.open("wb") as out:

@@ -197,7 +197,7 @@ class TargetHost:
         return builds(self._request.extras, packages)
 
     def desired_setup(self, build: Build, *, upgrade: bool) -> NodeSetup:
-        """Return the setup that the node should have: its current one with the requested changes."""
+        """Return the setup that the node should have: the current one plus requested changes."""
         setup = self.setup or NodeSetup("")
         request = self._request
         if upgrade or self.setup is None:

@@ -1,5 +1,5 @@
-"""The process that makes a preview or a download for a node, since a daemon never unpickles.
+"""The child process that creates a preview or a download, because a daemon never unpickles.
 
-It reads without trust, and never loads a job's code. It knows the cluster only through the
-messages of `peerdisco/spec/export_messages.py`. Start reading in `__main__.py`.
+It treats all data as untrusted, and never loads a job's code. It reaches the cluster only through
+the messages of `peerdisco/spec/export_messages.py`. Start reading in `__main__.py`.
 """

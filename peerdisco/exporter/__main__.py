@@ -34,7 +34,7 @@ EXPECTED = (
 
 
 def main(descriptor: int, memory_bytes_max: int) -> None:
-    """Make one export."""
+    """Receive one export request on the socket `descriptor`, and send back the result."""
     die_with_parent()
     with suppress(ValueError, OSError):  # the node's own limit may be lower
         resource.setrlimit(resource.RLIMIT_DATA, (memory_bytes_max, memory_bytes_max))
@@ -52,8 +52,10 @@ def main(descriptor: int, memory_bytes_max: int) -> None:
 
 
 def _refusal(error: Exception, memory_bytes_max: int) -> Refusal:
-    message, trace = str(error), ""
-    if any(isinstance(one, MemoryError) for one in (error, error.__cause__)):
+    """Convert an error into a message for the user, with a traceback if it was unexpected."""
+    message = str(error)
+    trace = ""
+    if any(isinstance(cause, MemoryError) for cause in (error, error.__cause__)):
         message = f"it takes more than {memory_bytes_max >> 20} MiB of memory; read it in Python"
     elif isinstance(error, ImportError) and sys.modules.get("pyarrow"):
         message = f"{error}. Install it on this node, or ask another node"
@@ -63,7 +65,8 @@ def _refusal(error: Exception, memory_bytes_max: int) -> Refusal:
             "`arrow` there, or ask another node"
         )
     elif not isinstance(error, EXPECTED):
-        message, trace = f"{type(error).__name__}: {error}", traceback.format_exc()
+        message = f"{type(error).__name__}: {error}"
+        trace = traceback.format_exc()
     message = printable_name(message[:MESSAGE_CHARACTERS_MAX])
     return Refusal(message, trace.encode(errors="replace").decode())
 

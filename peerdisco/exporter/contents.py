@@ -1,7 +1,7 @@
-"""Reads sources as one table or as one text. Next: `downloads.py` and `previews.py`.
+"""Reads an export's source files as one table or one text, for downloads and previews.
 
-Pairs, the lines of commands and `Columns` make the table that `Records.save` writes. Other records
-are scanned first, to find columns that hold them all.
+Key-value pairs, the output lines of commands, and `Columns` become the same table that
+`Records.save` writes. Other records are scanned first, to find columns that can hold all of them.
 """
 
 from __future__ import annotations
@@ -29,19 +29,19 @@ from peerdisco.spec.written_output import is_part
 
 ITEM_COLUMNS = ("item", "value", "error")
 COLUMNS_MAX = 16_384
-"""The most columns made from the keys of dictionaries: as many as a spreadsheet has."""
+"""The maximum number of columns derived from records, which equals a spreadsheet's limit."""
 BATCH_ROWS = 8192
 
 _SIMPLE = frozenset({str, bytes, int, float, bool, type(None)})
 
 
 def first_format(sources: Sources) -> FileFormat:
-    """The format of the first source that is not empty."""
+    """Return the file format of the first source that is not empty."""
     return next((identify(file)[0] for file in sources.files()), formats.PLAIN)
 
 
 def is_table(export: Export, sources: Sources, form: FileFormat) -> bool:
-    """Whether the sources are read as a table, by `content`, rather than by `text_blocks`."""
+    """Return True if the sources should be read as a table, and False if as text."""
     if not export.name or form is formats.PARQUET:
         return True
     if export.is_text or not form.has_records:
@@ -53,22 +53,28 @@ def is_table(export: Export, sources: Sources, form: FileFormat) -> bool:
     return not (isinstance(first, str) and first.endswith("\n"))
 
 
-def content(export: Export, sources: Sources, most: int | None = None) -> Content:
-    """Open the sources as a table; with `most`, only that many rows will be read."""
+def content(export: Export, sources: Sources, rows_max: int | None = None) -> Content:
+    """Open the sources as a table. With `rows_max`, only that many rows will be read."""
     if export.has_items:
-        return Content(export.columns or ITEM_COLUMNS, _Again(partial(_items, sources)), _none)
-    if _are_tables(sources, most):
-        return Content(export.columns or COLUMNS, (), partial(_tables, sources, most or BATCH_ROWS))
-    records = _Again(lambda: islice(_records(sources.files()), most))
+        return Content(
+            export.columns or ITEM_COLUMNS, _Reiterable(partial(_items, sources)), _no_tables
+        )
+    if _are_tables(sources, rows_max):
+        return Content(
+            export.columns or COLUMNS, (), partial(_tables, sources, rows_max or BATCH_ROWS)
+        )
+    records = _Reiterable(lambda: islice(_records(sources.files()), rows_max))
     first = next(iter(records), ("", ""))
     if not export.name and (isinstance(first, str) or _is_pair(first)):
-        return Content(export.columns or COLUMNS, _Again(lambda: map(_pair, records)), _none)
-    names, row = _layout(records)
-    return Content(export.columns or names, _Again(lambda: map(row, records)), _none)
+        return Content(
+            export.columns or COLUMNS, _Reiterable(lambda: map(_to_pair, records)), _no_tables
+        )
+    names, make_row = _infer_columns(records)
+    return Content(export.columns or names, _Reiterable(lambda: map(make_row, records)), _no_tables)
 
 
-class _Again:
-    """An iterable that reads anew each time."""
+class _Reiterable:
+    """An iterable that calls `read` for a new iterator each time it is iterated."""
 
     def __init__(self, read: Callable[[], Iterator[Any]]) -> None:
         self._read = read
@@ -77,26 +83,26 @@ class _Again:
         return self._read()
 
 
-def _none() -> Iterator[Any]:
+def _no_tables() -> Iterator[Any]:
     return iter(())
 
 
-def _are_tables(sources: Sources, most: int | None) -> bool:
-    """Whether all sources with records are tables; if any has pairs, all are read as pairs."""
-    found = False
-    for file in islice(sources.files(), most):
+def _are_tables(sources: Sources, files_max: int | None) -> bool:
+    """Return True if some source is a table and no source contains ordinary records."""
+    has_table = False
+    for file in islice(sources.files(), files_max):
         if identify(file)[0] in (formats.TABLE_STREAM, formats.PARQUET):
-            found = True
+            has_table = True
         elif any(True for _ in _records([file])):
             return False
-    return found
+    return has_table
 
 
 def _tables(sources: Sources, batch_rows: int) -> Iterator[Any]:
     for file in sources.files():
         form, _ = identify(file)
         if form is formats.TABLE_STREAM:
-            yield from (one.table for one in read_tables(file, trusted=False))
+            yield from (batch.table for batch in read_tables(file, trusted=False))
         elif form is formats.PARQUET:
             yield from parquet_tables(file, batch_rows)
         elif any(True for _ in _records([file])):
@@ -104,7 +110,10 @@ def _tables(sources: Sources, batch_rows: int) -> Iterator[Any]:
 
 
 def parquet_tables(file: BinaryIO, batch_rows: int) -> Iterator[Any]:
-    """Yield at least one table. It uses no threads, which would share the link to the node."""
+    """Yield a Parquet file's rows in batches, or one empty table if it has no rows.
+
+    Threads are disabled, because they would share the single connection to the node.
+    """
     from peerdisco.dataflow.columns.parquet_file import ParquetFile
     from peerdisco.dataflow.columns.tables import as_table
 
@@ -130,27 +139,30 @@ def _items(sources: Sources) -> Iterator[tuple[int, Any, str | None]]:
             if isinstance(value, Failure):
                 yield number, None, f"{type(value.exception).__name__}: {value.exception}"
             else:
-                yield number, _field(value), None
+                yield number, _to_field(value), None
 
 
 def _is_pair(record: Any) -> bool:
     return isinstance(record, tuple | list) and len(record) == len(COLUMNS)
 
 
-def _pair(record: Any) -> Any:
+def _to_pair(record: Any) -> Any:
     if type(record) is tuple and _SIMPLE.issuperset(map(type, record)):
         return record
     if isinstance(record, tuple | list):
-        return tuple(map(_field, record))
+        return tuple(map(_to_field, record))
     if not isinstance(record, str):
         raise BadRecord(f"the record {shown(record)} is no pair, unlike the first")
     return record
 
 
-def _layout(records: Iterable[Any]) -> tuple[Sequence[str], Callable[[Any], tuple[Any, ...]]]:
-    """Find the columns for arbitrary records, and return them with a function that makes rows."""
+def _infer_columns(
+    records: Iterable[Any],
+) -> tuple[Sequence[str], Callable[[Any], tuple[Any, ...]]]:
+    """Infer column names for arbitrary records, and return them with a row-building function."""
     keys: dict[Any, None] = {}
-    kinds, width = set[str](), 0
+    kinds: set[str] = set()
+    width = 0
     for record in records:
         if isinstance(record, dict) and len(keys) <= COLUMNS_MAX:
             kinds.add("named")
@@ -162,15 +174,15 @@ def _layout(records: Iterable[Any]) -> tuple[Sequence[str], Callable[[Any], tupl
             kinds.add("single")
     names = list(map(display.as_text, keys))
     if kinds == {"named"} and 0 < len(set(names)) == len(names) <= COLUMNS_MAX:
-        return names, lambda record: tuple(_field(record.get(key)) for key in keys)
+        return names, lambda record: tuple(_to_field(record.get(key)) for key in keys)
     if kinds == {"placed"} and 0 < width <= COLUMNS_MAX:
         names = list(COLUMNS if width == len(COLUMNS) else map(str, range(1, width + 1)))
-        return names, lambda record: (*map(_field, record), *[None] * (width - len(record)))
-    return COLUMNS[1:] if kinds else COLUMNS, lambda record: (_field(record),)
+        return names, lambda record: (*map(_to_field, record), *[None] * (width - len(record)))
+    return COLUMNS[1:] if kinds else COLUMNS, lambda record: (_to_field(record),)
 
 
-def _field(value: Any) -> Any:
-    """Replace the parts of a value that no writer takes with their displayed text."""
+def _to_field(value: Any) -> Any:
+    """Replace the parts of a value that the file writers cannot handle with their display text."""
     try:
         return _plain(value)
     except RecursionError:  # the value contains itself
@@ -184,7 +196,7 @@ def _plain(value: Any) -> Any:
     if kind in (list, tuple):
         return value if _SIMPLE.issuperset(map(type, value)) else kind(map(_plain, value))
     if isinstance(value, dict):
-        plain = {_plain(key): _plain(one) for key, one in value.items()}
+        plain = {_plain(key): _plain(item) for key, item in value.items()}
         return plain if len(plain) == len(value) else display.as_text(value)
     if isinstance(value, Placeholder | Named) or hasattr(kind, "columns"):
         return display.as_text(value)
@@ -194,7 +206,7 @@ def _plain(value: Any) -> Any:
 
 
 def is_written_csv(export: Export) -> bool:
-    """Whether the export is a CSV part of a job's `output`, so that its dialect is known."""
+    """Return True if the export is CSV that a job wrote, so that its dialect is known."""
     return is_part(export.name) and export.name.endswith(".csv")
 
 
@@ -215,6 +227,7 @@ def text_blocks(export: Export, sources: Sources) -> Iterator[bytes]:
 
 
 def _skip_row(text: BinaryIO) -> None:
+    """Skip one CSV row, which spans several lines if a quoted field contains a newline."""
     quotes = 0
     for line in text:
         quotes += line.count(b'"')

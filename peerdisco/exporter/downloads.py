@@ -1,4 +1,4 @@
-"""Writes a whole download, with the writers of `Records.save`, and without a file on disk."""
+"""Streams a download to the node, using the writers of `Records.save` and no temporary file."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from _typeshed import ReadableBuffer
 
 PIECE_BYTES = 1 << 20
-"""Nothing is sent before this much is ready, so a smaller download fails with a message."""
+"""The size of a sent piece. A smaller download can fail with a message before it starts."""
 
 
 def download(export: Export, sources: Sources, link: Link) -> None:
@@ -71,8 +71,10 @@ def _write(content: Content, form: str, file: BinaryIO) -> None:
 
 
 def _write_without_formulas(stored: BinaryIO, sink: _Sink) -> None:
+    """Copy stored CSV, escaping the cells that a spreadsheet would run as formulas."""
     csv.field_size_limit(sys.maxsize)
-    formulas, line = Formulas(as_text=True), io.StringIO()
+    formulas = Formulas(as_text=True)
+    line = io.StringIO()
     writer = csv.writer(line)
     sink.write(BOM_UTF8)
     for row in csv.reader(io.TextIOWrapper(stored, "utf-8", "backslashreplace", newline="")):
@@ -83,7 +85,7 @@ def _write_without_formulas(stored: BinaryIO, sink: _Sink) -> None:
 
 
 def _write_parquet(content: Content, file: BinaryIO) -> None:
-    """Write Parquet after a dry run, which finds the types, or fails, before anything is sent."""
+    """Write Parquet in two passes. The first finds the column types, and sends nothing."""
     from peerdisco.dataflow.writing.parquet import ParquetWriter
 
     trial = ParquetWriter(lambda: cast("BinaryIO", _Sink(lambda _: None, "")))
@@ -94,8 +96,8 @@ def _write_parquet(content: Content, file: BinaryIO) -> None:
     files = iter([file])
 
     def only_file() -> BinaryIO:
-        for one in islice(files, 1):
-            return one
+        for unused_file in islice(files, 1):
+            return unused_file
         raise BadRecord("its columns have no common types in Parquet: choose CSV or JSON lines")
 
     write_parquet(content, ParquetWriter(only_file, shape=trial.shape))

@@ -1,4 +1,4 @@
-"""The exporter's connection to its node, and the sources behind it as files."""
+"""Connects the exporter to its node, and presents the export's sources as seekable files."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ FIRST_READ_BYTES = 256 << 10
 
 
 class Link:
-    """The socket to the node. It ends this process when the node has hung up."""
+    """The exporter's socket to its node. If the node disconnects, the process exits."""
 
     def __init__(self, connection: socket.socket) -> None:
         self._connection = connection
@@ -60,7 +60,7 @@ class Sources:
         return opened, cast("BinaryIO", io.BufferedReader(_File(self._link, number, opened.size)))
 
     def files(self) -> Iterator[BinaryIO]:
-        """The export's files that are not empty."""
+        """Iterate over the export's source files, skipping empty files."""
         return (file for opened, file in self if opened.size)
 
 
@@ -68,8 +68,11 @@ class _File(RangeFile):
     stops_at_start = True
 
     def __init__(self, link: Link, number: int, size: int) -> None:
-        self._link, self._number, self.size = link, number, size
-        self._start, self._block = 0, memoryview(b"")
+        self._link = link
+        self._number = number
+        self.size = size
+        self._start = 0
+        self._block = memoryview(b"")
 
     def read_at(self, offset: int, size: int) -> bytes | memoryview:
         if offset >= self.size:
@@ -79,5 +82,6 @@ class _File(RangeFile):
             ahead = 2 * len(self._block) if offset == end else 0
             wanted = min(max(ahead, FIRST_READ_BYTES), READ_BYTES_MAX, self.size - offset)
             self._link.send(Read(self._number, offset, wanted))
-            self._start, self._block = offset, memoryview(self._link.receive())
+            self._block = memoryview(self._link.receive())
+            self._start = offset
         return self._block[offset - self._start :][:size]

@@ -23,7 +23,7 @@ from peerdisco.spec.table_folders import partition_values
 
 
 class Footer(NamedTuple):
-    """What is known of a part without reading its rows; `schema` includes partition columns."""
+    """The metadata of one Parquet file of a table. `schema` includes the partition columns."""
 
     source: int
     schema: pa.Schema
@@ -32,9 +32,9 @@ class Footer(NamedTuple):
 
 
 class PartsTable:
-    """The table that the sources of an export make up. Raises BadRow and BadQuery.
+    """Reads an export's Parquet files as one table. Raises BadRow and BadQuery.
 
-    After `time_limit_s`, it reads only the footers of parts whose names show other columns.
+    After `time_limit_s`, a file's footer is read only if its name indicates a new set of columns.
     """
 
     def __init__(self, export: Export, sources: Sources, time_limit_s: float = math.inf) -> None:

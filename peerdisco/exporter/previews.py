@@ -9,7 +9,6 @@ import re
 import time
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
-from importlib import import_module
 from importlib.util import find_spec
 from itertools import chain, islice, repeat
 from numbers import Number
@@ -39,11 +38,12 @@ ROWS_MAX = 50
 COLUMNS_MAX = 40
 SCHEMA_COLUMNS_MAX = PARTITIONS_MAX = 1000
 CELL_CHARACTERS_MAX = 200
-LINES_MAX, TEXT_CHARACTERS_MAX = 200, 32 << 10
+LINES_MAX = 200
+TEXT_CHARACTERS_MAX = 32 << 10
 SAMPLE_BYTES = 1 << 20
-"""How much of a text is read for its first rows."""
+"""The number of bytes that are read from a text file to preview its first rows."""
 COUNTING_S = 5.0
-"""How long the footers of Parquet files are read, to count their rows."""
+"""The time limit for reading Parquet footers to count a table's rows."""
 
 _EXTENSION = re.compile(r"[.@_](csv|tsv|jsonl|ndjson)([.@_][a-z0-9]{1,4})?$", re.IGNORECASE)
 _NUMBER = re.compile(r"[+-]?(\d+(\.\d*)?|\.\d+)(e[+-]?\d+)?", re.IGNORECASE)
@@ -52,59 +52,59 @@ _NUMBER = re.compile(r"[+-]?(\d+(\.\d*)?|\.\d+)(e[+-]?\d+)?", re.IGNORECASE)
 def preview(export: Export, sources: Sources) -> Preview:
     """Make the preview of an export. Raises the errors of `dataflow`, and ImportError."""
     if export.parts:
-        return _of_parts(export, sources)
+        return _preview_parts(export, sources)
     form = contents.first_format(sources)
     if contents.is_table(export, sources, form):
-        table = _of_content(contents.content(export, sources, ROWS_MAX + 1))
+        table = _preview_content(contents.content(export, sources, ROWS_MAX + 1))
         if form is formats.PARQUET and table.has_more:
             table = _with_row_count(table, sources)
         return replace(table, formats=("csv", "jsonl", *[PARQUET] * bool(find_spec("pyarrow"))))
     head, file = peek(joined(contents.text_blocks(export, sources)))
     if export.sources == 1 and image_type(head):
         if next(iter(sources))[0].size > IMAGE_BYTES_MAX:
-            return _none(f"the image has more than {IMAGE_BYTES_MAX >> 20} MiB")
+            return _no_preview(f"the image has more than {IMAGE_BYTES_MAX >> 20} MiB")
         return Preview(kind=PreviewKind.IMAGE)
     if not export.is_text and formats.detect(head, export.name) is formats.COMPRESSED:
         stored = next(sources.files())  # an archive must be seekable
         head, file = peek(formats.text_of(stored, export.name))
     if not compression.is_text(head):
-        return _none("it is no text, table or image")
+        return _no_preview("it is no text, table or image")
     sample = utf8(file).read(SAMPLE_BYTES + 1)
     is_cut = len(sample) > SAMPLE_BYTES
     text = sample.decode(errors="backslashreplace")
-    found = _of_rows(export.name, text, is_cut=is_cut) or _of_text(text)
+    found = _preview_rows(export.name, text, is_cut=is_cut) or _preview_text(text)
     return replace(found, formats=("csv",)) if contents.is_written_csv(export) else found
 
 
-def _none(message: str) -> Preview:
+def _no_preview(message: str) -> Preview:
     return Preview(kind=PreviewKind.NONE, message=message)
 
 
-def _of_content(content: Content) -> Preview:
+def _preview_content(content: Content) -> Preview:
     tables = content.tables()
     if (first := next(tables, None)) is None:
-        return _table(content.columns, map(row_of, content.records, repeat(content.columns)))
+        return _table_preview(
+            content.columns, map(row_of, content.records, repeat(content.columns))
+        )
     from peerdisco.dataflow.columns.arrays import values_of
     from peerdisco.dataflow.writing.widening import widened
 
-    some: list[Any] = []
-    count = 0
-    for one in chain([first], tables):
-        some = [widened([*some, one.slice(0, ROWS_MAX + 1 - count)])]
-        if (count := some[0].num_rows) > ROWS_MAX:
-            break
-    table = with_columns(some[0], content.columns)
+    # Collect one row more than is shown, to find out whether there are more.
+    head = widened([first.slice(0, ROWS_MAX + 1)])
+    while head.num_rows <= ROWS_MAX and (batch := next(tables, None)) is not None:
+        head = widened([head, batch.slice(0, ROWS_MAX + 1 - head.num_rows)])
+    table = with_columns(head, content.columns)
     columns = map(values_of, table.columns[:COLUMNS_MAX])
-    types = tuple(_cell(str(one)) for one in table.schema.types[:COLUMNS_MAX])
-    return replace(_table(table.column_names, zip(*columns, strict=True)), types=types)
+    types = tuple(_cell(str(column_type)) for column_type in table.schema.types[:COLUMNS_MAX])
+    return replace(_table_preview(table.column_names, zip(*columns, strict=True)), types=types)
 
 
-def _of_parts(export: Export, sources: Sources) -> Preview:
+def _preview_parts(export: Export, sources: Sources) -> Preview:
     from peerdisco.exporter.parts import PartsTable  # it needs pyarrow
 
     table = PartsTable(export, sources, COUNTING_S)
     return replace(
-        _of_content(table.content(ROWS_MAX + 1)),
+        _preview_content(table.content(ROWS_MAX + 1)),
         formats=("csv", "jsonl", PARQUET),
         row_count=sum(footer.rows for footer in table.footers),
         is_count_partial=table.is_partial,
@@ -143,8 +143,10 @@ def _sort_key(values: Sequence[Any]) -> list[tuple[bool, str, Any]]:
 
 
 def _with_row_count(table: Preview, sources: Sources) -> Preview:
-    parquet = import_module("pyarrow.parquet")
-    count, deadline = 0, time.monotonic() + COUNTING_S
+    import pyarrow.parquet as parquet  # pyarrow is optional.
+
+    count = 0
+    deadline = time.monotonic() + COUNTING_S
     for file in sources.files():
         if count and time.monotonic() > deadline:
             return replace(table, row_count=count, is_count_partial=True)
@@ -155,8 +157,8 @@ def _with_row_count(table: Preview, sources: Sources) -> Preview:
     return replace(table, row_count=count)
 
 
-def _of_rows(name: str, text: str, *, is_cut: bool) -> Preview | None:
-    """Preview a text as a table if its name says CSV or JSON lines; None if that fails."""
+def _preview_rows(name: str, text: str, *, is_cut: bool) -> Preview | None:
+    """Preview a CSV or JSON Lines text as a table. Return None for other or invalid text."""
     if (extension := _EXTENSION.search(name)) is None or re.match(r"lines (?!1 )\d+ to ", name):
         return None
     lines = list(io.StringIO(text, newline=""))[: -1 if is_cut else None]
@@ -164,7 +166,7 @@ def _of_rows(name: str, text: str, *, is_cut: bool) -> Preview | None:
     with suppress(BadRow, csv.Error, ValueError, RecursionError):
         columns, rows = _json_rows(lines) if is_json else _csv_rows(name, lines)
         if columns:
-            table = _table(columns, rows, are_texts=not is_json)
+            table = _table_preview(columns, rows, are_texts=not is_json)
             return replace(table, has_more=True, row_count=-1) if is_cut else table
     return None
 
@@ -191,19 +193,23 @@ def _json_cells(record: dict[str, Any], columns: Sequence[str]) -> Iterator[Any]
         yield json.dumps(value, ensure_ascii=False) if is_spelled else value
 
 
-def _table(
-    columns: Sequence[str], given: Iterable[Sequence[Any]], *, are_texts: bool = False
+def _table_preview(
+    columns: Sequence[str], source_rows: Iterable[Sequence[Any]], *, are_texts: bool = False
 ) -> Preview:
     width = min(len(columns), COLUMNS_MAX)
-    found = [[*row[:width], *[None] * (width - len(row))] for row in islice(given, ROWS_MAX + 1)]
-    rows = found[:ROWS_MAX]
+    sample = [
+        [*row[:width], *[None] * (width - len(row))] for row in islice(source_rows, ROWS_MAX + 1)
+    ]
+    rows = sample[:ROWS_MAX]
     return Preview(
         kind=PreviewKind.TABLE,
         columns=tuple(map(_cell, columns[:width])),
-        rows=tuple(tuple(None if one is None else _cell(one) for one in row) for row in rows),
-        numeric=tuple(_are_numbers([row[at] for row in rows], are_texts) for at in range(width)),
-        has_more=len(found) > ROWS_MAX,
-        row_count=-1 if len(found) > ROWS_MAX else len(rows),
+        rows=tuple(tuple(None if value is None else _cell(value) for value in row) for row in rows),
+        numeric=tuple(
+            _are_numbers([row[index] for row in rows], are_texts) for index in range(width)
+        ),
+        has_more=len(sample) > ROWS_MAX,
+        row_count=-1 if len(sample) > ROWS_MAX else len(rows),
         more_columns=len(columns) - width,
     )
 
@@ -211,9 +217,9 @@ def _table(
 def _are_numbers(values: Sequence[Any], are_texts: bool) -> bool:
     if are_texts:
         return any(values) and all(map(_NUMBER.fullmatch, filter(None, values)))
-    present = [one for one in values if one is not None]
+    present = [value for value in values if value is not None]
     return bool(present) and all(
-        not isinstance(one, bool) and isinstance(one, Number) for one in present
+        not isinstance(value, bool) and isinstance(value, Number) for value in present
     )
 
 
@@ -224,6 +230,6 @@ def _cell(value: Any) -> str:
     return text if len(text) <= CELL_CHARACTERS_MAX else f"{text[: CELL_CHARACTERS_MAX - 1]}…"
 
 
-def _of_text(text: str) -> Preview:
+def _preview_text(text: str) -> Preview:
     shown = "".join(islice(io.StringIO(text[:TEXT_CHARACTERS_MAX], newline=""), LINES_MAX))
     return Preview(kind=PreviewKind.TEXT, text=shown, has_more=len(shown) < len(text))

@@ -1,6 +1,6 @@
-"""Workers in any language: Disco's worker protocol 1.1, and the job packs that contain them.
+"""Supports workers in any language, through Disco's worker protocol 1.1 and its job packs.
 
-`packs.py` reads a pack, `frames.py` and `protocol.py` are the conversation with a worker. All three
-are pure. The task process that runs a worker is in `peerdisco/worker/foreign/task.py`;
+`packs.py` parses a job pack, and `frames.py` and `protocol.py` implement the conversation with a
+worker. All three are pure. `peerdisco/worker/foreign/task.py` runs the worker's process, and
 `docs/worker-protocol.md` is the guide for authors of workers.
 """

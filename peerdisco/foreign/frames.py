@@ -24,7 +24,7 @@ _HEAD_BYTES_MAX = NAME_BYTES_MAX + LENGTH_DIGITS_MAX + 2
 
 
 class WorkerFrame(NamedTuple):
-    """One message.
+    """One message of the worker protocol, as received from a worker.
 
     Attributes:
         number: The position among the worker's frames, from 1.
@@ -42,7 +42,7 @@ class BadFrame(ValueError):
 
 
 def encode_frame(name: str, payload: object = "") -> bytes:
-    """Encode one frame."""
+    """Encode a message name and a JSON payload as one frame of the worker protocol."""
     # Only strings, such as paths, still contain spaces; some workers split a response at each.
     data = json.dumps(payload, separators=(",", ":")).replace(" ", r"\u0020").encode()
     return b"%s %d %s\n" % (name.encode(), len(data), data)
@@ -64,7 +64,7 @@ class FrameReader:
         self._data += data
 
     def next(self) -> WorkerFrame | None:
-        """The next frame, once it is complete. Raises BadFrame."""
+        """Return the next frame, or None if it is still incomplete. Raises BadFrame."""
         if self._head is None:
             self._head = self._read_head()
         if self._head is None:
@@ -83,7 +83,7 @@ class FrameReader:
         return WorkerFrame(self.count, name, payload)
 
     def rest(self) -> bytes:
-        """The buffered bytes that have not been parsed."""
+        """Return the buffered bytes that have not been parsed yet."""
         return bytes(self._data)
 
     def _read_head(self) -> tuple[str, int] | None:
@@ -110,7 +110,7 @@ class FrameReader:
 
 
 def text_of(frame: WorkerFrame) -> Any:
-    """Like `payload_of`, for human-readable text: allows any encoding and control characters."""
+    """Decode a frame's JSON payload leniently, allowing invalid UTF-8 and control characters."""
     try:
         value = json.loads(frame.payload.decode(errors="surrogateescape"), strict=False)
     except (ValueError, RecursionError) as error:
@@ -124,7 +124,7 @@ def text_of(frame: WorkerFrame) -> Any:
 
 
 def payload_of(frame: WorkerFrame) -> Any:
-    """The payload of a frame as a value. Raises ValueError."""
+    """Decode a frame's JSON payload. Raises ValueError if it is invalid."""
     try:
         return msgspec.json.decode(frame.payload)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:

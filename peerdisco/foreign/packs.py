@@ -1,4 +1,4 @@
-"""Disco's job packs of version 1 and 2: what a client of any language submits. Pure.
+"""Parses and builds Disco's job packs (versions 1 and 2), which any client can submit. Pure.
 
     0   d5c0, version (2 bytes), offsets of job dict, environment, home and data (4 bytes each)
     128 the job dict and the environment as JSON, a zip of the worker's directory, anything else
@@ -24,9 +24,9 @@ MAGIC = 0xD5C0
 VERSIONS = (1, 2)
 DICT_OFFSET = 128
 ITEMS_MAX = 20 * INPUTS_MAX
-"""Maximum number of lists and commas in a job dict; each byte of them decodes to an object."""
+"""The maximum number of `[` and `,` in a job dict, which limits the decoded objects."""
 CORES_UNLIMITED = 1 << 31
-"""What Disco's clients send for no limit."""
+"""The `max_cores` value that Disco's clients send to mean no limit."""
 _ZIP64_END_BYTES = 76
 """Size of the Zip64 records between a zip's directory and its usual end record."""
 _HEADER = struct.Struct(">HHIIII")
@@ -80,12 +80,12 @@ def build_disco(
 
 
 def is_disco_pack(data: bytes) -> bool:
-    """Whether the data begins with the magic number of Disco's packs."""
+    """Return True if `data` starts with the magic number of Disco's job packs."""
     return data[:2] == MAGIC.to_bytes(2, "big")
 
 
 def parse_disco(data: bytes) -> DiscoPack:
-    """Read a pack. Raises BadDiscoPack."""
+    """Parse and validate a job pack in Disco's format. Raises BadDiscoPack."""
     if len(data) < DICT_OFFSET:
         raise BadDiscoPack("invalid header")
     magic, version, start, environment, home, rest = _HEADER.unpack_from(data)
@@ -99,7 +99,7 @@ def parse_disco(data: bytes) -> DiscoPack:
     prefix = job.text("prefix")
     if not prefix or "/" in prefix or "." in prefix:
         raise BadDiscoPack("invalid prefix")
-    read = _first_version if version == 1 else _second_version
+    read = _parse_version_1 if version == 1 else _parse_version_2
     stages, inputs = read(job)
     save_results = job.get("save_results", default=False)
     if not isinstance(save_results, bool):
@@ -112,22 +112,23 @@ def parse_disco(data: bytes) -> DiscoPack:
             "directories: put them into an archive that the worker unpacks"
         )
     return DiscoPack(
-        prefix,
-        job.text("owner"),
-        job.text("worker"),
-        stages,
-        inputs,
-        save_results,
-        _variables(data[environment:home]),
-        data[home:rest],
-        _max_cores(job),
+        prefix=prefix,
+        owner=job.text("owner"),
+        worker=job.text("worker"),
+        stages=stages,
+        inputs=inputs,
+        save_results=save_results,
+        environment=_variables(data[environment:home]),
+        home=data[home:rest],
+        max_cores=_max_cores(job),
     )
 
 
 def _zip_entries(home: bytes) -> int:
-    """An upper bound on a zip's entries, without `ZipFile`, which creates an object for each.
+    """Return an upper bound on the number of entries in a zip archive.
 
-    Entries are counted in the zip's directory, since readers ignore the number that it declares.
+    This avoids `ZipFile`, which creates an object for each entry. The entries in the archive's
+    directory are counted, because readers ignore the declared number.
     """
     end = home.rfind(b"PK\5\6")
     size = home[end + 12 : end + 16]
@@ -183,8 +184,8 @@ def _json(data: bytes, what: str, kind: Any) -> Any:
 _StagesAndInputs = tuple[tuple[StageSpec, ...], tuple[PackInput, ...]]
 
 
-def _first_version(job: _JobDict) -> _StagesAndInputs:
-    """The stages and inputs of version 1: a map and a reduce, each with its shuffle stage."""
+def _parse_version_1(job: _JobDict) -> _StagesAndInputs:
+    """Return the stages and inputs of a version 1 pack: map, reduce and their shuffles."""
     try:
         reduces = int(job.get("nr_reduces"))
     except (TypeError, ValueError):
@@ -198,10 +199,10 @@ def _first_version(job: _JobDict) -> _StagesAndInputs:
         stages.append(StageSpec("reduce", grouping))
         if reduces != 1 and job.get("reduce_shuffle?", default=False):
             stages.append(StageSpec("reduce_shuffle", Grouping.GROUP_NODE))
-    return tuple(stages), tuple(PackInput(0, _urls(one)) for one in _list(job, "input"))
+    return tuple(stages), tuple(PackInput(0, _urls(entry)) for entry in _list(job, "input"))
 
 
-def _second_version(job: _JobDict) -> _StagesAndInputs:
+def _parse_version_2(job: _JobDict) -> _StagesAndInputs:
     stages: dict[str, StageSpec] = {}
     pipeline = job.get("pipeline")
     entries = pipeline if isinstance(pipeline, list) else [pipeline]

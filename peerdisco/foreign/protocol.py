@@ -1,8 +1,8 @@
-"""The node's side of a conversation with a worker: frames in, responses out. Pure.
+"""Implements the node's side of the worker protocol, turning frames into responses. Pure.
 
-Each request has one response, in order, except those that end the conversation. The response to an
-INPUT with nothing to report is withheld until there is something: `WorkerInputs` may grow while the
-worker runs.
+Each request receives one response, in order, except the requests that end the conversation. If an
+INPUT request has no new inputs to report, its response is withheld until `WorkerInputs` grows or is
+complete.
 """
 
 from __future__ import annotations
@@ -17,12 +17,13 @@ from peerdisco.spec.limits import OverLimit, check_label, check_outputs
 
 VERSION = "1.1"
 SHOWN_CHARACTERS = 200
-ERROR_HEAD_CHARACTERS, ERROR_TAIL_CHARACTERS = 120, 300
-"""The characters kept of a long error; together fewer than a node keeps of a task's error."""
+ERROR_HEAD_CHARACTERS = 120
+ERROR_TAIL_CHARACTERS = 300
+"""A long error keeps only its head and tail, which together fit a node's limit for task errors."""
 TEXT_MESSAGES = ("MSG", "ERROR", "FATAL")
 """Messages whose payload is human-readable text."""
 MESSAGES_UNDELAYED_MAX = 5
-"""How many MSG frames a second are answered at once; further responses are delayed."""
+"""The number of MSG frames per second that are answered without a delay."""
 MESSAGES_FATAL = 10
 DELAY_S = 0.2
 MESSAGES_PER_INPUT = 3
@@ -72,7 +73,7 @@ class ForeignOutput:
     frame: int
 
     def invalid(self, reason: object) -> WorkerError:
-        """The error for an output that differs from what the worker reported."""
+        """Return the error for an output that differs from what the worker reported."""
         return WorkerError(f"invalid_output in frame {self.frame} of the worker (OUTPUT): {reason}")
 
 
@@ -116,9 +117,9 @@ class Conversation:
         return self._waiting is not None
 
     def respond(self, frame: WorkerFrame) -> bytes:
-        """The response to a frame; empty when there is none, or none yet.
+        """Return the encoded response to a frame, or empty bytes if there is none yet.
 
-        Raises WorkerError and WorkerFatal.
+        Raises WorkerError or WorkerFatal if the worker reports a failure or violates the protocol.
         """
         handlers: dict[str, Callable[[WorkerFrame, Any], bytes]] = {
             "WORKER": self._on_worker,
@@ -144,7 +145,10 @@ class Conversation:
         return handler(frame, payload)
 
     def delay_s(self, frame: WorkerFrame, now: float) -> float:
-        """The delay of the response to a frame that arrives now. Raises WorkerFatal for a flood."""
+        """Return how many seconds to delay the response to a frame, to rate-limit messages.
+
+        Raises WorkerFatal if the worker floods the node with messages.
+        """
         if frame.name != "MSG":
             return 0.0
         if self._uncounted < MESSAGES_PER_INPUT * (len(self._inputs.known) - 1):
@@ -163,7 +167,7 @@ class Conversation:
         return DELAY_S if len(times) > MESSAGES_UNDELAYED_MAX else 0.0
 
     def release(self) -> bytes:
-        """Return the withheld response to INPUT if there is news now, and else nothing."""
+        """Return the withheld INPUT response if the inputs have changed, or empty bytes."""
         return b"" if self._waiting is None else self._respond_with_inputs(self._waiting)
 
     def _on_worker(self, frame: WorkerFrame, payload: Any) -> bytes:
@@ -208,16 +212,16 @@ class Conversation:
         return [id_, "ok", label, self._replicas(id_)]
 
     def _replicas(self, id_: int) -> list[tuple[int, str]]:
-        """The replicas of an input: those that never failed first, then the oldest failures."""
+        """List an input's replicas: those that never failed first, then by oldest failure."""
         known = self._inputs.known
         replicas = enumerate(known[id_].urls if id_ < len(known) else ())
-        return sorted(replicas, key=lambda one: self._failed.get((id_, one[0]), 0))
+        return sorted(replicas, key=lambda replica: self._failed.get((id_, replica[0]), 0))
 
     def _on_input_error(self, frame: WorkerFrame, payload: Any) -> bytes:
         match payload:
             case [id_, [*failed]] if all(map(_is_natural, [id_, *failed])):
                 self._failed.update({(id_, replica): frame.number for replica in failed})
-                others = [one for one in self._replicas(id_) if one[0] not in failed]
+                others = [entry for entry in self._replicas(id_) if entry[0] not in failed]
                 return encode_frame("RETRY", others) if others else encode_frame("FAIL")
         raise _invalid(frame, "[0,[0]]: the id of an input, and those of its replicas that failed")
 
@@ -250,17 +254,17 @@ class Conversation:
 
     def _on_error(self, frame: WorkerFrame, payload: Any) -> bytes:
         del frame
-        raise WorkerError(_shortened(payload))
+        raise WorkerError(_shorten(payload))
 
     def _on_fatal(self, frame: WorkerFrame, payload: Any) -> bytes:
         del frame
-        raise WorkerFatal(_shortened(payload))
+        raise WorkerFatal(_shorten(payload))
 
 
 _OK = encode_frame("OK", "ok")
 
 
-def _shortened(error: str) -> str:
+def _shorten(error: str) -> str:
     """Cut out the middle of a long error, since a traceback has its reason in the last line."""
     head, rest = error[:ERROR_HEAD_CHARACTERS], error[ERROR_HEAD_CHARACTERS:]
     if len(rest) <= ERROR_TAIL_CHARACTERS:

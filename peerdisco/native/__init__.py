@@ -1,11 +1,11 @@
-"""The hot loops of `peerdisco/dataflow/` in C, where they could be compiled.
+"""C implementations of the hot loops of `peerdisco/dataflow/`, if they could be compiled.
 
-Each has an equivalent in Python with the same result, which callers use
-when `loops` is None. Nothing here knows of jobs or files.
+Each has a Python equivalent with the same result, which callers use when `loops` is None. This
+package knows nothing about jobs or files.
 
 Attributes:
     loops: The compiled module, or None.
-    missing: Why there is none; empty if there is one.
+    missing: The reason why the compiled module is unavailable, or "" if it is available.
 """
 
 from __future__ import annotations
@@ -54,7 +54,7 @@ class Loops(Protocol):
         """Copy the next keys and values; also return the first record that is not a pair."""
 
     def snapshot(self, record: Any, copy: Copy, immutable: set[type], /) -> Any:
-        """A deep copy that shares objects of the `immutable` classes.
+        """Return a deep copy of a record, sharing objects of the `immutable` classes.
 
         `copy(part, memo)` is called for parts that are not tuples, lists or dictionaries.
         """
@@ -71,28 +71,31 @@ class Loops(Protocol):
         """Sort the columns by the first; None unless its items all have one simple type."""
 
     def unzip(self, pairs: Sequence[Any], /) -> tuple[list[Any], list[Any]] | None:
-        """The keys and the values of a list of tuples of two; None for anything else."""
+        """Split a list of 2-tuples into keys and values. Return None for any other input."""
 
     def types(self, column: Sequence[Any], /) -> set[type] | None:
         """Return the classes of a list's items; None if the column is not a list."""
 
     def dumps(self, whole: Any, has_memo: bool, has_empty_groups: bool, /) -> bytes | None:
-        """Pickle texts, numbers, and tuples, lists and dictionaries of these, as `pickle` does.
+        """Pickle strings, numbers, and tuples, lists and dictionaries of them, like `pickle`.
 
-        None for anything else, and for rare ones such as very long texts and numbers.
+        Returns None for other values, and for rare cases such as very long strings and numbers.
         """
 
     def order(self, column: list[Any], /) -> bytes | None:
-        """Return a column's sort order, 4 bytes a row; None if it is empty or `sort` gives up."""
+        """Return a column's sort order as 4-byte row numbers, or None if empty or unsupported."""
 
     def pick(self, columns: tuple[list[Any] | None, ...], positions: bytes, /) -> Columns:
         """Select the rows at the positions from `order`; a column that is None stays None."""
 
     def ranges(self, bounds: list[Any], keys: Sequence[Any], /) -> list[int] | None:
-        """Count for each key the bounds not above it; None unless all have one simple type."""
+        """For each key, count the bounds that are at most that key.
+
+        Returns None unless all keys and bounds have the same simple type.
+        """
 
     def is_small(self, column: list[Any], characters_max: int) -> bool:
-        """Whether a column has only numbers, texts up to that length, or tuples of these."""
+        """Return True if a column has only numbers, short strings, or tuples of these."""
 
     def line_ends(self, text: bytes, /) -> int:
         """Count the newlines in a text."""
@@ -149,6 +152,6 @@ loops, missing = _load()
 
 
 def types_of(column: Sequence[Any]) -> set[type]:
-    """The classes of a column's items."""
+    """Return the set of the types of a column's items."""
     found = None if loops is None else loops.types(column)
     return set(map(type, column)) if found is None else found

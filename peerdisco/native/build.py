@@ -21,7 +21,8 @@ from zlib import crc32
 from hatchling.builders.hooks.plugin.interface import BuildHookInterface
 
 FOLDER = "peerdisco/native"
-LIBRARY, REASON = "loops.abi3.so", "missing.txt"
+LIBRARY = "loops.abi3.so"
+REASON = "missing.txt"
 FLAGS = (
     "-O2",
     "-fPIC",
@@ -40,7 +41,8 @@ class NativeBuild(BuildHookInterface):  # type: ignore[type-arg]  # its own conf
 
     def initialize(self, version: str, build_data: dict[str, Any]) -> None:
         folder = Path(self.root, FOLDER)
-        library, reason = folder / LIBRARY, folder / REASON
+        library = folder / LIBRARY
+        reason = folder / REASON
         failure = compile_loops(folder, library)
         if failure:
             # Keep a module that another Python compiled in this checkout: it may work for all.
@@ -83,7 +85,7 @@ def compile_loops(folder: Path, library: Path, compiler: str = "") -> str:
 
 
 def platform_tag(library: Path) -> str:
-    """The oldest platform on which the module runs, as wheels name it."""
+    """Return the wheel tag of the oldest platform on which the compiled module runs."""
     platform = re.sub(r"[-.]", "_", sysconfig.get_platform())
     versions = re.findall(rb"GLIBC_2\.(\d+)", library.read_bytes())
     if not (versions and platform.startswith("linux_")):

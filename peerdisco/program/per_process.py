@@ -240,7 +240,7 @@ class Objects:
         return bool(self._slots)
 
     def slot_for(self, key: bytes) -> _Once:
-        """Return the slot for the object with `key`, replacing the slot if it is outdated."""
+        """Return the slot for the object with `key`, replacing an outdated slot."""
         name = key[:NAME_BYTES]
         version = key[NAME_BYTES:]
         with self._lock:

@@ -1,4 +1,4 @@
-"""The cluster's certificate authority; every node can act as it.
+"""Issues the cluster's TLS certificates. Every node can act as the certificate authority.
 
 The authority's key is derived from the cluster secret, so each node issues its own certificate.
 Certificates never expire, so a wrong clock disconnects no node; changing the secret revokes them.
@@ -37,12 +37,12 @@ _FOR_EVER = dt.datetime(9999, 12, 31, tzinfo=dt.UTC)
 
 
 def host_name(node: str) -> str:
-    """The host name under which a node's certificate is checked; addresses do not matter."""
+    """Return the host name against which a node's certificate is verified."""
     return f"{node}.{ANY_NODE}"
 
 
 def authority_certificate(secret: ClusterSecret) -> x509.Certificate:
-    """The authority's certificate: the same bytes on every node of the cluster."""
+    """Return the certificate authority's certificate, which is identical on every node."""
     key = secret.authority_key
     name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, f"peerdisco {secret.cluster_id}")])
     identifier = x509.SubjectKeyIdentifier.from_public_key(key.public_key())
@@ -58,7 +58,7 @@ def authority_certificate(secret: ClusterSecret) -> x509.Certificate:
 def node_certificate(
     secret: ClusterSecret, private_key: bytes, hosts: Sequence[str] = ()
 ) -> x509.Certificate:
-    """A node's own certificate, valid for its id, for `ANY_NODE` and for the given hosts."""
+    """Issue a node's certificate, valid for its id, for `ANY_NODE` and for `hosts`."""
     authority = authority_certificate(secret)
     public_key = Ed25519PrivateKey.from_private_bytes(private_key).public_key()
     node = public_node_id(public_key)
@@ -79,9 +79,10 @@ def node_certificate(
 
 
 def browser_chain(private_key: bytes, hosts: Sequence[str]) -> bytes:
-    """Key and certificate, in PEM, that a node shows to browsers.
+    """Return the PEM key and certificate that a node presents to browsers.
 
-    It is self-signed, so browsers warn, and the same at every start, so they warn once.
+    The certificate is self-signed, so browsers warn. It is identical after a restart, so they warn
+    only once.
     """
     key = browser_key(private_key)
     node = public_node_id(Ed25519PrivateKey.from_private_bytes(private_key).public_key())
@@ -104,18 +105,18 @@ def browser_chain(private_key: bytes, hosts: Sequence[str]) -> bytes:
 
 
 def certificate_node_id(certificate: bytes) -> str | None:
-    """The node id that a DER certificate's key proves, or None for a foreign kind of key."""
+    """Return the node id of a DER certificate's key, or None if the key is not Ed25519."""
     key = x509.load_der_x509_certificate(certificate).public_key()
     return public_node_id(key) if isinstance(key, Ed25519PublicKey) else None
 
 
 def public_node_id(key: Ed25519PublicKey) -> str:
-    """The node id of a public key."""
+    """Return the node id that belongs to a public key."""
     return node_id(key.public_bytes(Encoding.Raw, PublicFormat.Raw))
 
 
 def private_key_pem(private_key: bytes) -> bytes:
-    """A raw private key in the form that OpenSSL reads."""
+    """Convert a raw Ed25519 private key to the PEM format that OpenSSL reads."""
     return _pem(Ed25519PrivateKey.from_private_bytes(private_key))
 
 

@@ -1,6 +1,7 @@
-"""The names of hosts, and the patterns of those to which a node may deploy.
+"""Parses host names, and the patterns of the hosts to which a node may deploy.
 
-A name that passes here cannot be an option or a command, for ssh or for its ProxyCommand.
+A name that is accepted here cannot be mistaken for an option or a command by ssh or its
+ProxyCommand.
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ class BadHost(PeerdiscoError):
 
 
 class Host(NamedTuple):
-    """Where ssh connects. An empty user and port 0 leave the choice to its configuration."""
+    """An ssh destination. An empty user or port 0 means the default of ssh's configuration."""
 
     name: str
     user: str = ""
@@ -60,7 +61,7 @@ def parse_patterns(text: str) -> tuple[Host, ...]:
 
 
 def allowed(host: Host, patterns: Sequence[Host]) -> Host | None:
-    """The host with the user and port of the first pattern that matches; None if none does."""
+    """Return `host` with the user and port of the first matching pattern, or None."""
     for pattern in patterns:
         is_same_login = host.user in ("", pattern.user) and host.port in (0, pattern.port)
         if is_same_login and _matches(host.name, pattern.name):
@@ -69,10 +70,10 @@ def allowed(host: Host, patterns: Sequence[Host]) -> Host | None:
 
 
 def _parse(form: re.Pattern[str], text: str) -> Host | None:
-    found = form.fullmatch(text)
-    if found is None or not 0 < int(found[4] or 1) < 65536:
+    match = form.fullmatch(text)
+    if match is None or not 0 < int(match[4] or 1) < 65536:
         return None
-    return Host(found[2] or found[3], found[1] or "", int(found[4] or 0))
+    return Host(match[2] or match[3], match[1] or "", int(match[4] or 0))
 
 
 def _matches(name: str, pattern: str) -> bool:

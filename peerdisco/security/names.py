@@ -1,4 +1,4 @@
-"""The names of nodes and clusters. Clients check these, so this needs no `cryptography`."""
+"""Derives the names of nodes and clusters, without `cryptography`, which clients may lack."""
 
 from __future__ import annotations
 
@@ -12,10 +12,10 @@ _FINGERPRINT_BYTES = 15
 
 
 def fingerprint(certificate: bytes) -> str:
-    """120 bits of the SHA-256 of a DER certificate in base32: what tokens carry."""
+    """Return the fingerprint that tokens contain: 120 bits of a DER certificate's SHA-256."""
     return base32(hashlib.sha256(certificate).digest()[:_FINGERPRINT_BYTES])
 
 
 def base32(data: bytes) -> str:
-    """Lower-case base32 without padding: safe in host names, paths and speech."""
+    """Encode bytes as lower-case base32 without padding, which is safe in host names and paths."""
     return base64.b32encode(data).decode().rstrip("=").lower()

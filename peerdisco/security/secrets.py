@@ -30,14 +30,14 @@ class ClusterSecret:
     raw: bytes
 
     def __post_init__(self) -> None:
-        """Refuse anything but 32 bytes: a short secret is a guessable one."""
+        """Reject a secret that is not exactly 32 bytes, since a short one can be guessed."""
         if len(self.raw) != SECRET_BYTES:
             raise ValueError(
                 f"invalid cluster secret: expected {SECRET_BYTES} bytes, got {len(self.raw)}"
             )
 
     def __repr__(self) -> str:
-        """The fingerprint, never the secret: this may reach a log."""
+        """Show the cluster id but never the secret, because the result may be logged."""
         return f"ClusterSecret(id={self.cluster_id})"
 
     @cached_property
@@ -80,20 +80,20 @@ class ClusterSecret:
 
 
 def node_id(public_key: bytes) -> str:
-    """The id of the node with this raw public key: 160 bits of its SHA-256 in base32."""
+    """Return the node id for a raw public key: 160 bits of its SHA-256, in base32."""
     return base32(hashlib.sha256(public_key).digest()[:NODE_ID_BYTES])
 
 
 def node_id_of_private(private_key: bytes) -> str:
-    """The id of the node that owns this raw private key."""
+    """Return the id of the node that owns a raw private key."""
     public = Ed25519PrivateKey.from_private_bytes(private_key).public_key()
     return node_id(public.public_bytes(Encoding.Raw, PublicFormat.Raw))
 
 
 def browser_key(private_key: bytes) -> ec.EllipticCurvePrivateKey:
-    """The key that a node presents to browsers, which do not support Ed25519.
+    """Derive the P-256 key that a node presents to browsers, which do not support Ed25519.
 
-    It comes from the node's own key, and so stays the same over restarts.
+    The key is derived from the node's own key, so it stays the same after a restart.
     """
     seed = int.from_bytes(_derive(private_key, b"browsers", 48), "big")
     return ec.derive_private_key(1 + seed % (_P256_ORDER - 1), ec.SECP256R1())

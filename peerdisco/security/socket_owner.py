@@ -19,15 +19,17 @@ from peerdisco.config import LOOPBACK
 from peerdisco_common.addresses import Address
 
 _SOCK_DIAG = 4
-_BY_FAMILY, _REQUEST, _ALL_STATES = 20, 1, 0xFFFFFFFF
+_BY_FAMILY = 20
+_REQUEST = 1
+_ALL_STATES = 0xFFFFFFFF
 _HEADER = struct.Struct("=IHHII")
 """Length, type, flags, number and sender of a netlink message."""
-_WANTED = struct.Struct("=BBxxI")
+_DIAG_REQUEST = struct.Struct("=BBxxI")
 """The start of a sock_diag request: family, protocol and states."""
-_ENDS = struct.Struct("!HH16s16s12s")
+_SOCKET_ID = struct.Struct("!HH16s16s12s")
 """A socket's id for sock_diag: ports and addresses, its own first; an interface; a cookie."""
 _ANY = bytes(4) + b"\xff" * 8
-_FOUND = struct.Struct("=BBxx48x12xII")
+_DIAG_RESPONSE = struct.Struct("=BBxx48x12xII")
 """A sock_diag response: family, state, user and inode."""
 _ESTABLISHED = 1
 _EVERYBODY = ["0", "0", "4294967295"]
@@ -35,12 +37,13 @@ _EVERYBODY = ["0", "0", "4294967295"]
 
 
 class SocketOwners:
-    """Finds the users of connections. It keeps its netlink socket, as descriptors may run out.
+    """Finds out which local user has opened a TCP connection.
 
-    Raises nothing: without such a socket, as on other systems than Linux, all users are unknown.
+    The netlink socket stays open, because file descriptors may run out later. Without such a
+    socket, as on systems other than Linux, every user is unknown. No method raises an error.
 
     Args:
-        trusted_users: Users who count as this process's own.
+        trusted_users: The ids of users who are treated like this process's own user.
     """
 
     def __init__(self, *trusted_users: int) -> None:
@@ -56,10 +59,10 @@ class SocketOwners:
             self._kernel.close()
 
     def from_own_user(self, client: Address, server: Address) -> bool:
-        """Whether the client of a connection runs as the user of this process, or as root.
+        """Return True if a connection's client runs as this process's user, or as root.
 
-        False when that is unknown, as for a client in another network namespace, or one that has
-        disconnected. A program that runs as another user, as by `sudo`, counts as that user's.
+        Returns False if the user is unknown, as for a client that has disconnected or is in another
+        network namespace. A program started with `sudo` counts as the user that it runs as.
         """
         if self._kernel is None:
             return False
@@ -70,15 +73,15 @@ class SocketOwners:
         return user in (0, os.geteuid(), *self._trusted_users) and user != _overflow_uid()
 
     def _user_of(self, kernel: socket.socket, client: Address, server: Address) -> int | None:
-        """The user of the client's socket; None when it is closed."""
+        """Return the user id of the client's socket, or None if the socket is closed."""
         self._sequence = (self._sequence + 1) % (1 << 32)
         family = socket.AF_INET6 if ":" in client[0] else socket.AF_INET
         ends = [socket.inet_pton(family, host.partition("%")[0]) for host, _ in (client, server)]
-        size = _HEADER.size + _WANTED.size + _ENDS.size
+        size = _HEADER.size + _DIAG_REQUEST.size + _SOCKET_ID.size
         kernel.send(
             _HEADER.pack(size, _BY_FAMILY, _REQUEST, self._sequence, 0)
-            + _WANTED.pack(family, socket.IPPROTO_TCP, _ALL_STATES)
-            + _ENDS.pack(client[1], server[1], *ends, _ANY)
+            + _DIAG_REQUEST.pack(family, socket.IPPROTO_TCP, _ALL_STATES)
+            + _SOCKET_ID.pack(client[1], server[1], *ends, _ANY)
         )
         while True:
             response = kernel.recv(4096, socket.MSG_DONTWAIT)  # queued before `send` returned
@@ -87,12 +90,12 @@ class SocketOwners:
                 break
         if kind != _BY_FAMILY:
             return None
-        _, state, user, inode = _FOUND.unpack_from(response, _HEADER.size)
+        _, state, user, inode = _DIAG_RESPONSE.unpack_from(response, _HEADER.size)
         return user if state == _ESTABLISHED and inode else None
 
 
 def kernel_reports_users(from_own_user: Callable[[Address, Address], bool]) -> bool:
-    """Whether the kernel reports the user of a connection: not on all systems and containers."""
+    """Test whether the kernel reports a connection's user, which some systems do not."""
     try:
         with (
             socket.create_server((LOOPBACK, 0)) as server,
@@ -105,7 +108,7 @@ def kernel_reports_users(from_own_user: Callable[[Address, Address], bool]) -> b
 
 @functools.cache
 def _overflow_uid() -> int | None:
-    """The overflow id, which stands for unmapped users; see user_namespaces(7)."""
+    """Return the id that represents unmapped users, or None outside a user namespace."""
     if Path("/proc/self/uid_map").read_text().split() == _EVERYBODY:
         return None
     return int(Path("/proc/sys/kernel/overflowuid").read_text())

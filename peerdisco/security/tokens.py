@@ -1,4 +1,4 @@
-"""The strings that users paste: join tokens and client strings.
+"""Creates and parses join tokens and client strings, which users paste to reach a cluster.
 
 A join token is `pd1.<authority fingerprint>.<grant>@host[:port][,host...]`; a client string is
 `pdc1.<authority fingerprint>.<grant>@host:port[,host...]`. The grant is an expiry signed with a
@@ -77,15 +77,15 @@ class Grant:
 
 def grant_in(text: str) -> str:
     """Extract the grant from any output of `peerdisco token`; other text is returned unchanged."""
-    found = _GRANT_IN_TOKEN.search(text)
-    return found[1] if found else text
+    match = _GRANT_IN_TOKEN.search(text)
+    return match[1] if match else text
 
 
 def parse_token(text: str, prefix: str) -> Token:
-    """The token in a string, which may be the whole command that a node printed.
+    """Parse a token with the given prefix, alone or within the command that a node printed.
 
     That command's `--http` option is ignored, because only a node's own options may open a port.
-    Raises BadToken, which never repeats the grant.
+    Raises BadToken, whose message never contains the grant.
     """
     command = text.strip().removeprefix("peerdisco --join ")
     match = _TOKEN.fullmatch(_HTTP_OPTION.sub("", command))
@@ -131,20 +131,20 @@ def read_grant(secret: ClusterSecret, purpose: str, grant: str) -> Grant | None:
 
 
 def check_grant(secret: ClusterSecret, purpose: str, grant: str, now: float) -> Grant:
-    """Raises BadToken unless this cluster signed the grant for this purpose and it is unexpired."""
-    found = read_grant(secret, purpose, grant)
-    if found is None:
+    """Return a decoded grant, or raise BadToken if it is invalid for `purpose` or expired."""
+    decoded = read_grant(secret, purpose, grant)
+    if decoded is None:
         raise BadToken("the token is from another cluster or incomplete: copy it again in full")
-    if now > found.expires_at:
+    if now > decoded.expires_at:
         raise BadToken(
-            f"the token expired {now - found.expires_at:.0f} s ago: create a new one, and check "
+            f"the token expired {now - decoded.expires_at:.0f} s ago: create a new one, and check "
             "the clocks of both machines"
         )
-    return found
+    return decoded
 
 
 def parse_address(text: str, default_port: int) -> Address:
-    """`host`, `host:port`, `[v6]` or `[v6]:port` as (host, port). Raises BadToken."""
+    """Parse `host`, `host:port`, `[v6]` or `[v6]:port` into (host, port). Raises BadToken."""
     match = re.fullmatch(
         r"(?:\[([0-9a-fA-F:.%\w]+)\]|([^\[\]:@,\s]+))(?::(\d{1,5}))?", text.strip()
     )

@@ -1,1 +1,1 @@
-"""The file systems of fsspec, for inputs, `save`, outputs and backups. Start in `urls.py`."""
+"""Accesses external storage through fsspec, for inputs, outputs and backups. See `urls.py`."""

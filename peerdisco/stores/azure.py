@@ -1,8 +1,9 @@
-"""`AzureStore`: what Azure adds to an `ObjectStore`: copies that are made in the background.
+"""Adapts `ObjectStore` to Azure Blob Storage, which copies blobs in the background.
 
-The target of a copy is listed at once, but is empty until the copy has succeeded, and stays so if
-it fails, as it does when its source is deleted. So a move waits for its copy, and a listing for
-those of others, which may have died. Neither takes an unfinished copy for a file.
+A copy's target is listed immediately, but is empty until the copy succeeds. It stays empty if the
+copy fails, for example because the source was deleted. A move therefore waits for its own copy, and
+a listing waits for the copies of other processes, which may have died. An unfinished copy is never
+mistaken for a file.
 """
 
 from __future__ import annotations
@@ -16,16 +17,16 @@ from peerdisco.stores.objects import ObjectStore
 
 PENDING = "pending"
 WHOLE = (None, "success")
-"""The statuses of a blob that has its bytes; one that was uploaded has none."""
+"""The copy statuses of a complete blob. A blob that was uploaded directly has no status."""
 
 
 class AzureStore(ObjectStore):
     """A container of Azure's Blob Storage, reached through adlfs."""
 
     async def _copy(self, source: str, target: str, scratch: str) -> str:
-        """Copy unless the target exists, which only another attempt at this move can have made.
+        """Copy a blob, unless another attempt at the same move has already created the target.
 
-        A second copy would empty it again, and fail when that attempt deletes the source.
+        A second copy would empty the target again, and fail when that attempt deletes the source.
         """
         del scratch
         from azure.core import MatchConditions
@@ -42,41 +43,41 @@ class AzureStore(ObjectStore):
             began = {"copy_status": PENDING}
             if not await blob.exists():  # the conflict is another one
                 raise
-        if began["copy_status"] != "success" and (
-            problem := await self._settle(self._path(target))
-        ):
-            raise OSError(f"the copy to {self._path(target)} has failed: {problem}")
+        if began["copy_status"] != "success":
+            problem = await self._await_copy(self._path(target))
+            if problem:
+                raise OSError(f"the copy to {self._path(target)} has failed: {problem}")
         return ""
 
-    def _listed(self, path: str) -> list[Any]:
+    def _list_folder(self, path: str) -> list[Any]:
         from fsspec.asyn import sync
 
-        found = super()._listed(path)
-        if all(one["type"] != "file" for one in found):
-            return found
-        whole = sync(self._system.loop, self._whole_below, path)
-        return [one for one in found if one["type"] != "file" or one["name"] in whole]
+        entries = super()._list_folder(path)
+        if all(entry["type"] != "file" for entry in entries):
+            return entries
+        complete = sync(self._system.loop, self._list_complete_blobs, path)
+        return [entry for entry in entries if entry["type"] != "file" or entry["name"] in complete]
 
-    async def _whole_below(self, path: str) -> set[str]:
-        """The paths of the blobs in a folder that have their bytes, once no copy is pending."""
+    async def _list_complete_blobs(self, path: str) -> set[str]:
+        """Wait for the pending copies in a folder, and return the paths of its complete blobs."""
         container, _, folder = path.partition("/")
         client = self._system.service_client.get_container_client(container)
         listing = client.walk_blobs(name_starts_with=folder and f"{folder}/", include=["copy"])
         statuses = {
-            f"{container}/{one.name}": one.copy.status
-            async for one in listing
-            if not one.name.endswith("/")
+            f"{container}/{blob.name}": blob.copy.status
+            async for blob in listing
+            if not blob.name.endswith("/")
         }
         return {
             name
             for name, status in statuses.items()
-            if status in WHOLE or not await self._settle(name)
+            if status in WHOLE or not await self._await_copy(name)
         }
 
-    async def _settle(self, path: str) -> str:
-        """Wait for the copy that makes a blob. If it fails, remove the blob and return why.
+    async def _await_copy(self, path: str) -> str:
+        """Wait for a copy to `path`. Return "" on success, or delete the blob and return the error.
 
-        Raises OSError if it takes too long. It goes on then, for the next attempt to find.
+        Raises OSError on timeout. The copy then continues, and the next attempt finds it.
         """
         import asyncio  # slow to import, and most programs need none
 
@@ -85,19 +86,21 @@ class AzureStore(ObjectStore):
         blob = self._blob(path)
         for pause_s in copy_pauses(path):
             try:
-                found = await blob.get_blob_properties()
+                properties = await blob.get_blob_properties()
             except Exception as error:
                 if _status(error) == HTTPStatus.NOT_FOUND:
                     return "its target was removed"
                 raise
-            if found.copy.status != PENDING:
+            if properties.copy.status != PENDING:
                 break
             await asyncio.sleep(pause_s)
-        if found.copy.status in WHOLE:
+        if properties.copy.status in WHOLE:
             return ""
         with suppress(Exception):  # another attempt may have removed it, and copied it anew
-            await blob.delete_blob(etag=found.etag, match_condition=MatchConditions.IfNotModified)
-        return str(found.copy.status_description or found.copy.status)
+            await blob.delete_blob(
+                etag=properties.etag, match_condition=MatchConditions.IfNotModified
+            )
+        return str(properties.copy.status_description or properties.copy.status)
 
     def _blob(self, path: str) -> Any:
         container, _, name = path.partition("/")

@@ -5,8 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 
 COPY_S_MAX = 900.0
-"""How long one wait lasts."""
-PAUSE_S_MIN, PAUSE_S_MAX = 0.05, 2.0
+"""The timeout for one background copy, in seconds."""
+PAUSE_S_MIN = 0.05
+PAUSE_S_MAX = 2.0
 
 
 def wait_for_copy(target: str, is_complete: Callable[[], bool]) -> None:
@@ -22,10 +23,11 @@ def wait_for_copy(target: str, is_complete: Callable[[], bool]) -> None:
 
 
 def copy_pauses(target: str) -> Iterator[float]:
-    """Yield the pauses between looks at a copy; raise OSError when they are too many."""
+    """Yield growing pauses between polls of a copy, and raise OSError after `COPY_S_MAX`."""
     waited_s = 0.0
     while waited_s < COPY_S_MAX:
-        yield (pause_s := min(PAUSE_S_MIN + waited_s / 4, PAUSE_S_MAX))
+        pause_s = min(PAUSE_S_MIN + waited_s / 4, PAUSE_S_MAX)
+        yield pause_s
         waited_s += pause_s
     # No TimeoutError, which fsspec would replace with one that has no message.
     raise OSError(f"the store's copy to {target} is not complete after {COPY_S_MAX:g} s")

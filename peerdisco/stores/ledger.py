@@ -1,11 +1,12 @@
-"""`Ledger`: which parts of a folder are its table, if jobs have partitioned it or added to it.
+"""Determines which files belong to a table in a folder that jobs partition or append to.
 
     day=2026-01-01/part-00001-MARK-WRITE-KIND.parquet    see `spec/table_changes.py`
-    _writes/MARK-WRITE                                   says that this job has committed
+    _writes/MARK-WRITE                                   shows that this job has committed
 
-A part counts once its job has such a *record*, and until a record lists it as removed. A record is
-emptied when these files are deleted. No two jobs write the same file, so commits need no lock.
-Parts of a plain `output` count if `_SUCCESS` lists them. Next: `worker/output/changing.py`.
+A part file belongs to the table once its job has written such a *commit record*, and until a record
+lists the file as removed. A record is emptied once those files are deleted. No two jobs write the
+same file, so commits need no lock. The parts of a plain `output` count if `_SUCCESS` lists them.
+`worker/output/changing.py` writes the records.
 """
 
 from __future__ import annotations
@@ -18,22 +19,22 @@ from peerdisco.spec.written_output import SUCCESS, WRITES
 from peerdisco.stores.store import Store
 
 LISTINGS_MAX = 8
-"""How often a folder is listed while jobs commit into it."""
+"""The maximum number of attempts to list a folder while other jobs commit to it."""
 COPIED = (
     f"which was copied there, or whose {SUCCESS} or {WRITES} is gone. Nothing was written: read "
     "the files, and write them to a new folder first"
 )
-"""Refuses a part that no failed job has left, and whose rows a ledger would hide."""
+"""The end of the error message for a part file that has no commit record and no failed job."""
 
 
 class Ledger(NamedTuple):
-    """A folder at one moment.
+    """A commit manifest: the files of a table's folder at one moment, grouped by their status.
 
     Attributes:
-        records: The paths that each committed job has still to delete, by its record's name.
-        parts: The paths of the table.
-        uncommitted: Those of jobs that are committing, or have failed at it.
-        others: Those of all files that are no parts.
+        records: Maps each commit record's name to the paths that its job has yet to delete.
+        parts: The paths of the table's current part files.
+        uncommitted: The part files of jobs that are still committing, or failed to commit.
+        others: The paths of all files that are not part files.
     """
 
     records: dict[str, list[str]]
@@ -43,35 +44,37 @@ class Ledger(NamedTuple):
 
 
 def read_ledger(store: Store) -> Ledger:
-    """List a folder. Raises the errors of its store."""
-    records = _records(store)
+    """List a table's folder consistently, and classify its files. Storage errors propagate."""
+    records = _read_records(store)
     for _ in range(LISTINGS_MAX):
-        paths, listed = store.paths(), _listed(store)
+        paths = store.paths()
+        listed = _read_success_file(store)
         # A job that has committed meanwhile may have deleted parts that were listed as current.
-        before, records = records, _records(store)
+        before = records
+        records = _read_records(store)
         if before == records:
             break
     else:
         raise OSError("other jobs keep changing the folder: try again")
-    removed = {path for some in records.values() for path in some}
+    removed = {path for record in records.values() for path in record}
     ledger = Ledger(records, [], [], [])
     for path in paths:
         if (part := parsed(path)) is None:
             ledger.others.append(path)
         elif path not in removed:
-            counts = f"{part.mark}-{part.write}" in records if part.write else path in listed
-            (ledger.parts if counts else ledger.uncommitted).append(path)
+            is_committed = f"{part.mark}-{part.write}" in records if part.write else path in listed
+            (ledger.parts if is_committed else ledger.uncommitted).append(path)
     return ledger
 
 
-def _records(store: Store) -> dict[str, list[str]]:
+def _read_records(store: Store) -> dict[str, list[str]]:
     return {
         name: store.read(f"{WRITES}/{name}").decode().splitlines() if size else []
         for name, size in sorted(store.files(WRITES))
     }
 
 
-def _listed(store: Store) -> set[str]:
+def _read_success_file(store: Store) -> set[str]:
     with suppress(FileNotFoundError):
         return set(store.read(SUCCESS).decode().split())
     return set()

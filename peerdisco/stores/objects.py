@@ -1,11 +1,9 @@
-"""`ObjectStore`: a `Store` without folders or renaming, where a file appears whole or not at all.
+"""A `Store` for object stores, which lack folders and renaming, and create files atomically.
 
-The libraries of such stores imitate folders, at a price: they create buckets, ask about what is
-above a prefix, take errors for absence, and ignore deletions that fail. This class uses only the
-store's real operations, so credentials need rights below their prefix alone, and errors are the
-store's own.
-
-Next: `s3.py` and `azure.py`.
+The libraries of such stores imitate folders, at a price: they create buckets, query paths above the
+prefix, mistake errors for missing files, and ignore failed deletions. This class uses only the
+store's real operations. Credentials therefore need rights only below their prefix, and errors are
+the store's own. `s3.py` and `azure.py` extend it.
 """
 
 from __future__ import annotations
@@ -28,7 +26,7 @@ class NoBucket(FileNotFoundError):
 
 
 class Upload(NewFile):
-    """An object that exists once it is closed. `ended` is called when it is closed or abandoned."""
+    """An object being uploaded, which appears when closed. `ended` runs on close or discard."""
 
     def __init__(self, file: Any, ended: Callable[[], None] = lambda: None) -> None:
         super().__init__(file, ended)
@@ -69,7 +67,7 @@ class ObjectStore(Store):
     """A store of objects, reached through an asynchronous file system of fsspec."""
 
     def missing_bucket(self) -> str:
-        """Always empty: writing creates no bucket here, and raises NoBucket."""
+        """Return "", because writing never creates a bucket here. It raises NoBucket instead."""
         return ""
 
     def create(self, path: str) -> NewFile:
@@ -97,10 +95,12 @@ class ObjectStore(Store):
         def copy(source: str) -> Awaitable[str]:
             return self._copy(source, paths[source], source if temporary else paths[source])
 
-        ends = self._at_once(copy, paths)
-        copied = {source: end for source, end in ends.items() if isinstance(end, str)}
+        results = self._at_once(copy, paths)
+        copied = {source: result for source, result in results.items() if isinstance(result, str)}
         self._delete(copied if temporary else dict.fromkeys(copied, ""))
-        return {source: end for source, end in ends.items() if isinstance(end, Exception)}
+        return {
+            source: result for source, result in results.items() if isinstance(result, Exception)
+        }
 
     def remove(self, paths: Sequence[str]) -> None:
         if errors := self._delete(dict.fromkeys(paths, "")):
@@ -113,12 +113,14 @@ class ObjectStore(Store):
         del scratch
         return Upload(self._system.open(self._path(path), "wb"))
 
-    def _listed(self, path: str) -> list[Any]:
-        found = list(self._system.ls(path, detail=True))
+    def _list_folder(self, path: str) -> list[Any]:
+        entries = list(self._system.ls(path, detail=True))
         # An object is listed as itself; an empty one may stand for a folder.
-        if any(one["name"] == path and one["type"] == "file" and one["size"] for one in found):
+        if any(
+            entry["name"] == path and entry["type"] == "file" and entry["size"] for entry in entries
+        ):
             raise NotADirectoryError(f"{path} is a file")
-        return found
+        return entries
 
     @contextmanager
     def _reading(self, path: str) -> Iterator[None]:
@@ -135,7 +137,7 @@ class ObjectStore(Store):
         self._system.cp_file(self._path(ABSENT), self._path(f"{ABSENT}-copy"))
 
     async def _copy(self, source: str, target: str, scratch: str) -> str:
-        """Copy an object to its end; return the version of the source to delete for good, or ''.
+        """Copy an object completely, and return the source's version id, or "" if it has none.
 
         A crash may leave an object whose path begins with `scratch`.
         """
@@ -144,9 +146,12 @@ class ObjectStore(Store):
         return ""
 
     def _delete(self, versions: Mapping[str, str]) -> list[Exception]:
-        """Delete objects, permanently those with a version if allowed; returns the errors."""
-        ends = self._at_once(lambda path: self._system._rm_file(self._path(path)), versions)
-        errors = (end for end in ends.values() if isinstance(end, Exception))
+        """Delete objects, given as a mapping from path to version id, and return the errors.
+
+        An object with a version id is deleted permanently, if the store supports and allows that.
+        """
+        results = self._at_once(lambda path: self._system._rm_file(self._path(path)), versions)
+        errors = (result for result in results.values() if isinstance(result, Exception))
         return [error for error in errors if not isinstance(error, FileNotFoundError)]
 
     def _at_once(
@@ -157,21 +162,22 @@ class ObjectStore(Store):
 
         from fsspec.asyn import sync
 
-        waiting, ends = iter(paths), {}
+        waiting = iter(paths)
+        results = {}
 
         async def work() -> None:
             for path in waiting:
                 try:
-                    ends[path] = await call(path)
+                    results[path] = await call(path)
                 except Exception as error:
-                    ends[path] = error
+                    results[path] = error
 
         async def run() -> None:
             await asyncio.gather(*(work() for _ in range(REQUESTS_MAX)))
 
         sync(self._system.loop, run)
         self._system.invalidate_cache()
-        return ends
+        return results
 
 
 def _no_bucket(path: str) -> NoBucket:

@@ -1,8 +1,8 @@
-"""`S3Store`: what S3 adds to an `ObjectStore`: fewer requests, versions, and unfinished uploads.
+"""Adapts `ObjectStore` to S3, with fewer requests, object versions, and multipart uploads.
 
 A large object is uploaded in parts, which are billed until the upload is completed or aborted. No
-listing shows them, and to ask for uploads needs a right on the whole bucket. So a small object, a
-*note*, names each upload while it lasts, and whoever removes a note aborts its upload.
+listing shows these parts, and listing uploads requires a right on the whole bucket. Each upload in
+progress is therefore recorded in a small object, its *note*. Removing a note aborts its upload.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ DELETIONS_MAX = 1000
 COPY_BYTES_MAX = 5 << 30
 """S3's limits for one request."""
 PIECE_BYTES = 1 << 30
-"""How much of a larger object each request copies."""
+"""The number of bytes that each request copies, for an object above `COPY_BYTES_MAX`."""
 
 
 class S3Store(ObjectStore):
@@ -55,7 +55,8 @@ class S3Store(ObjectStore):
 
     def _upload(self, path: str, scratch: str) -> NewFile:
         file = self._system.open(self._path(path), "wb")
-        begin, notes = file._initiate_upload, []
+        begin = file._initiate_upload
+        notes: list[str] = []
 
         def begin_and_note() -> None:
             begin()
@@ -85,7 +86,7 @@ class S3Store(ObjectStore):
         return str(head.get("VersionId", ""))
 
     async def _copy_in_pieces(self, source: str, target: str, scratch: str, size: int) -> None:
-        """Copy by an upload with a note, which stays if that fails."""
+        """Copy a large object by multipart upload. After a failure, a marker names the upload."""
         call = partial(self._system._call_s3, **self._object(target))
         upload = (await call("create_multipart_upload"))["UploadId"]
         call = partial(call, UploadId=upload)
@@ -106,7 +107,8 @@ class S3Store(ObjectStore):
 
     def _delete(self, versions: Mapping[str, str]) -> list[Exception]:
         """Delete many objects in one request; the rest are tried singly, to learn why they fail."""
-        left, paths = dict(versions), list(versions)
+        left = dict(versions)
+        paths = list(versions)
         for start in range(0, len(paths), DELETIONS_MAX):
             keys = {
                 self._object(path)["Key"]: path for path in paths[start : start + DELETIONS_MAX]
@@ -116,16 +118,17 @@ class S3Store(ObjectStore):
                 for key, path in keys.items()
             ]
             with suppress(OSError):  # not every store knows this request
-                for one in self._call("delete_objects", Delete={"Objects": objects}, of="Deleted"):
-                    left.pop(keys.get(one["Key"], ""), None)
+                deleted = self._call("delete_objects", Delete={"Objects": objects}, of="Deleted")
+                for entry in deleted:
+                    left.pop(keys.get(entry["Key"], ""), None)
         return super()._delete(left)
 
     def _abort_listed(self, key: str, *, exact: bool) -> None:
-        """Abort uploads that have no note, if the store lists them to this user."""
+        """Abort the multipart uploads under `key`, if this user is allowed to list them."""
         with suppress(OSError):
-            for one in self._call("list_multipart_uploads", Prefix=key, of="Uploads"):
-                if one["Key"] == key or not exact:
-                    self._abort(one["Key"], one["UploadId"])
+            for upload in self._call("list_multipart_uploads", Prefix=key, of="Uploads"):
+                if upload["Key"] == key or not exact:
+                    self._abort(upload["Key"], upload["UploadId"])
 
     def _abort(self, key: str, upload: str) -> None:
         self._call("abort_multipart_upload", Key=key, UploadId=upload)

@@ -1,4 +1,4 @@
-"""`Store`: the files below a URL, in a file system with folders. Next: `objects.py`."""
+"""Reads and writes the files below a URL, on an fsspec file system that has folders."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ ABSENT = ".peerdisco-absent"
 
 
 class NewFile:
-    """A file of fsspec that is on the disk when it is closed."""
+    """A file that is being written through fsspec. Closing it syncs it to disk, if it is local."""
 
     def __init__(self, file: Any, remove: Callable[[], None]) -> None:
         self._file = file
@@ -43,7 +43,7 @@ class NewFile:
 
 
 class Store:
-    """Files by relative paths. Methods pass on fsspec's errors, which have no common base class.
+    """Accesses files by relative path. fsspec's errors propagate, and have no common base class.
 
     Attributes:
         root: The path of the URL.
@@ -55,23 +55,27 @@ class Store:
 
     def names(self, folder: str) -> list[str]:
         """List the names in a folder, if it exists. Raises NotADirectoryError for a file."""
-        return sorted(one["name"].rstrip("/").rpartition("/")[2] for one in self._entries(folder))
+        return sorted(
+            entry["name"].rstrip("/").rpartition("/")[2] for entry in self._entries(folder)
+        )
 
     def files(self, folder: str) -> list[tuple[str, int]]:
         """List the base name and size of each file below a folder; none if it is missing."""
-        found = {one["name"]: one for one in self._entries(folder)}
+        entries = {entry["name"]: entry for entry in self._entries(folder)}
         # Use `find` only for subfolders: s3fs would ask whether an empty prefix is an object.
-        if any(one["type"] == "directory" for one in found.values()):
-            found = self._system.find(self._path(folder), detail=True, **self._strictly())
-        return [(path.rpartition("/")[2], info["size"]) for path, info in found.items()]
+        if any(entry["type"] == "directory" for entry in entries.values()):
+            entries = self._system.find(
+                self._path(folder), detail=True, **self._strict_find_options()
+            )
+        return [(path.rpartition("/")[2], info["size"]) for path, info in entries.items()]
 
     def paths(self) -> list[str]:
         """List the paths of all files, at any depth."""
-        entries = {one["name"]: one for one in self._entries("")}
-        if any(one["type"] == "directory" for one in entries.values()):
-            entries = self._system.find(self.root, detail=True, **self._strictly())
+        entries = {entry["name"]: entry for entry in self._entries("")}
+        if any(entry["type"] == "directory" for entry in entries.values()):
+            entries = self._system.find(self.root, detail=True, **self._strict_find_options())
         # An object store may have an empty object for a folder.
-        names = (name for name, one in entries.items() if one["type"] != "directory")
+        names = (name for name, entry in entries.items() if entry["type"] != "directory")
         root = self.root.strip("/")
         paths = (name.lstrip("/").removeprefix(root).lstrip("/") for name in names)
         return sorted(path for path in paths if path and not path.endswith("/"))
@@ -122,7 +126,7 @@ class Store:
     def move(self, paths: Mapping[str, str], *, temporary: bool = True) -> dict[str, Exception]:
         """Move each source to its target; return an error for each source that was not moved.
 
-        A store with versions keeps none of a `temporary` source, which was written only once.
+        If `temporary` is true, a versioned store also deletes the source's only version.
         """
         del temporary
         for number, (source, target) in enumerate(paths.items()):
@@ -133,7 +137,7 @@ class Store:
         return {}
 
     def can_move(self) -> bool:
-        """False if the store would move by copying, and cannot copy. This writes nothing."""
+        """Return False if the store can neither rename nor copy files. The test writes nothing."""
         try:
             self._try_copy()
         except Exception as error:  # a store that can copy misses the source
@@ -141,7 +145,7 @@ class Store:
         return True
 
     def remove(self, paths: Sequence[str]) -> None:
-        """Delete those of these files that exist."""
+        """Delete files, ignoring any that do not exist."""
         for path in paths:
             with suppress(FileNotFoundError):
                 self._system.rm_file(self._path(path))
@@ -161,15 +165,15 @@ class Store:
         path = self._path(folder)
         self._system.invalidate_cache()  # others write here too
         with suppress(FileNotFoundError):
-            return [one for one in self._listed(path) if one["name"].rstrip("/") != path]
+            return [entry for entry in self._list_folder(path) if entry["name"].rstrip("/") != path]
         return []
 
-    def _listed(self, path: str) -> list[Any]:
+    def _list_folder(self, path: str) -> list[Any]:
         if self._system.isfile(path):
             raise NotADirectoryError(f"{path} is a file")
         return list(self._system.ls(path, detail=True))
 
-    def _strictly(self) -> dict[str, object]:
+    def _strict_find_options(self) -> dict[str, object]:
         """Return options that make fsspec's own `find` raise for folders that it cannot list."""
         from fsspec import AbstractFileSystem
 
@@ -197,6 +201,7 @@ class Store:
             return
         # The base class's `mv` would remove the source of a copy that has only begun.
         size = self.size(source)
+        # If an old target has the same size, only its content shows when the copy is complete.
         is_alike = self._has_size(target, size)
         self._start_copy(*paths)
         wait_for_copy(
@@ -212,8 +217,8 @@ class Store:
             return self.size(path) == size
         return False
 
-    def _differ(self, one: str, other: str) -> bool:
-        return self.read(one) != self.read(other)
+    def _differ(self, path: str, other: str) -> bool:
+        return self.read(path) != self.read(other)
 
     def _try_copy(self) -> None:
         if self._inherits("mv"):

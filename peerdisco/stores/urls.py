@@ -1,4 +1,4 @@
-"""From a URL to its file system, for reading, or to its `Store`, for writing.
+"""Resolves a URL to its fsspec file system for reading, or to a `Store` for writing.
 
 Most functions raise ImportError without fsspec or the URL's library, and pass on its errors.
 """
@@ -33,15 +33,15 @@ def open_store(url: str) -> Store:
 
     system, path = locate(url)
     inner = system.fs if isinstance(system, CachingFileSystem) else system
-    if _speaks(inner, S3):
+    if _implements(inner, S3):
         return S3Store(inner, path)
-    if _speaks(inner, AZURE):
+    if _implements(inner, AZURE):
         return AzureStore(inner, path)
-    return ObjectStore(inner, path) if _speaks(inner, OBJECT_STORES) else Store(system, path)
+    return ObjectStore(inner, path) if _implements(inner, OBJECT_STORES) else Store(system, path)
 
 
 def cannot_move(url: str) -> bool:
-    """Whether the store of a URL is known to refuse every move, like Google's zonal buckets."""
+    """Return True if a URL's store is known to reject all moves, like Google's zonal buckets."""
     if url.startswith(FILE) or url.partition("://")[0] in (*S3, *AZURE):  # slow to load, and able
         return False
     with suppress(Exception):  # whoever writes there explains what is wrong
@@ -50,13 +50,17 @@ def cannot_move(url: str) -> bool:
 
 
 def is_encoded(info: Mapping[str, Any]) -> bool:
-    """Whether a store unpacks an object when it is read, so that its listed size says nothing."""
+    """Return True if the store decompresses an object on reading, so its listed size is wrong."""
     azure = getattr(info.get("content_settings"), "content_encoding", None)
     return (info.get("contentEncoding") or azure or "identity") != "identity"
 
 
-def _speaks(system: Any, schemes: Sequence[str]) -> bool:
-    """Whether a file system is the usual one of one of these schemes, or is derived from it."""
+def _implements(system: Any, schemes: Sequence[str]) -> bool:
+    """Return True if `system` is, or derives from, an async file system for one of `schemes`."""
     protocols = (vars(kind).get("protocol") for kind in type(system).__mro__)
-    names = (name for one in protocols for name in (one if isinstance(one, tuple) else [one]))
+    names = (
+        name
+        for protocol in protocols
+        for name in (protocol if isinstance(protocol, tuple) else [protocol])
+    )
     return bool(system.async_impl) and any(name in schemes for name in names)
