@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from peerdisco.client.cluster import Cluster
 
 
-def _opened(_context: click.Context, _option: click.Parameter, target: str) -> Backups:
+def _open_backups(_context: click.Context, _option: click.Parameter, target: str) -> Backups:
     from peerdisco.client.backup.backups import Backups
 
     return Backups(target)
@@ -42,7 +42,7 @@ def _read_tokens(
     return tokens
 
 
-_target = click.argument("backups", metavar="TARGET", callback=_opened)
+_target = click.argument("backups", metavar="TARGET", callback=_open_backups)
 _patterns = click.argument("patterns", nargs=-1, metavar="[PATTERN]...")
 _exclude = click.option(
     "--exclude",
@@ -79,22 +79,22 @@ def _without_cluster(function: Callable[..., None]) -> Callable[..., None]:
     return command
 
 
-_MEANT = {
+_SUGGESTIONS = {
     **dict.fromkeys(("ls", "show", "status"), "backup list TARGET"),
     **dict.fromkeys(("rm", "remove", "delete"), "backup prune TARGET"),
     "check": "backup verify TARGET",
     "restore": "restore TARGET",
     "help": "backup --help",
 }
-"""Words that a user means as commands, not as folders, and the command to suggest."""
+"""Maps words that look like subcommands, not like folder names, to the command to suggest."""
 
 
 class _CreatesByDefault(Group):
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         """Treat arguments that do not begin with a subcommand as those of `create`."""
-        if args and args[0] in _MEANT and not ctx.resilient_parsing:
+        if args and args[0] in _SUGGESTIONS and not ctx.resilient_parsing:
             raise click.UsageError(
-                f"No such command {args[0]!r}. Use `peerdisco {_MEANT[args[0]]}`; to back up into "
+                f"No such command {args[0]!r}. Use `peerdisco {_SUGGESTIONS[args[0]]}`; to back up into "
                 f"a folder of that name, write ./{args[0]}",
                 ctx,
             )
@@ -178,34 +178,34 @@ def list_backups(backups: Backups, chosen: str | None, output: Printer) -> None:
     if chosen is not None:
         tags: list[dict[str, Any]] = [
             {
-                "name": t.name,
-                "entries": len(t.urls),
-                "bytes": sum(t.blobs.values()),
-                "owner": t.owner,
+                "name": tag.name,
+                "entries": len(tag.urls),
+                "bytes": sum(tag.blobs.values()),
+                "owner": tag.owner,
             }
-            for t in backups.tags(chosen)
+            for tag in backups.tags(chosen)
         ]
-        lines = [(t["name"], t["entries"], size(t["bytes"]), t["owner"]) for t in tags]
+        lines = [(tag["name"], tag["entries"], size(tag["bytes"]), tag["owner"]) for tag in tags]
         output.table(("Tag", "Entries", "Size", "Owner"), lines, tags)
         return
-    found = backups.list()
+    entries = backups.list()
     rows = [
         (
-            one.id,
-            one.tags,
-            size(one.bytes),
-            "incomplete" if one.problems else "complete",
-            one.selection,
-            one.cluster or "unknown",
+            entry.id,
+            entry.tags,
+            size(entry.bytes),
+            "incomplete" if entry.problems else "complete",
+            entry.selection,
+            entry.cluster or "unknown",
         )
-        for one in found
+        for entry in entries
     ]
     head = ("Backup", "Tags", "Size", "State", "Patterns", "Cluster")
     # The column of clusters is shown only if they differ.
-    end = None if len({one.cluster for one in found}) > 1 else -1
-    output.table(head[:end], [row[:end] for row in rows], found)
-    if not found and not output.json:
-        click.echo("no backups are there", err=True)
+    end = None if len({entry.cluster for entry in entries}) > 1 else -1
+    output.table(head[:end], [row[:end] for row in rows], entries)
+    if not entries and not output.json:
+        click.echo("no backups were found", err=True)
 
 
 @backup.command()
@@ -253,7 +253,7 @@ def prune(backups: Backups, ids: tuple[str, ...], output: Printer, **options: An
         if pruned.postponed
         else f"{verb} {plural(pruned.blobs, 'blob')}, {size(pruned.bytes)}"
     )
-    lines = [*(f"{verb} backup {one}" for one in pruned.removed), blobs]
+    lines = [*(f"{verb} backup {backup_id}" for backup_id in pruned.removed), blobs]
     if pruned.others:
         lines.append(
             f"left {plural(len(pruned.others), 'backup')} of other or unknown clusters alone: see "
@@ -264,7 +264,7 @@ def prune(backups: Backups, ids: tuple[str, ...], output: Printer, **options: An
 
 @contextmanager
 def _reporting(output: Printer, verb: str) -> Iterator[Progress]:
-    """Show progress and warnings; if some tags fail, print what was done before raising."""
+    """Show progress and warnings. If some tags fail, print the partial report before raising."""
     from peerdisco.client.errors import Incomplete
 
     try:

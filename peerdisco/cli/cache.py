@@ -1,4 +1,4 @@
-"""Commands about stored outputs: those of `cache=True`, and what failed jobs keep."""
+"""Commands that list and delete cached task outputs, and the outputs that failed jobs keep."""
 
 from __future__ import annotations
 
@@ -40,36 +40,42 @@ def list_stages(name: str | None, owner: str | None, cluster: Cluster, output: P
     from peerdisco_common.display import moment
 
     now = time.time_ns() / 1e9
-    when = (lambda at: span(abs(at - now)) if at else "?") if output.fancy else moment
-    found = cluster.cache(name and _job(cluster, name), owner=owner)
+
+    def format_time(timestamp: float) -> str:
+        if not output.fancy:
+            return moment(timestamp)
+        return span(abs(timestamp - now)) if timestamp else "?"
+
+    listing = cluster.cache(name and _resolve_name(cluster, name), owner=owner)
     rows = [
         (
-            " ".join(one.jobs),
-            one.stage,
+            " ".join(stage.jobs),
+            stage.stage,
             purpose,
-            "?" if one.error else one.entries,
-            size(-1 if one.error else one.bytes),
-            when(one.used_at),
-            when(one.expires_at),
-            one.owner,
+            "?" if stage.error else stage.entries,
+            size(-1 if stage.error else stage.bytes),
+            format_time(stage.used_at),
+            format_time(stage.expires_at),
+            stage.owner,
         )
-        for one, purpose in zip(found.stages, _purposes(found.stages), strict=True)
+        for stage, purpose in zip(listing.stages, _purposes(listing.stages), strict=True)
     ]
     headers = ("Name", "Stage", "For", "Entries", "Size", "Unused for", "Expires in", "Owner")
-    output.table(headers, rows, found)
-    for one in found.stages:
-        if one.error:
-            click.echo(f"cannot read {one.tag}: {one.error}", err=True)
-    if found.incomplete:
+    output.table(headers, rows, listing)
+    for stage in listing.stages:
+        if stage.error:
+            click.echo(f"cannot read {stage.tag}: {stage.error}", err=True)
+    if listing.incomplete:
         raise Unavailable("not all nodes respond, so stages may be missing; try again")
 
 
 def _purposes(stages: Sequence[CachedStage]) -> Iterator[str]:
     """Yield what each stage is kept for. The stages must be sorted by last use, latest first."""
     seen: set[tuple[str, str, str]] = set()
-    for one in stages:
-        users = {(one.owner, job, one.stage) for job in one.jobs}
-        yield "old " * (bool(users) and users <= seen and not one.error) + one.kept_for.value
+    for stage in stages:
+        users = {(stage.owner, job, stage.stage) for job in stage.jobs}
+        is_superseded = bool(users) and users <= seen and not stage.error
+        yield f"old {stage.kept_for.value}" if is_superseded else stage.kept_for.value
         seen |= users
 
 
@@ -116,23 +122,25 @@ def drop(
     if bool(name) == everything or (is_part and everything):
         raise click.UsageError("name a job, or give --all without --task and --input")
     if name:
-        name = _newest(cluster, name, owner) if is_part else _job(cluster, name)
-    done = cluster.drop_cache(
+        name = _resolve_newest(cluster, name, owner) if is_part else _resolve_name(cluster, name)
+    dropped = cluster.drop_cache(
         name, stage=stage, task=task, input=text, owner=owner, everything=everything
     )
-    if name and not done.stages:
+    if name and not dropped.stages:
         raise NotFound(404, f"nothing like that is stored of {name!r}; see `peerdisco cache list`")
-    entries = f"{many(done.entries)} {'entry' if done.entries == 1 else 'entries'}"
-    output.value(done, f"dropped {entries} of {plural(done.stages, 'stage')}, {size(done.bytes)}")
+    entries = f"{many(dropped.entries)} {'entry' if dropped.entries == 1 else 'entries'}"
+    output.value(
+        dropped, f"dropped {entries} of {plural(dropped.stages, 'stage')}, {size(dropped.bytes)}"
+    )
 
 
-def _job(cluster: Cluster, name: str) -> str:
-    """Resolve a job's name. A plain name is kept: it stands for all its jobs, even purged ones."""
+def _resolve_name(cluster: Cluster, name: str) -> str:
+    """Resolve a job name. A name without `@` is returned as is, and covers even purged jobs."""
     return resolve_job(cluster, name) if "@" in name else name
 
 
-def _newest(cluster: Cluster, name: str, owner: str | None) -> str:
-    """Return a job's full name; a plain name means the newest job that has it."""
+def _resolve_newest(cluster: Cluster, name: str, owner: str | None) -> str:
+    """Return a job's full name. A name without `@` means the newest job with that name."""
     from peerdisco.client.errors import NotFound, Unavailable
 
     if "@" in name:

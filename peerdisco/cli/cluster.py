@@ -81,12 +81,14 @@ def list_nodes(cluster: Cluster, output: Printer) -> None:
         for member in members
     ]
     headers = ("Node", "State", "Slots busy", "Free", "Peers", "HTTP", "Id")
-    more_rows = [(one.name, memory(one), gpus(one), ",".join(one.labels)) for one in members]
+    more_rows = [
+        (member.name, memory(member), gpus(member), ",".join(member.labels)) for member in members
+    ]
     more_headers = ("Node", "Memory reserved", "GPUs taken", "Labels")
     if output.fancy and not output.json:  # one table would be wider than most terminals
         output.table(headers, rows, members)
         click.echo()
-        with_ids = [(*row, one.id) for row, one in zip(more_rows, members, strict=True)]
+        with_ids = [(*row, member.id) for row, member in zip(more_rows, members, strict=True)]
         output.table((*more_headers, "Id"), with_ids, members)  # nodes may have the same name
         click.echo()
         click.echo(_builds(members))
@@ -96,7 +98,7 @@ def list_nodes(cluster: Cluster, output: Printer) -> None:
 
 
 def _builds(members: Sequence[MemberView]) -> str:
-    """List each build with its nodes; builds rarely differ, so the table has no such column."""
+    """Return one line for each build, with the nodes that run that build."""
     from peerdisco_common.display import few, release
     from peerdisco_common.terminal import escape_line
 
@@ -104,8 +106,8 @@ def _builds(members: Sequence[MemberView]) -> str:
     for member in members:
         names.setdefault(release(member) or "unknown", []).append(member.name)
     return "\n".join(
-        escape_line(f"Version {build}: {few(some) if len(names) > 1 else 'all nodes'}")
-        for build, some in sorted(names.items())
+        escape_line(f"Version {build}: {few(node_names) if len(names) > 1 else 'all nodes'}")
+        for build, node_names in sorted(names.items())
     )
 
 

@@ -1,7 +1,11 @@
-"""The command lines of `peerdisco map`: its arguments, and how they are put into a command.
+"""Builds the command lines of `peerdisco map` by substituting arguments into a command.
 
-The syntax is that of GNU parallel, but an argument is always text for the shell: also within the
-command's own quotes, and as its first word. Where that cannot be promised, it is refused.
+The syntax follows GNU parallel, but the shell always receives an argument as literal text, even
+inside the command's own quotes or as its first word. An argument that cannot be quoted safely is
+rejected. For example, with the argument `a b`:
+
+    gzip {}             becomes    gzip 'a b'
+    echo "file: {}"     becomes    echo "file: "'a b'""
 """
 
 from __future__ import annotations
@@ -18,14 +22,15 @@ from typing import NamedTuple
 
 from peerdisco.client.errors import BadInput
 
-ARGUMENTS, FILES = ":::", "::::"
+ARGUMENTS = ":::"
+FILES = "::::"
 LINE_BYTES_MAX = (128 << 10) - 1
 """Linux does not pass a longer argument to the shell."""
 
 _REPLACEMENT = re.compile(r"\{(?:#|(?P<source>-?[0-9]+)?(?P<part>|\.|/|//|/\.))\}")
 _UNSUPPORTED = re.compile(r"\{%\}|\{-?[0-9]*=.*=\}")
 _PLAIN = re.compile(r"[A-Za-z0-9_.+/-]+")
-"""Text that means nothing to a shell."""
+"""Matches text that contains no shell metacharacters, and so needs no quoting."""
 
 _UNQUOTED = r"""\\.|\$\(\(|\$[({']|['"`(]|<<|(?<![^\s;&|()])#"""
 _OPENERS = {
@@ -42,7 +47,7 @@ _QUOTABLE = {"'", '"', "(", "$("}
 
 
 def _directory(path: str) -> str:
-    """The directory of a path, as `dirname` prints it."""
+    """Return the directory of a path, as `dirname` prints it."""
     head = posixpath.dirname(path.rstrip("/") or path[:1])
     return head.rstrip("/") or head[:1] or "."
 
@@ -80,7 +85,7 @@ def command_lines(
         if word in (ARGUMENTS, FILES):
             groups.append([])
         groups[-1].append(word)
-    command = " ".join(map(_quoted, groups[0]) if quote else groups[0])
+    command = " ".join(map(_quote, groups[0]) if quote else groups[0])
     if not command.strip():
         raise BadInput(
             "no command: use `peerdisco map COMMAND ::: ARGUMENT...`, or `peerdisco map sh -c` if "
@@ -96,10 +101,13 @@ def command_lines(
     if not sources:
         raise BadInput(f"name a file of arguments after {FILES}")
     pieces = _parse(command, len(sources))
-    has_number = any(not isinstance(one, str) and one.found[0] == "{#}" for one in pieces)
+    has_number = any(not isinstance(piece, str) and piece.match[0] == "{#}" for piece in pieces)
     return (
-        (_line(pieces, number, some), os.fsencode("\0".join((str(number * has_number), *some))))
-        for number, some in enumerate(product(*sources), 1)
+        (
+            _line(pieces, number, arguments),
+            os.fsencode("\0".join((str(number * has_number), *arguments))),
+        )
+        for number, arguments in enumerate(product(*sources), 1)
     )
 
 
@@ -122,25 +130,27 @@ class _Replacement(NamedTuple):
         within: The quotes and brackets that are open at its position, outermost first.
     """
 
-    found: re.Match[str]
+    match: re.Match[str]
     within: tuple[str, ...]
 
     def text(self, number: int, arguments: Sequence[str]) -> str:
-        if self.found[0] == "{#}":
+        if self.match[0] == "{#}":
             return str(number)
-        if source := int(self.found["source"] or 0):
-            arguments = [arguments[source - (source > 0)]]
-        values = list(map(_PARTS[self.found["part"]], arguments))
+        source = int(self.match["source"] or 0)
+        if source:  # Sources are numbered from 1, or from -1 at the end.
+            arguments = [arguments[source - 1 if source > 0 else source]]
+        values = list(map(_PARTS[self.match["part"]], arguments))
         if _QUOTABLE.issuperset(self.within):
             if self.within and (mark := self.within[-1]) in "'\"":
-                return mark + _quoted(" ".join(values)) + mark
-            return " ".join(map(_quoted, values))
+                # Close the command's own quote, insert the quoted value, and reopen the quote.
+                return mark + _quote(" ".join(values)) + mark
+            return " ".join(map(_quote, values))
         for value in values:
             if not _PLAIN.fullmatch(value):
-                construct = next(one for one in self.within if one not in _QUOTABLE)
+                construct = next(opener for opener in self.within if opener not in _QUOTABLE)
                 raise BadInput(
-                    f"the argument {value!r:.100} cannot be quoted where {self.found[0]} follows "
-                    f"{construct}: begin the command with `x={self.found[0]};` and use $x there"
+                    f"the argument {value!r:.100} cannot be quoted where {self.match[0]} follows "
+                    f"{construct}: begin the command with `x={self.match[0]};` and use $x there"
                 )
         return " ".join(values)
 
@@ -154,19 +164,19 @@ def _parse(command: str, sources: int) -> list[str | _Replacement]:
     start = position = 0
     while position < len(command):
         inner = within[-1] if within else ""
-        if found := _REPLACEMENT.match(command, position):
-            if abs(int(found["source"] or 0)) > sources:
+        if token := _REPLACEMENT.match(command, position):
+            if abs(int(token["source"] or 0)) > sources:
                 raise BadInput(
-                    f"{found[0]} names a source of arguments, but there are only {sources}; if it "
+                    f"{token[0]} names a source of arguments, but there are only {sources}; if it "
                     "is meant as text, put the command into a script"
                 )
-            pieces += [command[start:position], _Replacement(found, tuple(within))]
-            start = position = found.end()
+            pieces += [command[start:position], _Replacement(token, tuple(within))]
+            start = position = token.end()
         elif inner in _CLOSERS and command.startswith(_CLOSERS[inner], position):
             position += len(_CLOSERS[within.pop()])
-        elif found := _OPENERS.get(inner, _OPENERS["("]).match(command, position):
-            within += [] if found[0].startswith("\\") else [found[0].strip()]
-            position = found.end()
+        elif token := _OPENERS.get(inner, _OPENERS["("]).match(command, position):
+            within += [] if token[0].startswith("\\") else [token[0].strip()]
+            position = token.end()
         else:
             position += 1
     if pieces:
@@ -179,7 +189,7 @@ def _parse(command: str, sources: int) -> list[str | _Replacement]:
 
 
 def _line(pieces: Sequence[str | _Replacement], number: int, arguments: Sequence[str]) -> bytes:
-    texts = (one if isinstance(one, str) else one.text(number, arguments) for one in pieces)
+    texts = (piece if isinstance(piece, str) else piece.text(number, arguments) for piece in pieces)
     line = os.fsencode("".join(texts))
     if len(line) > LINE_BYTES_MAX:
         raise BadInput(
@@ -189,6 +199,9 @@ def _line(pieces: Sequence[str | _Replacement], number: int, arguments: Sequence
     return line
 
 
-def _quoted(text: str) -> str:
-    """Quote a value, even a plain one: `2` would join a `>` after it, `x` a `$name` before it."""
+def _quote(text: str) -> str:
+    """Quote a value for the shell, even if it has no special characters.
+
+    Unquoted, `2` would combine with a following `>`, and `x` with a preceding `$name`.
+    """
     return "'" + text.replace("'", "'\\''") + "'"

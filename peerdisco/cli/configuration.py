@@ -87,14 +87,14 @@ def _entries(options: Mapping[str, click.Option]) -> Mapping[str, FileSetting]:
 
 
 def options_of(command: click.Command) -> Mapping[str, click.Option]:
-    """The options that are settings, by their names without dashes."""
-    options = [each for each in command.params if isinstance(each, click.Option)]
-    named = {each.opts[0].removeprefix("--"): each for each in options}
+    """Return a command's configurable options, keyed by name without the leading dashes."""
+    options = [parameter for parameter in command.params if isinstance(parameter, click.Option)]
+    named = {parameter.opts[0].removeprefix("--"): parameter for parameter in options}
     return {name: option for name, option in named.items() if name not in ACTIONS}
 
 
 def file_of(ctx: click.Context, parameter: str) -> str:
-    """The file that sets an option."""
+    """Return the path of the configuration file that sets the option `parameter`."""
     names = {option.name: name for name, option in options_of(ctx.command).items()}
     entry: FileSetting = ctx.meta[ENTRIES][names[parameter]]
     return entry.file

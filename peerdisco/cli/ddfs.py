@@ -1,6 +1,6 @@
-"""Commands about tags, with Disco's verbs.
+"""The `peerdisco ddfs` commands for tags, which have the same names as in Disco.
 
-Those that upload and download are in `transfer.py`, those for maintenance in `upkeep.py`.
+The upload and download commands are in `transfer.py`, and the maintenance commands in `upkeep.py`.
 """
 
 from __future__ import annotations
@@ -16,8 +16,8 @@ from peerdisco.cli.lazy import Group
 from peerdisco.cli.tagging import (
     entries,
     existing,
-    expanded,
-    hidden,
+    expand_prefixes,
+    hide_argument,
     ignore_option,
     prefix_option,
     print_urls,
@@ -78,11 +78,11 @@ def ls(
     except Unavailable as error:
         incomplete = error
     if output.fancy and not prefixes:  # on a terminal, hide the tags that jobs created
-        found = len(names)
+        total = len(names)
         names = [name for name in names if not name.startswith(JOBS_TAGS)]
-        if found > len(names):
+        if total > len(names):
             hint = "`peerdisco ddfs ls disco:` lists them"
-            click.echo(f"({plural(found - len(names), 'tag')} of jobs not shown; {hint})", err=True)
+            click.echo(f"({plural(total - len(names), 'tag')} of jobs not shown; {hint})", err=True)
     denied: list[str] = []
     if recursive:
         tree, denied = _read_all(files, names)
@@ -121,8 +121,8 @@ def get(tag: str, version: int | None, files: DDFS, output: Printer) -> None:
     """Print a tag as JSON."""
     import msgspec
 
-    found = files.get(tag, version=version)
-    output.value(found, msgspec.json.format(msgspec.json.encode(found)).decode())
+    view = files.get(tag, version=version)
+    output.value(view, msgspec.json.format(msgspec.json.encode(view)).decode())
 
 
 @ddfs.command()
@@ -188,8 +188,8 @@ def cp(source: str, target: str, files: DDFS, output: Printer) -> None:
 @tag_command
 def urls(tags: tuple[str, ...], prefix: bool, files: DDFS, output: Printer) -> None:
     """List the entries of tags, without expanding nested tags."""
-    found = expanded(files, tags, prefix=prefix)
-    print_urls([entry for name in found for entry in files.urls(name)], output)
+    names = expand_prefixes(files, tags, prefix=prefix)
+    print_urls([entry for name in names for entry in files.urls(name)], output)
 
 
 @ddfs.command()
@@ -203,12 +203,14 @@ def blobs(
     """List the blobs of tags, including nested tags."""
     from peerdisco.client.storage.entries import as_stored
 
-    found = existing(files, expanded(files, tags, prefix=prefix), ignore_missing=ignore_missing)
-    reached: list[list[str]] = []
-    for name in found:
+    names = existing(
+        files, expand_prefixes(files, tags, prefix=prefix), ignore_missing=ignore_missing
+    )
+    replica_lists: list[list[str]] = []
+    for name in names:
         files.get(name)  # this tag must exist, unlike the tags in it
-        reached += map(as_stored, files.blobs(name))
-    print_urls(reached, output)
+        replica_lists += map(as_stored, files.blobs(name))
+    print_urls(replica_lists, output)
 
 
 @ddfs.command()
@@ -226,19 +228,19 @@ def find(
     output: Printer,
 ) -> None:
     """List all tags reachable from the given ones, with entries."""
-    roots = expanded(files, tags, prefix=prefix)
+    roots = expand_prefixes(files, tags, prefix=prefix)
     if walk:
         visits = [
             visit for root in roots for visit in files.walk(root, ignore_missing=ignore_missing)
         ]
         output.value(visits, "\n".join("\t".join(path) for path, _, _ in visits))
         return
-    found = list(files.findtags(roots, ignore_missing=ignore_missing))
+    reachable = list(files.findtags(roots, ignore_missing=ignore_missing))
     lines = [
         f"{name}{_indented([*([tag] for tag in inner), *own], output)}"
-        for name, inner, own in found
+        for name, inner, own in reachable
     ]
-    output.value(found, "\n".join(lines))
+    output.value(reachable, "\n".join(lines))
 
 
 @ddfs.command()
@@ -257,7 +259,7 @@ def rm(tags: tuple[str, ...], prefix: bool, now: bool, files: DDFS, output: Prin
         raise click.UsageError(
             "an empty prefix matches every tag of the cluster; specify which tags to delete"
         )
-    for name in expanded(files, tags, prefix=prefix):
+    for name in expand_prefixes(files, tags, prefix=prefix):
         if not prefix and not now and not files.exists(name):
             # A mistyped name must not look deleted.
             click.echo(f"tag {name} does not exist", err=True)
@@ -272,8 +274,8 @@ def rm(tags: tuple[str, ...], prefix: bool, now: bool, files: DDFS, output: Prin
 def undelete(tags: tuple[str, ...], files: DDFS, output: Printer) -> None:
     """Restore deleted tags completely. `ls --deleted` lists them."""
     for name in tags:
-        found = files.undelete(name)
-        output.value(found, _summary(found))
+        view = files.undelete(name)
+        output.value(view, _summary(view))
 
 
 @ddfs.command()
@@ -282,24 +284,24 @@ def undelete(tags: tuple[str, ...], files: DDFS, output: Printer) -> None:
 @tag_command
 def stat(tags: tuple[str, ...], prefix: bool, files: DDFS, output: Printer) -> None:
     """Show version, entries, owner, tokens and size of tags."""
-    for name in expanded(files, tags, prefix=prefix):
-        found = files.get(name)
-        blobs = [entry[0] for entry in files.blobs_of(found) if entry[0].startswith(BLOB)]
+    for name in expand_prefixes(files, tags, prefix=prefix):
+        view = files.get(name)
+        blobs = [entry[0] for entry in files.blobs_of(view) if entry[0].startswith(BLOB)]
         total = sum(files.cluster.blob_size(blob_id(url)) for url in blobs)
-        protected = ["reading"] * found.read_protected + ["writing"] * found.write_protected
+        protected = ["reading"] * view.read_protected + ["writing"] * view.write_protected
         summary: dict[str, Any] = {
-            "name": found.name,
-            "version": found.version,
-            "entries": len(found.urls),
+            "name": view.name,
+            "version": view.version,
+            "entries": len(view.urls),
             "bytes": total,
-            "owner": found.owner,
-            "modified": found.modified,
-            "read_protected": found.read_protected,
-            "write_protected": found.write_protected,
+            "owner": view.owner,
+            "modified": view.modified,
+            "read_protected": view.read_protected,
+            "write_protected": view.write_protected,
         }
-        entries = plural(len(found.urls), "entry")
-        text = f"{found.name}: version {found.version}, {entries}, {size(total)}"
-        text += f", of {found.owner}" if found.owner else ""
+        entries = plural(len(view.urls), "entry")
+        text = f"{view.name}: version {view.version}, {entries}, {size(total)}"
+        text += f", of {view.owner}" if view.owner else ""
         text += f"; {' and '.join(protected)} requires a token" if protected else ""
         output.value(summary, text)
 
@@ -312,7 +314,7 @@ def history(tag: str, files: DDFS, output: Printer) -> None:
 
     This also works for deleted tags.
     """
-    found = files.history(tag)
+    log = files.history(tag)
     rows = [
         (
             event.version,
@@ -323,10 +325,10 @@ def history(tag: str, files: DDFS, output: Printer) -> None:
             "yes" if event.readable else "no",
             _remarks(event, with_summary=output.fancy),
         )
-        for event in found.events
+        for event in log.events
     ]
     head = ("Version", "Time", "By", "Change", "Entries or name", "Readable", "Remarks")
-    output.table(head, rows, found)
+    output.table(head, rows, log)
 
 
 @ddfs.command()
@@ -363,9 +365,9 @@ def drop_versions(tags: tuple[str, ...], files: DDFS, output: Printer) -> None:
 @tag_command
 def exists(tag: str, files: DDFS, output: Printer) -> None:
     """Check whether a tag exists. The exit code is 1 if it does not."""
-    found = files.exists(tag)
-    output.value(found, str(found))
-    if not found:
+    is_present = files.exists(tag)
+    output.value(is_present, str(is_present))
+    if not is_present:
         sys.exit(1)
 
 
@@ -418,7 +420,7 @@ def delete_attribute(tag: str, attribute: str, files: DDFS, output: Printer) -> 
 
 @ddfs.command()
 @click.argument("tag")
-@click.argument("new", required=False, callback=hidden, metavar="[NEW_TOKEN]")
+@click.argument("new", required=False, callback=hide_argument, metavar="[NEW_TOKEN]")
 @click.option("-r", "--read", is_flag=True, help="Change only the read token.")
 @click.option("-w", "--write", is_flag=True, help="Change only the write token.")
 @click.option("--remove", is_flag=True, help="Remove the tokens.")
@@ -462,7 +464,7 @@ def _indented(entries: list[list[str]], output: Printer) -> str:
 
     names = [file_name(entry) if output.fancy else None for entry in entries]
     shown = (str(name or "\t".join(entry)) for name, entry in zip(names, entries, strict=True))
-    return "".join(f"\n\t{each}" for each in shown)
+    return "".join(f"\n\t{line}" for line in shown)
 
 
 def _remarks(event: TagEvent, *, with_summary: bool) -> str:

@@ -18,7 +18,7 @@ INPUT_NAMES = frozenset({"input", "inputs"})
 
 
 class RunOrSubmit(click.Command):
-    """A command that hands over to `job submit` if its arguments name a job and its input."""
+    """A command that delegates to `job submit` if its arguments name a job and its input."""
 
     def make_context(
         self,
@@ -73,7 +73,7 @@ class RunOrSubmit(click.Command):
 
 
 class _Source:
-    """What a Python file defines, as far as that is visible without importing it."""
+    """The result of statically inspecting a Python file for a job definition and top-level code."""
 
     def __init__(self, path: Path, *, follows_imports: bool = True) -> None:
         tree = ast.parse(path.read_bytes())
@@ -119,7 +119,7 @@ def _parse(command: click.Command, args: list[str]) -> dict[str, Any] | None:
 
 
 def _has_stdin() -> bool:
-    """Return True if standard input lists inputs, and leave them there for `job submit`."""
+    """Return True if standard input lists inputs. The text stays readable for `job submit`."""
     listed = "" if sys.stdin.isatty() else sys.stdin.read()
     sys.stdin = io.StringIO(listed)
     return bool(listed.strip())

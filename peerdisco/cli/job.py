@@ -1,4 +1,4 @@
-"""Commands about jobs. `@` stands for the newest job, `@?text` for the newest that has the text."""
+"""The `peerdisco job` commands, and the resolution of job names such as `@` and `@?TEXT`."""
 
 from __future__ import annotations
 
@@ -15,10 +15,10 @@ import msgspec
 
 from peerdisco.cli.job_insight import (
     insight_keys,
+    print_remark,
     show_insight,
     show_run,
     show_stacks,
-    tell,
     timeline_of,
 )
 from peerdisco.cli.job_lists import list_jobs, owner_option, state_option
@@ -40,7 +40,7 @@ if TYPE_CHECKING:
 
 _GIVEN = click.core.ParameterSource.COMMANDLINE
 _PARAMETER = "job_"
-"""Prefixes job options among a command's parameters, since `output` would clash otherwise."""
+"""The prefix of job options among a command's parameters, which avoids a clash on `output`."""
 
 
 @click.group(cls=Group)
@@ -58,7 +58,9 @@ job.add_command(retention)
 job.add_command(stream)
 
 
-def _function(_context: click.Context, _option: click.Parameter, text: str | None) -> Any:
+def _load_function_option(
+    _context: click.Context, _option: click.Parameter, text: str | None
+) -> Any:
     from peerdisco.cli.program import load_function
 
     return None if text is None else load_function(text)
@@ -76,7 +78,7 @@ def job_flags(names: Container[str]) -> Callable[[Callable[..., None]], Callable
                     _PARAMETER + option.name,
                     type=flag.kind,
                     metavar=flag.metavar,
-                    callback=_function if option.is_function else None,
+                    callback=_load_function_option if option.is_function else None,
                     help=flag.help,
                     **(alone if flag.alone else {}),
                 )(command)
@@ -139,21 +141,23 @@ def submit(
     if (pack := load_pack(program)) is not None:
         from peerdisco.disco.core import Disco
 
-        packed = Disco(cluster).submit(pack)
-        output.value({"name": packed}, packed)
+        job_name = Disco(cluster).submit(pack)
+        output.value({"name": job_name}, job_name)
         return
     given = given_options(options)
-    new, arguments = load(program, name, cluster, {*given, *dict(settings)})
+    new_job, arguments = load(program, name, cluster, {*given, *dict(settings)})
     # Disco's other scheduler keys have no effect.
     if limit := dict(options.pop("scheduler")).get("max_cores"):
-        arguments["max_cores"] = _value("max_cores", limit)
-    arguments |= {key: _value(key, text) for key, text in settings}
+        arguments["max_cores"] = _parse_argument("max_cores", limit)
+    arguments |= {key: _parse_argument(key, text) for key, text in settings}
     arguments |= given
     if isinstance(resumed := arguments.get("resume"), str) and resumed:
-        arguments["resume"] = _resumed(cluster, resumed, new.name, arguments.get("owner"))
+        arguments["resume"] = _resolve_resume(
+            cluster, resumed, new_job.name, arguments.get("owner")
+        )
     if arguments.get("packages") == SCRIPT:  # the running script is peerdisco, not PROGRAM
         arguments["packages"] = file_of(program)
-    has_input = arguments.keys() & {"input", "inputs"} or hasattr(new, "input")
+    has_input = arguments.keys() & {"input", "inputs"} or hasattr(new_job, "input")
     if inputs == ("-",) or not (inputs or has_input):
         arguments["input"] = _listed_inputs()
         if not arguments["input"]:
@@ -161,37 +165,40 @@ def submit(
     elif inputs:
         arguments["input"] = list(inputs)
     with warnings_printed():
-        new.run(**arguments)
+        new_job.run(**arguments)
     if wait and arguments.get("runner") == "inline":  # its result files vanish at exit
         if target := arguments.get("output"):
             _print_urls([[target]], output)
         else:
-            output.records(new.wait(show=False))
+            output.records(new_job.wait(show=False))
     elif wait:
-        _print_urls(new.wait(show=not output.json), output)
+        _print_urls(new_job.wait(show=not output.json), output)
     else:
-        output.value({"name": new.name}, new.name)
+        output.value({"name": new_job.name}, new_job.name)
 
 
-def _resumed(cluster: Cluster, given: str, name: str, owner: str | None) -> str:
-    """Resolve `--resume`. Functions are not compared, so `@` must not be an unrelated job."""
+def _resolve_resume(cluster: Cluster, given: str, name: str, owner: str | None) -> str:
+    """Resolve the job name of `--resume`, and reject `@` if it selects an unrelated job.
+
+    This check is needed because resuming does not compare the functions of the two jobs.
+    """
     from peerdisco.client.errors import BadJob
     from peerdisco.client.names import default_owner
     from peerdisco.node.output_cache.names import plain_name
 
-    if (found := resolve_job(cluster, given)) == given:
-        return found
-    old = cluster.job(found)
+    if (full_name := resolve_job(cluster, given)) == given:
+        return full_name
+    old = cluster.job(full_name)
     age = span(time.time_ns() / 1e9 - old.submitted_at)
-    which = escape_line(f"{found}, submitted {age} ago by {old.owner}")
+    which = escape_line(f"{full_name}, submitted {age} ago by {old.owner}")
     ours = plain_name(name), owner or default_owner()
-    if given == "@" and (plain_name(found), old.owner) != ours:
+    if given == "@" and (plain_name(full_name), old.owner) != ours:
         raise BadJob(
             f"the newest job is {which}, and this one has another name or owner. Give --resume "
             "the full name of the job that you mean"
         )
     click.echo(f"peerdisco: resuming {which}", err=True)
-    return found
+    return full_name
 
 
 @job.command()
@@ -241,14 +248,15 @@ def show(name: str, cluster: Cluster, output: Printer) -> None:
     if view.error is not None:
         click.echo(str(JobError(view.name, view.error.message, view.error)))
     if reason := why_nothing_resumed(view):
-        tell(reason)
-    if view.resumable_until > (now := time.time_ns() / 1e9):
+        print_remark(reason)
+    now = time.time_ns() / 1e9
+    if view.resumable_until > now:
         hint = resume_hint(view, now, in_shell=True)
         with suppress(Unavailable):
             if not cluster.resumable_stages(view.name):  # the outputs were dropped
                 return
             if obstacle := obstacle_of(cluster, view):
-                tell(f"Its finished tasks cannot be taken over, since {obstacle}.")
+                print_remark(f"Its finished tasks cannot be taken over, since {obstacle}.")
                 return
         if hint:
             click.echo(hint)
@@ -301,9 +309,9 @@ def tasks(
     from peerdisco_common.display import many
 
     view = cluster.job(resolve_job(cluster, name))
-    names = [one.name for one in view.stages]
+    names = [entry.name for entry in view.stages]
     if view.sampling:
-        names = [one.name for one in view.sampling]
+        names = [entry.name for entry in view.sampling]
     if stage is not None and stage not in names:
         reason = f"has no stage {stage!r}"
         if view.sampling:
@@ -341,11 +349,14 @@ def tasks(
 @client_command
 def bad_records(name: str, cluster: Cluster, output: Printer) -> None:
     """List the first 1,000 records that a job has skipped."""
-    found = cluster.bad_records(resolve_job(cluster, name))
-    rows = [(one.file, one.line or one.row or "", one.error, one.text) for one in found.records]
-    output.table(("File", "Line or row", "Error", "Record"), rows, found)
+    report = cluster.bad_records(resolve_job(cluster, name))
+    rows = [
+        (record.file, record.line or record.row or "", record.error, record.text)
+        for record in report.records
+    ]
+    output.table(("File", "Line or row", "Error", "Record"), rows, report)
     if not output.json:
-        click.echo(f"{found.total:,} in total", err=True)
+        click.echo(f"{report.total:,} in total", err=True)
 
 
 @job.command()
@@ -357,11 +368,11 @@ def rerun(name: str, yes: bool, cluster: Cluster, output: Printer) -> None:
 
     On a terminal, the command asks before it repeats an append or a run.
     """
-    found = resolve_job(cluster, name, only_reads=False)
+    full_name = resolve_job(cluster, name, only_reads=False)
     if not yes:
-        confirm_rerun(cluster, found)
-    new = cluster.rerun(found)
-    output.value({"name": new}, new)
+        confirm_rerun(cluster, full_name)
+    new_name = cluster.rerun(full_name)
+    output.value({"name": new_name}, new_name)
 
 
 @job.command()
@@ -437,12 +448,12 @@ def oob(
         if name != "get":  # Disco's `oob get KEY JOB`
             raise click.UsageError(f"got an unexpected argument: {job_last}")
         name = job_last
-    found = Job(resolve_job(cluster, name), cluster)
+    handle = Job(resolve_job(cluster, name), cluster)
     if key is not None:
-        click.echo(found.oob_get(key), nl=False)
+        click.echo(handle.oob_get(key), nl=False)
         return
-    keys = found.oob_list()
-    output.table(("Key",), [(each,) for each in keys], keys)
+    keys = handle.oob_list()
+    output.table(("Key",), [(result_key,) for result_key in keys], keys)
 
 
 @job.command()
@@ -519,11 +530,11 @@ def kill(names: tuple[str, ...], yes: bool, cluster: Cluster, output: Printer) -
     """Stop jobs. Their finished tasks stay on the disks for --resume; `purge` deletes them."""
     _check_named(*names)
     for name in names:
-        found = resolve_job(cluster, name, only_reads=False)
-        if found != name and not yes:
-            confirm_other_owner(cluster, found, "Kill")
-        cluster.kill(found)
-        output.value({"killed": found}, f"killed {found}")
+        full_name = resolve_job(cluster, name, only_reads=False)
+        if full_name != name and not yes:
+            confirm_other_owner(cluster, full_name, "Kill")
+        cluster.kill(full_name)
+        output.value({"killed": full_name}, f"killed {full_name}")
 
 
 @job.command()
@@ -555,30 +566,30 @@ def purge(
     unless you pass --state running.
     """
 
-    def existing(name: str) -> str:
-        found = resolve_job(cluster, name, only_reads=False)
-        cluster.job(found)  # a mistyped name must not look purged
-        return found
+    def resolve_existing(name: str) -> str:
+        full_name = resolve_job(cluster, name, only_reads=False)
+        cluster.job(full_name)  # a mistyped name must not look purged
+        return full_name
 
     _check_named(*names)
     if not owner and click.get_current_context().get_parameter_source("owner") is _GIVEN:
         raise click.UsageError("--owner is empty")  # an unset variable must not select all jobs
     if older_than is not None or states or owner or any(map(is_pattern, names)):
-        patterns = [name if is_pattern(name) else existing(name) for name in names]
+        patterns = [name if is_pattern(name) else resolve_existing(name) for name in names]
         selection = JobFilter(patterns, states, owner, older_than)
         purge_selected(selection, cluster, output, dry_run=dry_run, yes=yes)
         return
     if not names:
         raise click.UsageError("specify names, a pattern, --older-than, --state or --owner")
     for name in names:
-        found = existing(name)
+        full_name = resolve_existing(name)
         if dry_run:
-            output.value({"would_purge": found}, f"would purge {found}")
+            output.value({"would_purge": full_name}, f"would purge {full_name}")
         else:
-            if found != name and not yes:
-                confirm_other_owner(cluster, found, "Purge")
-            cluster.purge(found)
-            report_purge(found, cluster, output)
+            if full_name != name and not yes:
+                confirm_other_owner(cluster, full_name, "Purge")
+            cluster.purge(full_name)
+            report_purge(full_name, cluster, output)
 
 
 def _print_urls(urls: list[list[str]], output: Printer) -> None:
@@ -590,7 +601,10 @@ def _print_urls(urls: list[list[str]], output: Printer) -> None:
 
 
 def resolve_job(cluster: Cluster, name: str, *, only_reads: bool = True) -> str:
-    """The full name of a job, where `@` is the newest, and `@?TEXT` the newest with that text."""
+    """Return a job's full name. `@` is the newest job, and `@?TEXT` the newest containing TEXT.
+
+    A name without `@` is resolved only if the command `only_reads`, and exactly one job matches.
+    """
     _check_named(name)
     if "@" not in name:
         return _by_plain_name(cluster, name, only_reads=only_reads)
@@ -609,9 +623,9 @@ def resolve_job(cluster: Cluster, name: str, *, only_reads: bool = True) -> str:
                 f"not all nodes respond, so {name} may not be the job you mean; use its "
                 "full name, or try again"
             )
-        for found in page.jobs:
-            if wanted in found.name:
-                return found.name
+        for summary in page.jobs:
+            if wanted in summary.name:
+                return summary.name
     raise NotFound(404, f"no job name contains {wanted!r}" if wanted else "no jobs")
 
 
@@ -628,7 +642,7 @@ def _by_plain_name(cluster: Cluster, name: str, *, only_reads: bool) -> str:
     pages = []
     with suppress(Refused, Unavailable):  # the command's own request says what is wrong
         pages = list(cluster.job_pages(f"{name}@"))
-    if not (jobs := [one for page in pages for one in page.jobs]):
+    if not (jobs := [summary for page in pages for summary in page.jobs]):
         return name
     with suppress(NotFound):
         return cluster.job(name).name  # a job pack may give its job a name without `@`
@@ -645,8 +659,8 @@ def _listed_inputs() -> list[Any]:
     return [urls[0] if len(urls) == 1 else urls for urls in listed if urls]
 
 
-def _value(name: str, text: str) -> Any:
-    """An argument of a job: a Python literal, a function or text; `params` is always text."""
+def _parse_argument(name: str, text: str) -> Any:
+    """Parse the text of a `-P` option as a literal or a function name, or keep it as a string."""
     if name == "params":
         return text
     try:

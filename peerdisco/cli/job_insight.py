@@ -1,4 +1,4 @@
-"""Why is a job slow? What `job show` says of plans, counters and time, and `job stack`."""
+"""Prints a job's plans, counters, timings and stack traces, for `job show` and `job stack`."""
 
 from __future__ import annotations
 
@@ -22,11 +22,11 @@ if TYPE_CHECKING:
     from peerdisco_common.rest.tasks import JobTimeline
 
 STACKS_MAX = 3
-"""How many of the tasks that have run longest `job stack` shows."""
+"""The number of longest-running tasks that `job stack` shows by default."""
 
 
 def timeline_of(cluster: Cluster, view: JobView) -> JobTimeline:
-    """A job's timeline; an empty one if it cannot be read now."""
+    """Return a job's timeline, or an empty timeline if it is currently unavailable."""
     from peerdisco.client.errors import Refused, Unavailable
     from peerdisco_common.rest.tasks import JobTimeline
 
@@ -36,7 +36,7 @@ def timeline_of(cluster: Cluster, view: JobView) -> JobTimeline:
 
 
 def insight_keys(view: JobView, timeline: JobTimeline) -> dict[str, object]:
-    """What `job show --json` has beside the job's status."""
+    """Return the fields that `job show --json` adds to a job's status."""
     from peerdisco_common.display import standing_out
 
     return {
@@ -47,8 +47,11 @@ def insight_keys(view: JobView, timeline: JobTimeline) -> dict[str, object]:
     }
 
 
-def tell(line: str) -> None:
-    """Print a line, but not into a pipe: scripts read the lines that earlier releases printed."""
+def print_remark(line: str) -> None:
+    """Print a line to the terminal, or to standard error if the output is piped.
+
+    This keeps the piped output identical to that of earlier releases, which scripts parse.
+    """
     click.echo(for_stream(escape_line(line), sys.stdout), err=not sys.stdout.isatty())
 
 
@@ -58,7 +61,10 @@ def show_insight(view: JobView, timeline: JobTimeline, output: Printer) -> None:
     from peerdisco_common.rest.tasks import PHASES
 
     for stage in view.stages:
-        lines = [*stage.description.splitlines(), *(f"decided: {one}" for one in stage.decided)]
+        lines = [
+            *stage.description.splitlines(),
+            *(f"decided: {decision}" for decision in stage.decided),
+        ]
         if lines:
             output.value(None, "\n  ".join([f"stage {stage.name}:", *map(escape_line, lines)]))
     for calls in view.calls:
@@ -69,7 +75,7 @@ def show_insight(view: JobView, timeline: JobTimeline, output: Printer) -> None:
     for name, count in view.counters.items():
         output.value(None, f"counter {name}: {count:{',' if output.fancy else ''}}")
     for line in filter(None, _sentences(view, timeline)):
-        tell(line)
+        print_remark(line)
     headers = (*PHASES, "CPU", "peak memory")
     rows = [
         (stage.name, *map(span, (*timing.phases.values(), timing.cpu_s)), size(timing.peak_bytes))
@@ -77,11 +83,13 @@ def show_insight(view: JobView, timeline: JobTimeline, output: Printer) -> None:
         if (timing := stage.timing)
     ]
     if rows and output.fancy:
-        output.table(("Time of", *(one[0].upper() + one[1:] for one in headers)), rows, None)
+        output.table(
+            ("Time of", *(header[0].upper() + header[1:] for header in headers)), rows, None
+        )
         return
     for name, *cells in rows:
         figures = ", ".join(map(" ".join, zip(headers, cells, strict=True)))
-        tell(f"time of {name}: {figures}")
+        print_remark(f"time of {name}: {figures}")
 
 
 def _sentences(view: JobView, timeline: JobTimeline) -> Iterator[str]:
@@ -95,7 +103,7 @@ def _sentences(view: JobView, timeline: JobTimeline) -> Iterator[str]:
     yield timeline.diagnosis.text if timeline.diagnosis else ""
     yield timeline.waiting
     slow = [task for _, task in standing_out(enumerate(timeline.stages))]
-    yield from (f"{one.stage} task {one.task} {skew(one)}" for one in slow)
+    yield from (f"{outlier.stage} task {outlier.task} {skew(outlier)}" for outlier in slow)
     if slow and slow[0].running:
         words = shlex.join([view.name, slow[0].stage, str(slow[0].task)])
         yield f"`peerdisco job stack {words}` shows where it is"
@@ -109,16 +117,20 @@ def _duration_s(view: JobView, timeline: JobTimeline) -> float | None:
 def show_stacks(
     cluster: Cluster, view: JobView, stage: str | None, task: int | None, output: Printer
 ) -> None:
-    """Print where a task is now, or else those that have run longest."""
-    names = [one.name for one in view.sampling or view.stages]
+    """Print the stack traces of one task, or by default of the longest-running tasks."""
+    names = [entry.name for entry in view.sampling or view.stages]
     if stage is not None and stage not in names:
         raise click.UsageError(f"job {view.name} has no stage {stage!r}: use {', '.join(names)}")
     if stage is not None and task is not None:
         wanted = [(stage, task)]
     else:
-        running = dict.fromkeys((one.stage, one.task) for one in view.attempts)
-        wanted = [one for one in running if stage in (None, one[0])][:STACKS_MAX]
-    stacks = [one for of, n in wanted for one in cluster.stacks(view.name, names.index(of), n)]
+        running = dict.fromkeys((attempt.stage, attempt.task) for attempt in view.attempts)
+        wanted = [(name, number) for name, number in running if stage in (None, name)][:STACKS_MAX]
+    stacks = [
+        stack
+        for name, number in wanted
+        for stack in cluster.stacks(view.name, names.index(name), number)
+    ]
     if not stacks and not output.json:
         raise click.ClickException(
             f"no {'such ' if stage else ''}task of job {view.name} is running; "
@@ -126,9 +138,10 @@ def show_stacks(
         )
     now = time.time_ns() / 1e9
     texts = (
-        f"{names[one.stage]} task {one.task}, on {one.node} for {span(now - one.started_at)}\n"
-        + "\n".join(map(escape_line, one.text.splitlines()))
-        for one in stacks
+        f"{names[stack.stage]} task {stack.task}, on {stack.node} "
+        f"for {span(now - stack.started_at)}\n"
+        + "\n".join(map(escape_line, stack.text.splitlines()))
+        for stack in stacks
     )
     output.value(stacks, "\n\n".join(texts))
 

@@ -1,4 +1,4 @@
-"""Commands about many jobs: `job list`, and the selection that `job purge` shares with it."""
+"""The `job list` command, and the job search that it shares with `job purge`."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from peerdisco_common.rest.jobs import JobPage, JobSummary
 
 WIDE_COLUMNS = 100
-"""A narrower terminal leaves out the column of coordinators."""
+"""On a terminal narrower than this, `job list` omits the Coordinator column."""
 WAIT_S = 3.0
 """How long a node may read jobs and their sizes for one page."""
 PAGE_MAX = 1000
@@ -31,7 +31,7 @@ state_option = click.option(
     "states",
     type=click.Choice(["running", "done", "failed", "killed", "active", "ready", "dead"]),
     multiple=True,
-    callback=lambda _context, _option, states: tuple(_API_STATES.get(one, one) for one in states),
+    callback=lambda _context, _option, states: tuple(map(_API_STATES.get, states, states)),
     help="Select only jobs in this state. Can be repeated. Piped and JSON output use Disco's "
     "names: active (running), ready (done) and dead (failed or killed).",
 )
@@ -80,7 +80,14 @@ def list_jobs(
     page = find_jobs(cluster, prefix, states=states, owner=owner, name=name, limit=limit)
     headers = ["Job", "State", "Submitted (UTC)", "Owner", "Coordinator", "Done"]
     rows = [
-        [job.name, job.state, moment(job.submitted_at), job.owner, job.coordinator, _done(job)]
+        [
+            job.name,
+            job.state,
+            moment(job.submitted_at),
+            job.owner,
+            job.coordinator,
+            _describe_progress(job),
+        ]
         for job in page.jobs
     ]
     if long or sys.stdout.isatty():  # scripts rely on the columns and states that a pipe gets
@@ -88,7 +95,7 @@ def list_jobs(
         headers += ["Size", *["Reason"] * has_reasons]
         for row, job in zip(rows, page.jobs, strict=True):
             row[1] = job.outcome or job.state
-            row += [size(job.bytes), *[job.reason if long else _short(job.reason)] * has_reasons]
+            row += [size(job.bytes), *[job.reason if long else _truncate(job.reason)] * has_reasons]
     if sys.stdout.isatty():
         for row, job in zip(rows, page.jobs, strict=True):
             row[0] = listed_name(job)
@@ -119,7 +126,9 @@ def find_jobs(
     from peerdisco_common.rest.jobs import JobPage
 
     jobs: list[JobSummary] = []
-    after, incomplete, is_search = "", False, bool(states or owner)
+    is_search = bool(states or owner)
+    after = ""
+    incomplete = False
     has_gaps = False
     with progress_line() as show:
         while True:
@@ -133,7 +142,8 @@ def find_jobs(
                 wait_s=WAIT_S if with_sizes or is_search else 0,
             )
             jobs += page.jobs
-            after, incomplete = page.next, incomplete or page.incomplete
+            after = page.next
+            incomplete = incomplete or page.incomplete
             has_gaps = has_gaps or (page.incomplete and not page.lacks_only_details)
             is_one_page = limit <= PAGE_MAX and not (is_search or name)
             if not after or len(jobs) >= limit or is_one_page:
@@ -147,17 +157,19 @@ def find_jobs(
             show(f"{len(jobs):,} jobs found{left}")
 
 
-def _short(reason: str) -> str:
+def _truncate(reason: str) -> str:
     is_long = len(reason) > REASON_CHARACTERS_MAX
     return reason[: REASON_CHARACTERS_MAX - 3] + "..." if is_long else reason
 
 
-def _done(job: JobSummary) -> str:
+def _describe_progress(job: JobSummary) -> str:
     if not job.items:
         from peerdisco_common.display import bad_record_tally
 
-        is_unsaid = job.bad_records and not (sys.stdout.isatty() and job.state == "ready")
-        return f"{job.tasks_done}/{job.tasks}" + (f", {bad_record_tally(job)}" if is_unsaid else "")
+        shows_bad_records = job.bad_records and not (sys.stdout.isatty() and job.state == "ready")
+        return f"{job.tasks_done}/{job.tasks}" + (
+            f", {bad_record_tally(job)}" if shows_bad_records else ""
+        )
     count = job.items_failed + job.commands_failed
     failed = f", {count} failed" if count else ""
     return f"{job.items_done}/{job.items} items{failed}"

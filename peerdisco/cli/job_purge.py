@@ -1,4 +1,4 @@
-"""Purging many jobs: now, by `job purge`, or from now on, by `job retention`."""
+"""Purges many jobs at once with `job purge`, or automatically with `job retention`."""
 
 from __future__ import annotations
 
@@ -41,20 +41,20 @@ class JobFilter:
     older_than_s: float | None
 
     def has(self, job: JobSummary, now: float) -> bool:
-        """Whether the job's name and age match; state and owner are not checked here."""
+        """Return True if a job's name and age match. State and owner are not checked here."""
         since = max(job.finished_at, job.submitted_at)
         if self.older_than_s is not None and not 0 < since < now - self.older_than_s:
             return False
-        return not self.patterns or any(_matches(job.name, one) for one in self.patterns)
+        return not self.patterns or any(_matches(job.name, pattern) for pattern in self.patterns)
 
 
 def _matches(name: str, pattern: str) -> bool:
-    """Match a job's name; its random part from `@` on counts only if the pattern has an `@`."""
+    """Match a job name against a glob, ignoring the suffix from `@` unless the glob has one."""
     return fnmatchcase(name if "@" in pattern else name.partition("@")[0], pattern)
 
 
 def is_pattern(name: str) -> bool:
-    """Whether a name has a wildcard, which no job's name has; `@?TEXT` stands for one job."""
+    """Return True if an argument is a glob pattern instead of a job name or `@?TEXT`."""
     return not name.startswith("@?") and _WILDCARD.search(name) is not None
 
 
@@ -63,13 +63,13 @@ def purge_selected(
 ) -> None:
     """Purge the selected jobs, except those that others need."""
     asks = not yes and not dry_run and sys.stdin.isatty()
-    jobs = _without_needed(_selected(selection, cluster, with_sizes=asks or dry_run), cluster)
+    jobs = _without_needed(_select_jobs(selection, cluster, with_sizes=asks or dry_run), cluster)
     if not jobs:
         click.echo("No jobs to purge.", err=True)
     elif dry_run:
         for job in jobs:
             output.value({"would_purge": job.name}, f"would purge {job.name}")
-        click.echo(f"Would purge {_amount(jobs)}; nothing was changed.", err=True)
+        click.echo(f"Would purge {_describe_amount(jobs)}; nothing was changed.", err=True)
     else:
         if asks:
             _confirm(jobs)
@@ -84,9 +84,10 @@ def _purge(names: Sequence[str], cluster: Cluster, output: Printer) -> None:
     with progress_line() as show:
         for done in range(0, len(names), PURGES_MAX):
             show(f"{done:,} of {len(names):,} jobs purged")
-            cluster.purge_all(some := names[done : done + PURGES_MAX])
+            batch = names[done : done + PURGES_MAX]
+            cluster.purge_all(batch)
             show("")
-            for name in some:
+            for name in batch:
                 report_purge(name, cluster, output)
 
 
@@ -102,7 +103,7 @@ def report_purge(name: str, cluster: Cluster, output: Printer) -> None:
     output.value({"purged": name}, text)
 
 
-def _selected(selection: JobFilter, cluster: Cluster, *, with_sizes: bool) -> list[JobSummary]:
+def _select_jobs(selection: JobFilter, cluster: Cluster, *, with_sizes: bool) -> list[JobSummary]:
     from peerdisco.client.errors import Unavailable
 
     prefix = _WILDCARD.split(selection.patterns[0])[0] if len(selection.patterns) == 1 else ""
@@ -152,10 +153,10 @@ def _confirm(jobs: Sequence[JobSummary]) -> None:
         click.echo(escape_line(f"  {listed_name(job)}  {state}  {job.owner}"), err=True)
     if len(jobs) > SHOWN_MAX:
         click.echo(f"  and {len(jobs) - SHOWN_MAX:,} older ones; --dry-run lists all", err=True)
-    click.confirm(f"Purge {_amount(jobs)}? This cannot be undone.", abort=True, err=True)
+    click.confirm(f"Purge {_describe_amount(jobs)}? This cannot be undone.", abort=True, err=True)
 
 
-def _amount(jobs: Sequence[JobSummary]) -> str:
+def _describe_amount(jobs: Sequence[JobSummary]) -> str:
 
     known = [job.bytes for job in jobs if job.bytes >= 0]
     at_least = "" if len(known) == len(jobs) else "at least "
@@ -178,7 +179,7 @@ def show_retention(cluster: Cluster, output: Printer) -> None:
     from peerdisco_common.display import moment
 
     view = cluster.retention()
-    lines = [_policy(view)]
+    lines = [_describe_policy(view)]
     if view.swept_at:
         done = f"{plural(view.purged, 'job')} purged, {view.spared} kept because others need them"
         lines.append(f"last check at {moment(view.swept_at)} UTC: {done}")
@@ -202,7 +203,7 @@ def set_retention(
     if max_age is None and max_jobs is None:
         raise click.UsageError("specify --max-age, --max-jobs, or both")
     view = cluster.set_retention(max_age_s=max_age, max_jobs=max_jobs)
-    output.value(view, f"{_policy(view)}, beginning within a few minutes")
+    output.value(view, f"{_describe_policy(view)}, beginning within a few minutes")
 
 
 @retention.command()
@@ -210,10 +211,10 @@ def set_retention(
 def off(cluster: Cluster, output: Printer) -> None:
     """Keep all jobs until they are purged by hand."""
     view = cluster.set_retention()
-    output.value(view, _policy(view))
+    output.value(view, _describe_policy(view))
 
 
-def _policy(view: RetentionView) -> str:
+def _describe_policy(view: RetentionView) -> str:
 
     age = re.sub(r" 0 \w+$", "", span(view.max_age_s or 0))  # not `30 d 0 h`
     limits = [f"{age} after their end"] if view.max_age_s else []

@@ -1,4 +1,4 @@
-"""The questions that job commands ask on a terminal before they do something hard to undo."""
+"""Confirmation prompts that job commands show before an action that is hard to undo."""
 
 from __future__ import annotations
 

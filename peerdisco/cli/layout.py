@@ -171,15 +171,15 @@ def dht() -> None:
 @client_command
 def find(key: str, cluster: Cluster, output: Printer) -> None:
     """Show which nodes store a key. KEY: a blob, tag://NAME, or 40 hexadecimal digits."""
-    found = cluster.find_key(key)
+    lookup = cluster.find_key(key)
     lines = [
-        f"key {found.key}, partition {found.partition}, epoch {found.epoch}",
-        "replicas: " + ", ".join(place.name for place in found.home),
+        f"key {lookup.key}, partition {lookup.partition}, epoch {lookup.epoch}",
+        "replicas: " + ", ".join(place.name for place in lookup.home),
     ]
-    if found.told_by:
-        nearest = ", ".join(place.name for place in found.nearest)
-        lines.append(f"reported by {found.told_by}; nearest nodes that responded: {nearest}")
-    output.value(found, "\n".join(lines))
+    if lookup.told_by:
+        nearest = ", ".join(place.name for place in lookup.nearest)
+        lines.append(f"reported by {lookup.told_by}; nearest nodes that responded: {nearest}")
+    output.value(lookup, "\n".join(lines))
 
 
 def _request(action: str, what: str, *, force: bool = False) -> LayoutRequest:
@@ -208,8 +208,15 @@ def _change(change: LayoutRequest, dry_run: bool, cluster: Cluster, output: Prin
 def _show_plan(plan: LayoutPlan, output: Printer) -> None:
 
     rows = [
-        (n.name, n.partitions_before, n.partitions_after, n.blobs_in, size(n.bytes_in), n.id)
-        for n in plan.nodes
+        (
+            node.name,
+            node.partitions_before,
+            node.partitions_after,
+            node.blobs_in,
+            size(node.bytes_in),
+            node.id,
+        )
+        for node in plan.nodes
     ]
     headers = ("Node", "Partitions", "After", "Receives blobs", "Bytes", "Id")
     output.table(headers, rows, plan)

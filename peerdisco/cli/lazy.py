@@ -81,7 +81,7 @@ class LazyGroup(Group):
         self._with_plugins = with_plugins
 
     def list_commands(self, ctx: click.Context) -> list[str]:
-        """The built-in commands in their order, then those from entry points."""
+        """Return the built-in commands in their order, followed by those from entry points."""
         del ctx
         return [*self._lazy, *sorted(set(self._plugins()) - set(self._lazy))]
 
@@ -104,12 +104,12 @@ class LazyGroup(Group):
             return super().resolve_command(ctx, args)
         except click.UsageError:
             name = args[0]
-            found = [
+            suggestions = [
                 f"{ctx.command_path} {group} {name}"
                 for group in self._lazy
                 if name in self._group(ctx, group)
             ]
-            if instead := self._replaced.get(name) or "` or `".join(found):
+            if instead := self._replaced.get(name) or "` or `".join(suggestions):
                 ctx.fail(f"No such command {name!r}; use `{instead}`.")
             raise
 

@@ -42,12 +42,13 @@ if TYPE_CHECKING:
     from peerdisco.client.cluster import Cluster
 
 FAILURES_COUNTED_MAX = 101
-SIGHUP, SIGPIPE = 1, 13
+SIGHUP = 1
+SIGPIPE = 13
 """The numbers of these signals on every system that has them. Windows has neither."""
 OWN_ERROR = 255
 """The exit code for errors of the map itself, as in GNU parallel; 1 to 101 count failures."""
 LINE_SHOWN_MAX = 300
-"""A longer command line is abridged where the summary says how to resume it."""
+"""A command line longer than this is replaced by "..." in the hint on resuming a map."""
 SET_FOR_TASKS = ("PYTHONPATH", "PYTHONHASHSEED", VARIABLE, PACK_VARIABLE)
 """Variables that an embedded node changes for its tasks; commands get the user's values.
 
@@ -63,7 +64,7 @@ class _Command(click.Command):
         given = list(args)
         with _own_exit_codes():
             rest = super().parse_args(ctx, args)
-        ctx.meta[_WORDS] = _shown_again(given, len(ctx.params.get("words") or ()))
+        ctx.meta[_WORDS] = _format_resume_arguments(given, len(ctx.params.get("words") or ()))
         return rest
 
     def invoke(self, ctx: click.Context) -> Any:
@@ -71,18 +72,24 @@ class _Command(click.Command):
             return super().invoke(ctx)
 
 
-def _shown_again(given: list[str], words: int) -> str:
-    """Return the arguments to print for resuming a map, without the secret `--peer` value."""
-    options, kept = iter(given[: len(given) - words]), []
+def _format_resume_arguments(arguments: list[str], word_count: int) -> str:
+    """Return the arguments to print for resuming a map, without the secret `--peer` value.
+
+    The last `word_count` arguments are the command and its arguments. The others are options.
+    """
+    command_start = len(arguments) - word_count
+    options = iter(arguments[:command_start])
+    kept = []
     for option in options:
         if option in ("--resume", "--peer"):
             next(options, None)
         elif not option.startswith(("--resume=", "--peer=")):
             kept.append(option)
-    line = shlex.join([*kept, *given[len(given) - words :]])
-    has_peer = any(one.startswith("--peer") for one in given[: len(given) - words])
-    is_shown = len(line) <= LINE_SHOWN_MAX and line.isprintable()
-    return "--peer ... " * has_peer + line if is_shown else "..."
+    line = shlex.join([*kept, *arguments[command_start:]])
+    if len(line) > LINE_SHOWN_MAX or not line.isprintable():
+        return "..."
+    has_peer = any(option.startswith("--peer") for option in arguments[:command_start])
+    return f"--peer ... {line}" if has_peer else line
 
 
 @contextmanager
@@ -121,7 +128,7 @@ def _size(text: str) -> int:
 
 
 def _full_name(_context: click.Context, _option: click.Parameter, name: str | None) -> str | None:
-    """Require a full name: a map purges itself, so `@` or a plain name may mean another one."""
+    """Require a full job name, because successful maps are purged and `@` may mean another."""
     if name is not None and name.find("@") < 1:
         raise click.BadParameter(
             f"{name!r} could be a map of other commands: give the full name, which the map has "
@@ -257,15 +264,15 @@ def map_command(
         if words or arg_files or dry_run or detach or settings["resume"] is not None:
             raise click.UsageError("--attach runs nothing new: leave out the command")
         cluster = find(peer)
-        found = mapping.Map[Outcome](
+        attached = mapping.Map[Outcome](
             resolve_job(cluster, attach),
             cluster,
             return_exceptions=True,
             show=show,
             show_output=False,
         )
-        _check_commands(cluster, found.name)
-        sys.exit(_print_resumably(found, output, "...", keep_order=keep_order))
+        _check_commands(cluster, attached.name)
+        sys.exit(_print_resumably(attached, output, "...", keep_order=keep_order))
     lines = command_lines(words, arg_files, null=null, quote=quote)
     if dry_run:
         for number, (line, _) in enumerate(lines, 1):
@@ -285,17 +292,19 @@ def map_command(
         with suppress(NotFound):  # `mapping.map` reports a missing job better
             _check_commands(cluster, options["resume"])
     options["show_output"] = False  # the commands' own output is in their results
-    both = [map(itemgetter(number), copy) for number, copy in enumerate(tee(lines))]
+    columns = [map(itemgetter(number), copy) for number, copy in enumerate(tee(lines))]
     with warnings_printed():
-        new = mapping.map(shell, *both, peer=cluster, return_exceptions=True, show=show, **options)
+        started = mapping.map(
+            shell, *columns, peer=cluster, return_exceptions=True, show=show, **options
+        )
     if detach:
-        output.value({"name": new.name}, new.name)
+        output.value({"name": started.name}, started.name)
         return
-    again = click.get_current_context().meta[_WORDS]
-    with _stopped_with_us(new, is_embedded=cluster.ends_with_us):
-        exit_code = _print_resumably(new, output, again, keep_order=keep_order)
+    resume_arguments = click.get_current_context().meta[_WORDS]
+    with _cancel_on_interrupt(started, is_embedded=cluster.ends_with_us):
+        exit_code = _print_resumably(started, output, resume_arguments, keep_order=keep_order)
     if not (exit_code or cluster.ends_with_us):
-        _purge(new)
+        _purge(started)
     sys.exit(exit_code)
 
 
@@ -335,8 +344,8 @@ def _shell(settings: dict[str, Any], *, is_embedded: bool) -> Shell:
 
 
 @contextmanager
-def _stopped_with_us(commands: mapping.Map[Outcome], *, is_embedded: bool) -> Iterator[None]:
-    """Stop the commands if the user stops this program; not if it only loses its terminal."""
+def _cancel_on_interrupt(commands: mapping.Map[Outcome], *, is_embedded: bool) -> Iterator[None]:
+    """Cancel the commands if the user stops this program, but not if its terminal closes."""
     again = f"`peerdisco map --attach {commands.name}`"
     try:
         yield
@@ -380,7 +389,8 @@ def _purge(commands: mapping.Map[Outcome]) -> None:
 
 def _print_outcomes(commands: mapping.Map[Outcome], output: Printer, *, keep_order: bool) -> int:
     """Print each command's output in one piece, and return the exit code of the map."""
-    failures, first = 0, ""
+    failures = 0
+    first_failure = ""
     for index, value in enumerate(commands) if keep_order else commands.as_completed():
         outcome = _outcome(value, commands.name)
         if output.json:
@@ -394,11 +404,15 @@ def _print_outcomes(commands: mapping.Map[Outcome], output: Printer, *, keep_ord
             which = f"command {index + 1}" + (f" (`{line:.200}`)" if line else "")
             if outcome["error"]:
                 click.echo(f"peerdisco: {which} failed: {outcome['error']}", err=True)
-            elif not first:
-                first = f"; {which} exited with {outcome['exit_code']} on node {outcome['node']}"
+            elif not first_failure:
+                first_failure = (
+                    f"; {which} exited with {outcome['exit_code']} on node {outcome['node']}"
+                )
             failures += 1
     if failures:
-        click.echo(f"peerdisco: {failures} of {len(commands)} commands failed{first}", err=True)
+        click.echo(
+            f"peerdisco: {failures} of {len(commands)} commands failed{first_failure}", err=True
+        )
     return min(failures, FAILURES_COUNTED_MAX)
 
 

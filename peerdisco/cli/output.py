@@ -1,7 +1,7 @@
-"""The output of commands: a table on a terminal, plain lines in a pipe, JSON when asked.
+"""Prints command results as a table on a terminal, as plain lines in a pipe, or as JSON.
 
-No colour and no drawing characters unless standard output is a terminal and NO_COLOR is not set.
-Data goes into a pipe exactly; `peerdisco_common.terminal` escapes it for a terminal.
+Colours and box-drawing characters are used only if standard output is a terminal and NO_COLOR is
+not set. Piped data is unchanged, and `peerdisco_common.terminal` escapes data for a terminal.
 """
 
 from __future__ import annotations
@@ -38,6 +38,7 @@ class Printer:
         self.fancy = not json and sys.stdout.isatty() and "NO_COLOR" not in os.environ
 
     def value(self, value: object, text: str | None = None) -> None:
+        """Print `value` in JSON mode. Otherwise print `text`, if it is given."""
         if self.json:
             click.echo(msgspec.json.encode(value))
         elif text is not None:
@@ -100,14 +101,17 @@ def warnings_printed() -> Iterator[None]:
 @contextmanager
 def progress_line() -> Iterator[Callable[[str], None]]:
     """Yield a function that shows a progress line if stderr is a terminal; '' clears the line."""
-    shown, shown_at, is_terminal = "", 0.0, sys.stderr.isatty()
+    shown = ""
+    shown_at = 0.0
+    is_terminal = sys.stderr.isatty()
     # Bypass `guard_terminal`, which would escape \r.
     terminal = getattr(sys.stderr, "rich_proxied_file", sys.stderr)
 
     def show(text: str) -> None:
         nonlocal shown, shown_at
         if is_terminal and (not text or time.monotonic() - shown_at >= REDRAW_S):
-            shown, shown_at = text.ljust(len(shown)), time.monotonic() if text else 0.0
+            shown = text.ljust(len(shown))
+            shown_at = time.monotonic() if text else 0.0
             print(escape_line(shown), end="\r", file=terminal, flush=True)
 
     try:
@@ -165,9 +169,9 @@ def _widths(lines: Sequence[Sequence[str]], width: int) -> list[int]:
     ]
     excess = sum(widths) - width
     for index in sorted(range(len(widths)), key=lambda index: -spare[index]):
-        given = max(0, min(excess, spare[index]))
-        widths[index] -= given
-        excess -= given
+        reduction = max(0, min(excess, spare[index]))
+        widths[index] -= reduction
+        excess -= reduction
     return widths
 
 

@@ -43,10 +43,10 @@ def load(
         path, _, class_name = program.rpartition(".")
         module = _import_by_name(path, program)
     if class_name:
-        found: Any = getattr(module, class_name, None)
-        if not (isinstance(found, type) and issubclass(found, Job)):
+        job_class: Any = getattr(module, class_name, None)
+        if not (isinstance(job_class, type) and issubclass(job_class, Job)):
             raise BadJob(f"{path} has no Job class named {class_name}")
-        return found(name, cluster), {}
+        return job_class(name, cluster), {}
     classes = [
         value
         for value in vars(module).values()
@@ -68,7 +68,7 @@ def load(
 
 
 def file_of(program: str) -> str:
-    """The file of a program that was loaded."""
+    """Return the path of the source file of a program that `load` has imported."""
     path = program.partition(":")[0]
     return path if path.endswith(".py") else str(sys.modules[program.rpartition(".")[0]].__file__)
 
@@ -149,7 +149,7 @@ def _advice(error: Exception) -> str:
 
 
 def _traceback_in(error: Exception, module: ModuleType) -> str:
-    """The traceback from the module's first frame on, without the import machinery."""
+    """Format a traceback, starting at the module's first frame to hide the import machinery."""
     trace = error.__traceback__
     while trace is not None and trace.tb_frame.f_code.co_filename != module.__file__:
         trace = trace.tb_next
@@ -159,9 +159,9 @@ def _traceback_in(error: Exception, module: ModuleType) -> str:
 def _from_functions(
     module: ModuleType, name: str | None, cluster: Cluster
 ) -> tuple[Job, dict[str, Any]]:
-    found = options_in(module, Source.MODULE, {})
-    if not {"map", "reduce", "pipeline"} & found.keys():
+    options = options_in(module, Source.MODULE, {})
+    if not {"map", "reduce", "pipeline"} & options.keys():
         raise BadJob(f"{module.__file__} has neither a Job class nor functions map and reduce")
-    if "pipeline" in found:  # map and reduce may be functions of its stages
-        found = {key: one for key, one in found.items() if not OPTIONS[key].stage}
-    return Job(name or module.__name__.replace(".", "_"), cluster), found
+    if "pipeline" in options:  # map and reduce may be functions of its stages
+        options = {key: value for key, value in options.items() if not OPTIONS[key].stage}
+    return Job(name or module.__name__.replace(".", "_"), cluster), options

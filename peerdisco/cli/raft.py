@@ -25,7 +25,8 @@ def list_groups(cluster: Cluster, output: Printer) -> None:
     """List all groups with their leaders and voters."""
     groups = cluster.raft_groups()
     rows = [
-        (one.name, one.state.value, one.leader, one.term, " ".join(one.voters)) for one in groups
+        (group.name, group.state.value, group.leader, group.term, " ".join(group.voters))
+        for group in groups
     ]
     output.table(("Group", "State", "Leader", "Term", "Voters"), rows, groups)
 
@@ -43,16 +44,23 @@ def show(group: str, cluster: Cluster, output: Printer) -> None:
         click.echo(line)
     rows = [
         (
-            one.node,
-            one.part,
-            one.role,
+            member.node,
+            member.part,
+            member.role,
             *(
                 "?" if number < 0 else number
-                for number in (one.term, one.last, one.match, one.commit, one.applied, one.snapshot)
+                for number in (
+                    member.term,
+                    member.last,
+                    member.match,
+                    member.commit,
+                    member.applied,
+                    member.snapshot,
+                )
             ),
-            one.id,
+            member.id,
         )
-        for one in detail.members
+        for member in detail.members
     ]
     headers = ("Node", "Part", "Role", "Term", "Last", "Match", "Commit", "Applied", "Snapshot")
     output.table((*headers, "Id"), rows, detail)
@@ -78,8 +86,10 @@ def recover(group: str, keep: str, yes: bool, cluster: Cluster, output: Printer)
         click.echo(f"{plan.name}: {plan.kept} becomes the only member;", err=True)
         click.echo(f"{plan.consequence}.", err=True)
         click.confirm("Are the other nodes permanently lost?", abort=True, err=True)
-    done = cluster.recover(group, keep, confirmed=True)
-    output.value(done, f"{done.name}: {done.kept} is now the only member; {done.consequence}")
+    result = cluster.recover(group, keep, confirmed=True)
+    output.value(
+        result, f"{result.name}: {result.kept} is now the only member; {result.consequence}"
+    )
 
 
 def _summary(detail: GroupDetail) -> list[str]:

@@ -156,7 +156,8 @@ def _follow(run: Run, output: Printer, *, timestamps: bool) -> int:
     decoders = {"stdout": new_decoder("replace"), "stderr": new_decoder("replace")}
     is_at_line_start = {"stdout": True, "stderr": True}
     for chunk in run.output():
-        stream, data = chunk.stream, chunk.data
+        stream = chunk.stream
+        data = chunk.data
         if output.json:
             time = {"time": chunk.time or None} if timestamps else {}
             output.value({"stream": stream, "text": decoders[stream].decode(data), **time})

@@ -36,21 +36,27 @@ def config(ctx: click.Context, /, every: bool, json: bool) -> None:
     settings = [*_options(node), _peer(node), _packages(), *_overrides(node, every=every)]
     columns = ("Name", "Value", "From", "Meaning")[: 4 if every else 3]
     rows = [
-        (one.name, "" if one.value is None else one.value, one.origin, one.meaning)[: len(columns)]
-        for one in settings
+        (
+            setting.name,
+            "" if setting.value is None else setting.value,
+            setting.origin,
+            setting.meaning,
+        )[: len(columns)]
+        for setting in settings
     ]
     Printer(json=json).table(columns, rows, settings)
 
 
 def started_with(node: click.Context) -> list[Setting]:
-    """The options of a running node, and the settings that were changed."""
+    """Return a running node's options, and the settings that differ from their defaults."""
     return [*_options(node), *_overrides(node, every=False)]
 
 
 def _options(node: click.Context) -> Iterator[Setting]:
     for name, option in options_of(node.command).items():
         if name != SET:
-            value, default = node.params[str(option.name)], option.to_info_dict()["default"]
+            value = node.params[str(option.name)]
+            default = option.to_info_dict()["default"]
             yield Setting(name, value, _origin(node, option), default, option.help or "")
 
 
@@ -89,11 +95,12 @@ def _packages() -> Setting:
 def _overrides(node: click.Context, *, every: bool) -> Iterator[Setting]:
     given = node.params["settings"]
     chosen = parse_settings(chosen_overrides(node, given))
-    in_option = {RENAMED.get(name, name) for name, _, _ in (one.partition("=") for one in given)}
-    files = {
-        RENAMED.get(name := key.removeprefix(f"{SET}."), name): entry.file
-        for key, entry in node.meta[ENTRIES].items()
-    }
+    given_names = (assignment.partition("=")[0] for assignment in given)
+    in_option = {RENAMED.get(name, name) for name in given_names}
+    files = {}
+    for key, entry in node.meta[ENTRIES].items():
+        name = key.removeprefix(f"{SET}.")
+        files[RENAMED.get(name, name)] = entry.file
     for setting in describe_settings():
         name = setting.name.removeprefix(f"{SET}.")
         if name in in_option:

@@ -30,7 +30,7 @@ def exit_on_signals() -> Iterator[None]:
     for number in taken:
         signal.signal(number, end)
     try:
-        with _repeated(taken, handled):
+        with _redeliver_signals(taken, handled):
             yield
     finally:
         for number in taken:
@@ -38,7 +38,7 @@ def exit_on_signals() -> Iterator[None]:
 
 
 @contextmanager
-def _repeated(numbers: Sequence[int], handled: Sequence[int]) -> Iterator[None]:
+def _redeliver_signals(numbers: Sequence[int], handled: Sequence[int]) -> Iterator[None]:
     """Repeat a termination signal until its handler runs.
 
     A signal that arrives just before a blocking read does not interrupt it, and Python calls the

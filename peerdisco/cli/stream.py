@@ -132,13 +132,13 @@ def stream(
 
 
 def contents(files: Sequence[str]) -> dict[str, bytes]:
-    """The contents of the `--file` arguments, by their names in a task's directory."""
-    found: dict[str, bytes] = {}
+    """Read the `--file` arguments, and return their contents keyed by base name."""
+    by_name: dict[str, bytes] = {}
     for file in map(Path, files):
         content = file.read_bytes()
-        if found.setdefault(file.name, content) != content:
+        if by_name.setdefault(file.name, content) != content:
             raise click.UsageError(f"two of --file are called {file.name}: rename one")
-    return found
+    return by_name
 
 
 def _codes(text: str) -> tuple[int, ...]:

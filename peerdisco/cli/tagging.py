@@ -17,8 +17,8 @@ if TYPE_CHECKING:
     from peerdisco.client.ddfs import DDFS
 
 
-def hidden(_: click.Context, __: click.Parameter, secret: str | None) -> str | None:
-    """A click callback that hides the argument from the process list."""
+def hide_argument(_: click.Context, __: click.Parameter, secret: str | None) -> str | None:
+    """Hide a secret argument from the process list. This function is a click callback."""
     from peerdisco.host.command_line import hide_secrets
 
     if secret is not None:
@@ -38,7 +38,7 @@ def tag_command(function: Callable[..., None]) -> Callable[..., None]:
     return click.option(
         "-t",
         "--token",
-        callback=hidden,
+        callback=hide_argument,
         help="The tag's token. Other users of this machine can see this option in the process "
         "list, so prefer $DDFS_READ_TOKEN and $DDFS_WRITE_TOKEN.",
     )(client_command(command))
@@ -85,7 +85,7 @@ version_option = click.option(
 )
 
 
-def expanded(files: DDFS, tags: Iterable[str], *, prefix: bool) -> list[str]:
+def expand_prefixes(files: DDFS, tags: Iterable[str], *, prefix: bool) -> list[str]:
     """Return the named tags, or with `prefix` all tags that begin with one of the names."""
     if not prefix:
         return list(tags)
@@ -99,7 +99,7 @@ def entries(urls: Iterable[str]) -> list[list[str]]:
 
 
 def existing(files: DDFS, tags: Iterable[str], *, ignore_missing: bool) -> list[str]:
-    """Return the tags, with `ignore_missing` only those that exist."""
+    """Return the given tags, leaving out those that do not exist if `ignore_missing` is set."""
     return [tag for tag in tags if not ignore_missing or files.exists(tag)]
 
 

@@ -54,9 +54,9 @@ def create(
         link = cluster.tokens.login(name=name, ttl_s=ttl, read_only=read_only)
         output.value({"link": link.link, **_id(link.id, is_strict=is_strict)}, link.link)
         return
-    made = cluster.tokens.create(name=name, ttl_s=ttl, read_only=read_only)
-    output.value({"client": made.client, **_id(made.id, is_strict=is_strict)}, made.client)
-    _warn(made.notices)
+    created = cluster.tokens.create(name=name, ttl_s=ttl, read_only=read_only)
+    output.value({"client": created.client, **_id(created.id, is_strict=is_strict)}, created.client)
+    _warn(created.notices)
 
 
 @token.command()
@@ -70,10 +70,10 @@ def join(cluster: Cluster, output: Printer, ttl: float | None, name: str) -> Non
 
     If this node's client port is open, the command also opens the client port of each new node.
     """
-    made = cluster.tokens.join(name=name, ttl_s=ttl)
-    command = " ".join((made.command, *map(shlex.quote, made.options)))
-    output.value({"join": command, **_id(made.id, is_strict=bool(name or ttl))}, command)
-    _warn(made.notices)
+    created = cluster.tokens.join(name=name, ttl_s=ttl)
+    command = " ".join((created.command, *map(shlex.quote, created.options)))
+    output.value({"join": command, **_id(created.id, is_strict=bool(name or ttl))}, command)
+    _warn(created.notices)
 
 
 @token.command("list")
@@ -87,14 +87,14 @@ def list_tokens(cluster: Cluster, output: Printer) -> None:
     page = cluster.tokens.list()
     rows = [
         (
-            one.id,
-            one.name or "-",
-            one.kind.value,
-            "read-only" if one.read_only else "full",
-            time.strftime("%Y-%m-%d %H:%M", time.localtime(one.expires_at)),
-            one.creator,
+            entry.id,
+            entry.name or "-",
+            entry.kind.value,
+            "read-only" if entry.read_only else "full",
+            time.strftime("%Y-%m-%d %H:%M", time.localtime(entry.expires_at)),
+            entry.creator,
         )
-        for one in page.tokens
+        for entry in page.tokens
     ]
     output.table(("Token", "Name", "Kind", "Access", "Expires", "Creator"), rows, page.tokens)
     _warn(page.notices)
@@ -110,10 +110,10 @@ def revoke(which: str, cluster: Cluster, output: Printer) -> None:
     standard input. Revoking a token does not lock out anyone who has already used it to join a node
     or to run a job.
     """
-    done = cluster.tokens.revoke(sys.stdin.read() if which == "-" else which)
-    name = f" ({done.token.name})" if done.token.name else ""
-    headline = f"Revoked the {done.token.kind.value} token {done.token.id}{name}."
-    output.value(done, "\n".join((headline, *done.notices)))
+    result = cluster.tokens.revoke(sys.stdin.read() if which == "-" else which)
+    name = f" ({result.token.name})" if result.token.name else ""
+    headline = f"Revoked the {result.token.kind.value} token {result.token.id}{name}."
+    output.value(result, "\n".join((headline, *result.notices)))
 
 
 def _id(token_id: str, *, is_strict: bool) -> dict[str, str]:

@@ -16,7 +16,7 @@ import click
 from peerdisco.cli.output import progress_line, warnings_printed
 from peerdisco.cli.tagging import (
     durability_option,
-    expanded,
+    expand_prefixes,
     forceon_option,
     ignore_option,
     prefix_option,
@@ -99,27 +99,27 @@ def push(
     """
     if compress and not tarballs:
         raise click.UsageError("-z compresses the files in archives, so it requires -x.")
-    found: Iterable[Any] = _paths(names, recursive=recursive, tables=not tarballs)
+    sources: Iterable[Any] = _paths(names, recursive=recursive, tables=not tarballs)
     if tarballs:
-        found = (
+        sources = (
             (content, member)
-            for name in found
+            for name in sources
             for member, content, _ in files.tarblobs(
                 name, compress=compress, include=include, exclude=exclude, safe_names=False
             )
         )
     else:
-        found = [
+        sources = [
             name
-            for name in found
+            for name in sources
             if include in str(name) and not (exclude and exclude in str(name))
         ]
         if keep_paths:
-            found = list(map(_named_by_path, found))
+            sources = list(map(_named_by_path, sources))
         elif recursive:
-            _warn_of_equal_names(found)
+            _warn_of_equal_names(sources)
     with warnings_printed():
-        stored = files.push(tag, found, replicas=replicas, update=update, durability=durability)
+        stored = files.push(tag, sources, replicas=replicas, update=update, durability=durability)
     _print_stored(stored, output)
 
 
@@ -347,13 +347,14 @@ def _entries(
     from peerdisco.client.storage.entries import as_stored
     from peerdisco_common.rest.disco_urls import blob_of
 
-    before = ""
-    for name in expanded(files, names, prefix=prefix):
-        before, last = name, before
+    latest_name = ""
+    for name in expand_prefixes(files, names, prefix=prefix):
+        previous_name = latest_name
+        latest_name = name
         if jobs:
             job = resolve_job(files.cluster, name)
             yield from Job(job, files.cluster).wait(show=False, timeout=0)
-        elif last and blob_of(name) == last:
+        elif previous_name and blob_of(name) == previous_name:
             continue  # `ddfs urls` prints two URLs for a blob, and the shell splits them
         elif has_scheme(name) and not name.startswith(TAG):
             yield [name]
@@ -393,7 +394,7 @@ def _paths(names: Iterable[str], *, recursive: bool, tables: bool = False) -> It
         elif recursive and Path(name).is_dir():
             yield from (
                 path
-                for path in sorted(Path(name).rglob("*"), key=lambda one: one.parts)
+                for path in sorted(Path(name).rglob("*"), key=lambda entry: entry.parts)
                 if path.is_file()
             )
         elif tables and is_table(name):

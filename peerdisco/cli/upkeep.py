@@ -83,8 +83,8 @@ def scrub(now: bool, cluster: Cluster, output: Printer) -> None:
         (
             node.name,
             moment(node.last.finished_at) if node.last else "never",
-            _pass(node.last),
-            _pass(node.running) if node.answers else "silent",
+            _describe_scrub(node.last),
+            _describe_scrub(node.running) if node.answers else "silent",
             node.aside or "",
         )
         for node in view.nodes
@@ -93,7 +93,7 @@ def scrub(now: bool, cluster: Cluster, output: Printer) -> None:
     output.table(headers, rows, view)
 
 
-def _pass(scrubbed: PassView | None) -> str:
+def _describe_scrub(scrubbed: PassView | None) -> str:
 
     if scrubbed is None:
         return ""
@@ -161,16 +161,18 @@ def _du_by_prefix(prefix: str, sort: str, limit: int, cluster: Cluster, output: 
             page = ask(wait_s=COUNT_POLL_S)
     if page.problem:
         raise Unavailable(f"cannot count the tags: {page.problem}")
-    found = {row.name: row for row in page.rows}  # a newer count may repeat a row
-    while page.next >= 0 and len(found) < limit:
-        page = ask(first=page.next, limit=limit - len(found), wait_s=0)
-        found |= {row.name: row for row in page.rows}
-    rows = [(size(one.bytes), one.tags, one.name + "*" * one.is_folder) for one in found.values()]
-    output.table(("Bytes", "Tags", "Name"), rows, replace(page, rows=tuple(found.values())))
+    rows_by_name = {row.name: row for row in page.rows}  # a newer count may repeat a row
+    while page.next >= 0 and len(rows_by_name) < limit:
+        page = ask(first=page.next, limit=limit - len(rows_by_name), wait_s=0)
+        rows_by_name |= {row.name: row for row in page.rows}
+    rows = [
+        (size(row.bytes), row.tags, row.name + "*" * row.is_folder) for row in rows_by_name.values()
+    ]
+    output.table(("Bytes", "Tags", "Name"), rows, replace(page, rows=tuple(rows_by_name.values())))
     if output.json:
         return
     if page.next >= 0:
-        click.echo(f"{page.total - len(found):,} more rows; raise --limit", err=True)
+        click.echo(f"{page.total - len(rows_by_name):,} more rows; raise --limit", err=True)
     if page.unknown:
         click.echo(f"{plural(page.unknown, 'blob')} not found, so sizes may be higher", err=True)
 
@@ -187,14 +189,14 @@ def show_quotas(cluster: Cluster, output: Printer) -> None:
     quotas = cluster.quotas()
     rows = [
         (
-            one.kind.value,
-            one.name,
-            size(one.used_bytes),
-            "" if one.bytes is None else size(one.bytes),
-            one.used_tags,
-            "" if one.tags is None else one.tags,
+            entry.kind.value,
+            entry.name,
+            size(entry.used_bytes),
+            "" if entry.bytes is None else size(entry.bytes),
+            entry.used_tags,
+            "" if entry.tags is None else entry.tags,
         )
-        for one in quotas
+        for entry in quotas
     ]
     output.table(("Kind", "Name", "Bytes used", "Limit", "Tags used", "Limit"), rows, quotas)
 
@@ -300,9 +302,9 @@ def _print_collection(view: CollectionView, output: Printer) -> None:
     for tally in view.tallies:
         label = VERDICTS.get(tally.verdict, tally.verdict)
         lines.append(f"{label}: {plural(tally.copies, 'copy')}, {size(tally.bytes)}")
-    for one in view.sample:
-        label = VERDICTS.get(one.verdict, one.verdict)
-        lines.append(f"{one.id}\t{size(one.bytes)}\t{label}: {one.reason}")
+    for blob in view.sample:
+        label = VERDICTS.get(blob.verdict, blob.verdict)
+        lines.append(f"{blob.id}\t{size(blob.bytes)}\t{label}: {blob.reason}")
     if view.held:
         lines.append("garbage collection is on hold")
     if view.failed:

@@ -138,7 +138,7 @@ def run(
     from peerdisco.client.job import Job
 
     pipeline: dict[str, str] = {}
-    for stage, _, grouping in (each.partition("=") for each in stages):
+    for stage, _, grouping in (text.partition("=") for text in stages):
         if stage in pipeline or not (stage and grouping):
             raise click.UsageError(
                 f"invalid --stage {stage!r}: give each a name of its own, as in map=split"

@@ -1,13 +1,13 @@
-"""Disco's modules, classes and functions, for programs that were written for Disco.
+"""A Disco-compatible API, for programs that were written for Disco.
 
     python -m peerdisco.disco program.py
 
-runs a program whose imports say `disco`. The modules have Disco's names and are thin adapters over
-`peerdisco.client` and `peerdisco.functions`; `docs/from-disco.md` lists what differs. `imports.py`
-makes `import disco` work, and `nodes.py` prepares task processes.
+runs a program that imports `disco`. The modules have Disco's names, and are thin adapters over
+`peerdisco.client` and `peerdisco.functions`. `docs/from-disco.md` lists the differences.
+`imports.py` makes `import disco` work, and `nodes.py` prepares task processes.
 
-Imports run one way, from `core` and `job` over `worker/`, `task` and `util/` down to `opening`,
-`oob`, `settings` and `error`. The one exception, `Job.disco`, is forced by Disco's interface.
+Imports go in one direction: from `core` and `job`, through `worker/`, `task` and `util/`, down to
+`opening`, `oob`, `settings` and `error`. Disco's interface forces one exception, `Job.disco`.
 """
 
 JOBPACK_VERSION1 = 1

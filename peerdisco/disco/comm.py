@@ -68,7 +68,7 @@ def request(
 
 
 def download(url: str) -> bytes:
-    """The content of a URL."""
+    """Return the content of a URL as bytes."""
     with open_url(url) as file:
         return file.read()
 

@@ -14,8 +14,10 @@ from urllib.parse import urlencode
 
 basestring = str
 integer_types = int
-pickle_load, pickle_loads = pickle.load, pickle.loads
-pickle_dump, pickle_dumps = pickle.dump, pickle.dumps
+pickle_load = pickle.load
+pickle_loads = pickle.loads
+pickle_dump = pickle.dump
+pickle_dumps = pickle.dumps
 UnpicklingError = pickle.UnpicklingError
 
 
@@ -29,12 +31,12 @@ class file(io.FileIO, metaclass=_AnyFile):  # type: ignore[metaclass]  # noqa: N
 
 
 def str_to_bytes(text: str | bytes) -> bytes:
-    """Text as UTF-8; bytes as they are."""
+    """Encode a string as UTF-8. Bytes are returned unchanged."""
     return text if isinstance(text, bytes) else text.encode()
 
 
 def bytes_to_str(data: str | bytes) -> str:
-    """Bytes of UTF-8 as text; text as it is."""
+    """Decode UTF-8 bytes. A string is returned unchanged."""
     return data if isinstance(data, str) else data.decode()
 
 
@@ -54,7 +56,7 @@ def force_utf8(text: str) -> str:
 
 
 def persistent_hash(text: str | bytes) -> int:
-    """A hash that is the same in every process."""
+    """Return an MD5-based integer hash that is the same in every process."""
     return int(hashlib.md5(str_to_bytes(text), usedforsecurity=False).hexdigest(), 16)
 
 

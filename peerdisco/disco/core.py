@@ -176,12 +176,12 @@ class Disco:
         """
         if isinstance(jobspec, str | Job):
             return self._job(jobspec).results(timeout)
-        jobs = [one if isinstance(one, str | Job) else one[0] for one in jobspec]
+        jobs = [entry if isinstance(entry, str | Job) else entry[0] for entry in jobspec]
         while True:
-            found = [(job.name, job.results(0)) for job in map(self._job, jobs)]
-            active = [one for one in found if one[1][0] == "active"]
-            if len(active) < len(found) or not found or timeout <= 0:
-                return [one for one in found if one not in active], active
+            states = [(job.name, job.results(0)) for job in map(self._job, jobs)]
+            active = [(name, result) for name, result in states if result[0] == "active"]
+            if len(active) < len(states) or not states or timeout <= 0:
+                return [state for state in states if state not in active], active
             self._job(active[0][0]).results(min(timeout, PAUSE_MS))
             timeout -= PAUSE_MS
 
@@ -274,7 +274,8 @@ def result_iterator(
 
     def read(file: Any, size: int, url: str) -> Iterator[Any]:
         if url.startswith(RAW):  # as in tasks, a raw URL is text and is not percent-decoded
-            file = io.StringIO(text := url.removeprefix(RAW))
+            text = url.removeprefix(RAW)
+            file = io.StringIO(text)
             size = len(text.encode())
         try:
             if reader is chain_reader and tuple(input_stream) in ((), (func.map_input_stream,)):

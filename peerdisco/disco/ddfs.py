@@ -1,4 +1,4 @@
-"""`DDFS` with Disco's return values, in which the URL with a blob's name comes first."""
+"""A Disco-compatible `DDFS` client. In each entry, the URL with the blob's name comes first."""
 
 from __future__ import annotations
 
@@ -28,7 +28,8 @@ from peerdisco_common.urls import DISCO, RAW, unwrap_text, wrap_text
 
 Entries = list[list[str]]
 
-BAD_REQUEST, NOT_FOUND = 400, 404
+BAD_REQUEST = 400
+NOT_FOUND = 404
 DELETED = "deleted"
 
 
@@ -93,26 +94,26 @@ class DDFS:
 
     def get(self, tag: Any, token: str | None = None) -> Any:
         """Return a tag as a dictionary, with entries in `urls` and attributes in `user-data`."""
-        found = self._files.get(tag, token)
-        return _Tag(msgspec.structs.replace(found, urls=tuple(map(_outward, found.urls))))
+        view = self._files.get(tag, token)
+        return _Tag(msgspec.structs.replace(view, urls=tuple(map(_to_disco_entry, view.urls))))
 
     def urls(self, tag: Any, token: str | None = None) -> Entries:
         """Return a tag's entries, newest first. Each entry is a list of replica URLs."""
-        return list(map(_outward, self._files.urls(tag, token)))
+        return list(map(_to_disco_entry, self._files.urls(tag, token)))
 
     def blobs(self, tag: Any, ignore_missing: bool = True, token: str | None = None) -> Entries:
         """Return the replica URLs of each blob in a tag, following links to other tags."""
-        return _Blobs(map(_outward, self._files.blobs(tag, ignore_missing, token)))
+        return _Blobs(map(_to_disco_entry, self._files.blobs(tag, ignore_missing, token)))
 
     def walk(self, tag: Any, ignore_missing: bool = True, token: str | None = None) -> Any:
         """Yield (path of tags, linked tags, blobs) for each reachable tag, depth first."""
         for path, tags, blobs in self._files.walk(tag, ignore_missing, token):
-            yield path, tags, blobs and list(map(_outward, blobs))
+            yield path, tags, blobs and list(map(_to_disco_entry, blobs))
 
     def findtags(self, tags: Any, ignore_missing: bool = True, token: str | None = None) -> Any:
         """Yield (tag, linked tags, blobs) for each reachable tag."""
         for tag, named, blobs in self._files.findtags(tags, ignore_missing, token):
-            yield tag, named, list(map(_outward, blobs))
+            yield tag, named, list(map(_to_disco_entry, blobs))
 
     def list(self, prefix: str = "") -> list[str]:
         """Return the names of all tags that start with `prefix`."""
@@ -185,7 +186,7 @@ class DDFS:
         if more.get("update"):
             sources = list({_name(source): source for source in reversed(sources)}.values())[::-1]
         stored, urls = self._files.push(tag, sources, *arguments, **more)
-        return _urls(stored), list(map(_outward, urls))
+        return _urls(stored), list(map(_to_disco_entry, urls))
 
     def chunk(
         self,
@@ -212,15 +213,15 @@ class DDFS:
             reader = _text
         more["reader"] = reader
         stored, chunks = self._files.chunk(tag, urls, *arguments, **more)
-        return _urls(stored), list(map(_outward, chunks))
+        return _urls(stored), list(map(_to_disco_entry, chunks))
 
     def tag(self, tag: Any, urls: Iterable[Any], *arguments: Any, **more: Any) -> Any:
         """Add entries to the start of a tag, and return the URLs of the tag's new version."""
-        return _urls(self._files.tag(tag, _inward(urls), *arguments, **more))
+        return _urls(self._files.tag(tag, _to_native_entries(urls), *arguments, **more))
 
     def put(self, tag: Any, urls: Iterable[Any], *arguments: Any, **more: Any) -> Any:
         """Replace all entries of a tag, and return the URLs of the tag's new version."""
-        return _urls(self._files.put(tag, _inward(urls), *arguments, **more))
+        return _urls(self._files.put(tag, _to_native_entries(urls), *arguments, **more))
 
 
 def canonizetags(tags: Any) -> list[str]:
@@ -234,22 +235,22 @@ def relativizetags(tags: Any, parent: Any) -> list[str]:
 
 
 def _urls(tag: Any) -> list[str]:
-    """The URLs of a tag's current version, valid until its next change."""
+    """Return the URLs of a tag's current version, which are valid until the tag changes."""
     return [disco_tag_url("localhost", tag)]
 
 
-def _outward(entry: Sequence[str]) -> list[str]:
+def _to_disco_entry(entry: Sequence[str]) -> list[str]:
     """Convert a tag's entry to the form that Disco's programs read, with Disco's URL first."""
     urls = sorted(as_stored(entry), key=lambda url: not url.startswith(DISCO))
     return [unwrap_text(url) for url in urls]
 
 
-def _inward(urls: Iterable[Any]) -> list[list[str]]:
+def _to_native_entries(urls: Iterable[Any]) -> list[list[str]]:
     return [[wrap_text(url) for url in iterify(entry)] for entry in iterify(urls)]
 
 
 def _binary(source: Any) -> Any:
-    """A source for `push`, with a text file converted to UTF-8 bytes."""
+    """Return a source for `push`, converting an open text file to UTF-8 bytes."""
     file, *name = source if isinstance(source, tuple) else (source,)
     if isinstance(file, io.TextIOBase):
         file = io.BytesIO(file.read().encode())

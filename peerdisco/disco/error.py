@@ -12,7 +12,7 @@ DiscoError = PeerdiscoError
 
 
 RETRIED = (DataError, OSError, MemoryError)
-"""A task that raises one of these is retried. Any other exception ends its job."""
+"""The exceptions after which a task is retried. Any other exception fails the job."""
 
 
 class JobError(client.JobError):

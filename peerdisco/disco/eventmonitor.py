@@ -11,12 +11,12 @@ from peerdisco_common.terminal import escape_line
 
 
 class EventMonitor:
-    """Shows each event of a job once.
+    """Prints a job's new events each time it is refreshed.
 
     Args:
-        job: A `Job` of this package.
-        format: False or empty for nothing, `json` for a line of JSON for each event on standard
-            output; anything else for lines on standard error.
+        job: A Disco-compatible `Job`.
+        format: If false or empty, nothing is printed. With "json", each event is a line of JSON on
+            standard output. Any other value prints plain lines on standard error.
     """
 
     def __init__(self, job: Any, format: Any = None) -> None:  # noqa: A002 - Disco's name

@@ -46,7 +46,7 @@ class DiscoOutputStream_v1:  # noqa: N801 - Disco's name
 
 
 def DiscoOutputStream(stream: BinaryIO, version: int = -1, **more: Any) -> Any:  # noqa: N802
-    """Writes records in Disco's format, or with version 0 as lines."""
+    """Return a writer of records in Disco's format, or of plain lines if `version` is 0."""
     return DiscoOutputStream_v1(stream, **more) if version else _Lines(stream)
 
 
@@ -71,7 +71,8 @@ class AtomicFile(BufferedWriter):
     """A new binary file that appears under its path only when it is closed."""
 
     def __init__(self, path: str) -> None:
-        self.path, self.partial = path, f"{path}.partial"
+        self.path = path
+        self.partial = f"{path}.partial"
         Path(path).parent.mkdir(parents=True, exist_ok=True)
         super().__init__(FileIO(self.partial, "w"))
 
@@ -96,18 +97,20 @@ class Chunker:
 
     def chunks(self, records: Iterable[Any]) -> Iterator[bytes]:
         """Yield the bytes of each chunk."""
-        out, count = DiscoOutputStream_v1(BytesIO()), 0
+        out = DiscoOutputStream_v1(BytesIO())
+        count = 0
         for record in records:
             if out.size > self.chunk_size:
-                yield _closed(out)
-                out, count = DiscoOutputStream_v1(BytesIO()), 0
+                yield _finish_chunk(out)
+                out = DiscoOutputStream_v1(BytesIO())
+                count = 0
             out.append(record)
             count += 1
         if count:
-            yield _closed(out)
+            yield _finish_chunk(out)
 
 
-def _closed(out: DiscoOutputStream_v1) -> bytes:
+def _finish_chunk(out: DiscoOutputStream_v1) -> bytes:
     out.close()
     out.stream.seek(0)
     return out.stream.read()
@@ -133,15 +136,15 @@ class DiscoZipFile(ZipFile):
         self.write(inspect.getsourcefile(module) or "", arcname)
 
     def writesource(self, obj: object) -> None:
-        """Does nothing: a program's functions and classes are pickled with the job."""
+        """Do nothing, because functions and classes are pickled with the job."""
 
     def dumps(self) -> bytes:
-        """The archive, once it is closed."""
+        """Return the archive as bytes. Close the archive first."""
         return self._data.getvalue()
 
 
 def unzipped(archive: bytes) -> dict[str, bytes]:
-    """The files of an archive by their paths."""
+    """Return the files of a ZIP archive, as a mapping from path to content."""
     with ZipFile(BytesIO(archive)) as files:
         return {name: files.read(name) for name in files.namelist() if not name.endswith("/")}
 

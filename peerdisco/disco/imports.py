@@ -1,4 +1,4 @@
-"""Makes `import disco` mean `peerdisco.disco`, in this process only: nothing is installed."""
+"""Makes `import disco` load `peerdisco.disco` in this process, without installing anything."""
 
 from __future__ import annotations
 

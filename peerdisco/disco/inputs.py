@@ -22,17 +22,17 @@ EMPTY = "empty"
 def with_literal_raw(arguments: Mapping[str, Any]) -> dict[str, Any]:
     """Escape the `raw://` inputs in a job's arguments, since Disco did not percent-decode them."""
     inputs = list(map(literal_raw, listify(arguments["input"])))
-    if not any(one in (RAW, [RAW]) for one in inputs):
+    if not any(entry in (RAW, [RAW]) for entry in inputs):
         return {**arguments, "input": inputs}
     return {
         **arguments,
-        "input": [f"{EMPTY}://" if one in (RAW, [RAW]) else one for one in inputs],
+        "input": [f"{EMPTY}://" if entry in (RAW, [RAW]) else entry for entry in inputs],
         "schemes": {EMPTY: nothing, **(arguments["schemes"] or {})},
     }
 
 
 def literal_raw(entry: Any) -> Any:
-    """An input or a list of replicas, with `raw://` URLs escaped so that decoding restores them."""
+    """Escape the `raw://` URLs in an input, so that percent-decoding restores their text."""
     if isinstance(entry, str):
         return entry.replace("%", "%25") if entry.startswith(RAW) else entry
     return list(map(literal_raw, entry)) if type(entry) in (list, tuple) else entry

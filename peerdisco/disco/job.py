@@ -21,7 +21,12 @@ from peerdisco.disco.fileutils import unzipped
 from peerdisco.disco.inputs import with_literal_raw, without_dead_links
 from peerdisco.disco.jobpack import JobPack, reference_pack
 from peerdisco.disco.settings import DiscoSettings, peer_of
-from peerdisco.disco.stageless import is_stageless, listed, listing, with_process
+from peerdisco.disco.stageless import (
+    build_listing_job,
+    is_stageless,
+    read_listed_inputs,
+    with_process,
+)
 from peerdisco.disco.util import iterify
 from peerdisco.disco.worker import simple
 from peerdisco.disco.worker.arguments import ELSEWHERE, WITHOUT_EFFECT, adapted, up_to_stage
@@ -34,7 +39,7 @@ from peerdisco_common.urls import CLEANED_TAG, RESULTS_TAG, tag_url
 PARAMETERS = frozenset(OPTIONS) - {"inputs", "env"}  # Disco has no named inputs, and has `jobenvs`
 """The arguments of `run` that have an effect."""
 RESOURCES = frozenset({"cpus", "gpus", "labels", "cache", "secrets"})
-"""Options that are not passed on if a program's own worker may use their names otherwise."""
+"""Options that are not passed to peerdisco if a custom worker may use the same names."""
 FROM_JOBDICT = ("input", "owner", "scheduler", "save_results")
 """The arguments of `run` that are taken from the worker's `jobdict`."""
 NATIVE_STATE = ("_peer", "_inline_job", "_run_arguments")
@@ -134,18 +139,18 @@ class Job(client.Job):
             known = PARAMETERS | ELSEWHERE | WITHOUT_EFFECT | {"name"} | worker.keys()
             for name in sorted(jobargs.keys() - known):
                 warn(f"Job.run has no argument {name!r}, so it is ignored")
-        described = worker.jobdict(self, **jobargs)
-        self.name = INVALID_IN_NAME.sub("_", described["prefix"].partition("@")[0])
+        jobdict = worker.jobdict(self, **jobargs)
+        self.name = INVALID_IN_NAME.sub("_", jobdict["prefix"].partition("@")[0])
         self._jobargs = jobargs
         given = {
-            **{name: one for name, one in own_items(worker).items() if not hasattr(self, name)},
+            **{name: value for name, value in own_items(worker).items() if not hasattr(self, name)},
             **jobargs,
-            **{name: described[name] for name in FROM_JOBDICT},
+            **{name: jobdict[name] for name in FROM_JOBDICT},
             "required_files": unzipped(worker.jobhome(self, **jobargs)),
         }
-        ours = PARAMETERS - (RESOURCES if overridden(worker) else RESOURCES & worker.keys())
-        self._extra = {name: value for name, value in given.items() if name not in ours}
-        return super().run(**{name: one for name, one in given.items() if name in ours})
+        native_names = PARAMETERS - (RESOURCES if overridden(worker) else RESOURCES & worker.keys())
+        self._extra = {name: value for name, value in given.items() if name not in native_names}
+        return super().run(**{name: value for name, value in given.items() if name in native_names})
 
     def _submit_job(self, arguments: dict[str, Any]) -> Self:
         def extra(name: str) -> Any:
@@ -165,7 +170,7 @@ class Job(client.Job):
                 name = f"{type(self.worker).__name__}.{own[0]}"
                 warn(f"{name} is not called: tasks of a pipeline run the functions of its stages")
         if is_stageless(arguments):
-            arguments = listing(self._native.cluster, arguments)
+            arguments = build_listing_job(self._native.cluster, arguments)
         return Job.submit(self, arguments)  # a program may have its own `submit`
 
     def wait(  # type: ignore[override]  # Disco's order
@@ -244,7 +249,8 @@ class Job(client.Job):
         try:
             status, urls = self.results(poll_interval)
         except CommError:
-            status, urls = "active", []
+            status = "active"
+            urls = []
         if status == "ready":
             return urls
         if status != "active":
@@ -254,7 +260,7 @@ class Job(client.Job):
         raise Continue
 
     def _urls(self, job: JobView) -> list[Any]:
-        if (inputs := listed(self._native.cluster, job)) is not None:
+        if (inputs := read_listed_inputs(self._native.cluster, job)) is not None:
             return inputs
         tag = RESULTS_TAG + self.name
         if _exists(self._native.cluster, tag):
@@ -272,15 +278,15 @@ class Job(client.Job):
         submitted the original job.
         """
         job = self._native.status()
-        names = [one.name for one in job.stages]
+        names = [entry.name for entry in job.stages]
         if job.state is not JobState.READY or stage not in names or self._run_arguments is None:
             return self._native.stageresults(stage)
         if stage == names[-1]:
             return self._urls(job)
-        first = Job(
+        partial_job = Job(
             f"{self.name.partition('@')[0]}_{INVALID_IN_NAME.sub('_', stage)}", self._native.cluster
         )
-        return first.submit(up_to_stage(self._run_arguments, names.index(stage))).wait()
+        return partial_job.submit(up_to_stage(self._run_arguments, names.index(stage))).wait()
 
     def submit(self, arguments: dict[str, Any]) -> Self:
         """Submit the job with arguments that are already in peerdisco's format, and return it.
@@ -356,7 +362,7 @@ class Job(client.Job):
     def __getstate__(self) -> dict[str, Any]:
         """Pickle a job whose methods are its functions, without client state or tokens."""
         state = {**super().__getstate__(), "worker": None, "settings": DiscoSettings()}
-        return {name: one for name, one in state.items() if name not in ("_extra", "_jobargs")}
+        return {name: value for name, value in state.items() if name not in ("_extra", "_jobargs")}
 
 
 def _exists(cluster: client.Cluster, tag: str) -> bool:
@@ -400,7 +406,7 @@ class JobChain(dict[Job, Any]):
             status, _ = job.results(0)
             if status == UNKNOWN:
                 parts = list(self.inputs(job))
-                inputs = [one for part in parts if part is not None for one in part]
+                inputs = [url for part in parts if part is not None for url in part]
                 if None not in parts:
                     job.run(input=inputs)
             elif status == "dead":

@@ -42,8 +42,10 @@ class JobPack:
         jobdata: bytes,
     ) -> None:
         self.version = version
-        self.jobdict, self.jobenvs = jobdict, jobenvs
-        self.jobhome, self.jobdata = jobhome, jobdata
+        self.jobdict = jobdict
+        self.jobenvs = jobenvs
+        self.jobhome = jobhome
+        self.jobdata = jobdata
 
     @classmethod
     def header(cls, offsets: Iterable[int], magic: int = MAGIC, version: int = 1) -> bytes:
@@ -52,8 +54,8 @@ class JobPack:
 
     def contents(self, offset: int = HEADER_BYTES) -> Iterator[tuple[int, bytes]]:
         """Yield `(offset, bytes)` for each of the job pack's four sections."""
-        described = (json.dumps(one).encode() for one in (self.jobdict, self.jobenvs))
-        for part in (*described, self.jobhome, self.jobdata):
+        json_sections = (json.dumps(section).encode() for section in (self.jobdict, self.jobenvs))
+        for part in (*json_sections, self.jobhome, self.jobdata):
             yield offset, part
             offset += len(part)
 
@@ -82,7 +84,7 @@ class JobPack:
 
 
 def reference_pack(cluster: Cluster, name: str) -> JobPack:
-    """The pack that describes a job in the cluster and refers to its functions there."""
+    """Return a `JobPack` that describes an existing job and refers to it by name."""
     from peerdisco.jobpack import parse  # imported late, since it loads cloudpickle
 
     job = get_control(cluster, "jobinfo", name=name)
@@ -104,7 +106,7 @@ def reference_pack(cluster: Cluster, name: str) -> JobPack:
 
 
 def referred_job(data: bytes) -> str:
-    """The name of the job that a pack refers to; empty for any other pack."""
+    """Return the job name that a `reference_pack` contains, or "" for any other data."""
     try:
         jobdata = data[_header(data)[1][-1] :]
     except DiscoError:  # not a pack; the node will report why
@@ -113,7 +115,7 @@ def referred_job(data: bytes) -> str:
 
 
 def _header(data: bytes) -> tuple[int, list[int]]:
-    """The version of a pack, and the offsets of its parts."""
+    """Parse a job pack's header into its version and section offsets. Raises DiscoError."""
     if len(data) < HEADER_BYTES:
         raise DiscoError("invalid header")
     magic, version, *offsets = HEADER.unpack_from(data)

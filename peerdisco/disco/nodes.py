@@ -1,7 +1,7 @@
-"""The names that the functions of a Disco job can use on the nodes without importing them.
+"""Provides the names that a Disco job's functions can use on the nodes without importing them.
 
-Disco injected its own names and modules into every function's globals: `Task`, `put`, `re`, and any
-module that a function referred to. Here they are added to the builtins of the job's task processes.
+Disco injected `Task`, `put`, `re` and any referenced module into every function's globals.
+peerdisco adds these names to the builtins of the job's task processes instead.
 """
 
 from __future__ import annotations
@@ -62,14 +62,14 @@ class ProcessSetup:
         return not default.issuperset(self._environment.get(PATH, "").split(":"))
 
     def __reduce__(self) -> tuple[Callable[..., None], tuple[Any, ...]]:
-        """Unpickling calls `prepare`, and yields None."""
+        """Pickle as a call of `prepare`, so that unpickling sets up the process."""
         return prepare, (self._modules, self._environment)
 
 
 def prepare(modules: tuple[str, ...], environment: Mapping[str, str] = {}) -> None:
     """Set up this process for Disco's functions: imports, environment and injected names."""
     install()
-    os.environ.update({name: one for name, one in environment.items() if name != PATH})
+    os.environ.update({name: value for name, value in environment.items() if name != PATH})
     paths = environment.get(PATH, "").split(":")
     sys.path += [path for path in paths if path and path not in sys.path]
     names = dict(NAMES)
@@ -82,8 +82,8 @@ def prepare(modules: tuple[str, ...], environment: Mapping[str, str] = {}) -> No
 
 
 def named_modules(functions: Iterable[Any]) -> Iterator[str]:
-    """The modules that functions refer to although their own module has not imported them."""
-    for name in dict.fromkeys(name for one in functions for name in unknown_names(one)):
+    """Import and yield the names of the modules that functions use without importing them."""
+    for name in dict.fromkeys(name for function in functions for name in unknown_names(function)):
         try:
             import_module(name)
         except Exception:  # noqa: S112 - not a module, but an injected name or a typo
@@ -92,7 +92,7 @@ def named_modules(functions: Iterable[Any]) -> Iterator[str]:
 
 
 def plain_function(function: Any) -> FunctionType | None:
-    """The Python function inside partials and bound methods; None for any other callable."""
+    """Unwrap partials and bound methods to a Python function, or return None."""
     while isinstance(function, functools.partial):
         function = function.func
     function = getattr(function, "__func__", function)
@@ -100,7 +100,7 @@ def plain_function(function: Any) -> FunctionType | None:
 
 
 def unknown_names(function: Any) -> Iterator[str]:
-    """The global names of a function that are neither defined nor injected."""
+    """Yield the global names that a function reads but that are not defined or injected."""
     if (function := plain_function(function)) is None:
         return
     known = {*function.__globals__, *vars(builtins), *NAMES, *MODULES}

@@ -22,8 +22,10 @@ def keys(job: Job) -> list[str]:
 
 
 def load(job: Job, key: str) -> bytes | None:
-    """The value of a key, or None. A saved value hides one that a task has put."""
-    files, tag, name = DDFS(job.cluster), DDFS.job_oob(job.name), DDFS.safe_name(key)
+    """Return a job's side result for `key`, or None. A value from `save` overrides a task's."""
+    files = DDFS(job.cluster)
+    tag = DDFS.job_oob(job.name)
+    name = DDFS.safe_name(key)
     if files.blobs(tag):
         for file in files.pull(tag, lambda blob: blob == name):
             return bytes(file.read())

@@ -27,19 +27,19 @@ def open_input(url: str) -> IO[bytes]:
 
 
 def refusal(url: object) -> str:
-    """Why a URL's scheme is not supported, and what to do instead; empty if it is supported."""
+    """Return an error message if a URL's scheme is unsupported, and otherwise ""."""
     scheme = str(url).partition("://")[0]
     return f"{scheme}:// is not supported: {REPLACED[scheme]}" if scheme in REPLACED else ""
 
 
 def input_url(name: str) -> str:
-    """The URL of the running task's input with this name; any other name is returned as it is.
+    """Return the URL of the running task's input called `name`, or `name` if there is none.
 
-    Raises ValueError if different inputs have the name.
+    Raises ValueError if different inputs have that name.
     """
     facts = Task.unasked
     inputs = list(zip(facts.inputs, facts.urls, strict=True)) if facts else []
-    found: list[str] = [url for shown, url in inputs if name in (shown, origin_of(shown)[0])]
-    if len(set(found)) > 1:
-        raise ValueError(f"{len(found)} inputs of this task are named {name}: open `Task.urls`")
-    return found[0] if found else name
+    urls: list[str] = [url for shown, url in inputs if name in (shown, origin_of(shown)[0])]
+    if len(set(urls)) > 1:
+        raise ValueError(f"{len(urls)} inputs of this task are named {name}: open `Task.urls`")
+    return urls[0] if urls else name

@@ -98,7 +98,7 @@ def _only_address_in_environment() -> bool:
 
 
 def _own_name() -> str:
-    """This machine's name if it resolves, else the loopback address."""
+    """Return this machine's host name if it resolves, and otherwise the loopback address."""
     try:
         socket.gethostbyname(socket.gethostname())
     except OSError:

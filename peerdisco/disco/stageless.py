@@ -1,7 +1,7 @@
-"""A job with neither a map nor a reduce, whose results are its inputs.
+"""Supports Disco jobs without a map or a reduce, whose results are simply their inputs.
 
-Every job here has a stage, so this one gets a task that lists the inputs without reading them.
-Any client can then find the results from the job's name.
+Every peerdisco job needs a stage, so such a job runs one task that lists the inputs without reading
+them. Any client can then find the results from the job's name.
 """
 
 from __future__ import annotations
@@ -24,14 +24,16 @@ STAGE = "inputs-as-results"
 
 
 def is_stageless(arguments: Mapping[str, Any]) -> bool:
-    """Whether a job has nothing to run."""
+    """Return True if a job's arguments include no map, reduce or pipeline."""
     return arguments["map"] is None and arguments["reduce"] is None and not arguments["pipeline"]
 
 
-def listing(cluster: Cluster, arguments: Mapping[str, Any]) -> dict[str, Any]:
-    """The arguments of the job that lists the inputs. Raises BadInput."""
-    found = find_inputs(cluster, arguments["input"], arguments["schemes"] or ())
-    entries = [[one.absolute().as_uri()] if isinstance(one, Path) else one for one in found]
+def build_listing_job(cluster: Cluster, arguments: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the arguments of a job that only lists its input URLs. Raises BadInput."""
+    sources = find_inputs(cluster, arguments["input"], arguments["schemes"] or ())
+    entries = [
+        [source.absolute().as_uri()] if isinstance(source, Path) else source for source in sources
+    ]
     urls = [list(entry) for entry in expand(cluster, entries, token=default_token(write=False))]
     unused = (*CLASSIC_OPTIONS, "save", "save_results", "max_failed_inputs")
     return {
@@ -43,7 +45,7 @@ def listing(cluster: Cluster, arguments: Mapping[str, Any]) -> dict[str, Any]:
     }
 
 
-def listed(cluster: Cluster, job: JobView) -> ResultUrls | None:
+def read_listed_inputs(cluster: Cluster, job: JobView) -> ResultUrls | None:
     """Read the inputs that a finished job without stages has listed; None for any other job."""
     if [stage.name for stage in job.stages] != [STAGE]:
         return None

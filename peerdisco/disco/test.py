@@ -1,4 +1,4 @@
-"""Test cases for jobs, as Disco's users wrote them: with a web server for the inputs.
+"""Disco's `unittest` helpers for testing jobs, with a web server that provides the inputs.
 
 class Counting(TestCase):
     def serve(self, path):
@@ -78,7 +78,7 @@ class TestCase(unittest.TestCase):
             self.job.purge()
 
     def results(self, job: Job, **arguments: Any) -> Iterator[Any]:
-        """The records of a job's results."""
+        """Wait for a job, and return an iterator over its result records."""
         return result_iterator(job.wait(), **arguments)
 
     def assertResults(self, job: Job, answers: Iterable[Any]) -> None:  # noqa: N802
@@ -156,7 +156,7 @@ class TestServer(ThreadingHTTPServer):
 
     def urls(self, inputs: Iterable[Any]) -> list[list[str]]:
         """Return the server's URLs for paths; a nested list of paths stands for replicas."""
-        return [[f"{self.address}/{path}" for path in iterify(one)] for one in inputs]
+        return [[f"{self.address}/{path}" for path in iterify(entry)] for entry in inputs]
 
 
 class _Handler(BaseHTTPRequestHandler):

@@ -214,8 +214,8 @@ class PerProcess:
             instance: Function = self._kind(*self._arguments, **self._keywords)
         if not callable(instance):
             raise TypeError(
-                f"{self!r} has built a {type(instance).__name__}, which cannot be called: wrap it in "
-                "a class with a method __call__"
+                f"{self!r} has built a {type(instance).__name__}, which cannot be called: "
+                "wrap it in a class with a method __call__"
             )
         return instance
 

@@ -17,7 +17,7 @@ def open(url: str, task: Any = None) -> IO[bytes]:  # noqa: A001 - Disco's name
 
 
 def open_chain(url: str, task: Any = None) -> Any:
-    """The records in the file at a URL."""
+    """Open a URL, and return an iterator over the records or lines of the file."""
     return chain_reader(open(url, task), None, url)  # type: ignore[arg-type]  # any binary file
 
 

@@ -98,8 +98,9 @@ def globalize(function: Any, names: dict[str, Any]) -> None:
     """Add `names` to a function's global variables, without replacing existing variables."""
     while isinstance(function, partially):
         function = function.func
-    for name, value in names.items() if hasattr(function, "__globals__") else ():
-        function.__globals__.setdefault(name, value)
+    if hasattr(function, "__globals__"):
+        for name, value in names.items():
+            function.__globals__.setdefault(name, value)
 
 
 def hexhash(string: str | bytes) -> str:
@@ -140,7 +141,7 @@ def external(files: Iterable[str]) -> dict[str, bytes]:
     program, *others = map(Path, files)
     return {
         EXTERNAL_PROGRAM: program.read_bytes(),
-        **{one.name: one.read_bytes() for one in others},
+        **{path.name: path.read_bytes() for path in others},
     }
 
 

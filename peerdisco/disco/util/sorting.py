@@ -22,7 +22,8 @@ from peerdisco.util import key
 
 SORTED_AT_A_TIME = 10**6
 READ_BYTES = 1 << 20
-SEPARATOR, END = b"\xff", b"\0"
+SEPARATOR = b"\xff"
+END = b"\0"
 ESCAPED = {b"\x01": b"\x01a", END: b"\x01b", SEPARATOR: b"\x01c"}
 """The bytes to escape. The first must be replaced first, since the others' escapes contain it."""
 PLAIN = {escaped: plain for plain, escaped in ESCAPED.items()}
@@ -44,12 +45,12 @@ def dsorted(
     """
     elements = iter(iterable)
     runs = []
-    while some := sorted(islice(elements, int(buffer_size)), key=by):
+    while batch := sorted(islice(elements, int(buffer_size)), key=by):
         file = TemporaryFile(dir=tempdir)  # noqa: SIM115 - it is read after this function returns
-        for element in some:
-            file.write(_pickled(element))
+        for element in batch:
+            file.write(_pickle(element))
         file.seek(0)
-        runs.append(_unpickled(file))
+        runs.append(_unpickle_all(file))
     return heapq.merge(*runs, key=by)
 
 
@@ -101,7 +102,7 @@ def encode(data: bytes) -> bytes:
 
 def decode(data: bytes) -> bytes:
     """Restore the bytes that `encode` escaped."""
-    return re.sub(b"\x01[abc]", lambda found: PLAIN[found[0]], data)
+    return re.sub(b"\x01[abc]", lambda match: PLAIN[match[0]], data)
 
 
 def _records(file: BinaryIO, buffer_size: int) -> Iterator[bytes]:
@@ -121,14 +122,14 @@ def _directory(filename: str) -> str:
     return os.path.dirname(filename) or "."
 
 
-def _pickled(element: Any) -> bytes:
+def _pickle(element: Any) -> bytes:
     try:
         return pickle.dumps(element, -1)
     except (pickle.PicklingError, AttributeError):  # pickle cannot import the element's class
         return bytes(cloudpickle.dumps(element))
 
 
-def _unpickled(file: IO[bytes]) -> Iterator[Any]:
+def _unpickle_all(file: IO[bytes]) -> Iterator[Any]:
     with file:
         while True:
             try:

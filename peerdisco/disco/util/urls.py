@@ -90,7 +90,7 @@ def urlresolve(url: str, master: str | None = None) -> str:
 
 
 def _url_of(peer: str) -> str:
-    """The URL of a peer value's first node. Unlike Disco's master, it may be a list of hosts."""
+    """Return the URL of the first node in a `peer` string, which may list several hosts."""
     if "://" in peer and "," not in peer:
         return peer.rstrip("/")
     target = parse_target(peer)

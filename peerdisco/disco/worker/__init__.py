@@ -104,7 +104,8 @@ class Worker(dict[str, Any]):
 
     def jobzip(self, job: Any, **jobargs: Any) -> DiscoZipFile:
         """Return an open ZIP archive of `required_files`. Override this method to add files."""
-        files, archive = self.getitem("required_files", job, jobargs) or {}, DiscoZipFile()
+        files = self.getitem("required_files", job, jobargs) or {}
+        archive = DiscoZipFile()
         if isinstance(files, Mapping):
             for path, content in files.items():
                 archive.writestr(path, content)

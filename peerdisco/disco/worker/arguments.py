@@ -41,10 +41,10 @@ RETRIES = 100
 def adapted(
     given: Mapping[str, Any], extra: Callable[[str], Any], environment: Mapping[str, str] = {}
 ) -> dict[str, Any]:
-    """The arguments of an equivalent native job. Raises BadJob.
+    """Translate a Disco job's arguments into those of an equivalent native job.
 
-    `extra` looks up the arguments that native jobs do not have. `environment` has the environment
-    variables of the tasks.
+    `extra` looks up the arguments that native jobs do not have, and `environment` contains the
+    tasks' environment variables. Raises BadJob.
     """
     if extra("save_info") not in (None, "ddfs"):
         raise BadJob(
@@ -56,7 +56,7 @@ def adapted(
         raise BadJob(reason)
     arguments = {**given, "input": inputs}
     if any(map(_is_literal_url, inputs)):
-        arguments["input"] = [RAW + quote(one) if _is_literal_url(one) else one for one in inputs]
+        arguments["input"] = [RAW + quote(url) if _is_literal_url(url) else url for url in inputs]
     files = dict(arguments["required_files"])
     for role in ("map", "reduce"):
         if isinstance(arguments[role], Mapping):
@@ -70,7 +70,7 @@ def adapted(
     cores = arguments["max_cores"] or (extra("scheduler") or {}).get("max_cores")
     return {
         **arguments,
-        **_reading(arguments),
+        **_adapt_input_streams(arguments),
         "encoding": arguments["encoding"] or BYTES,
         "partitions": int(partitions) if partitions else None,
         "required_files": files,
@@ -83,7 +83,7 @@ def adapted(
 
 
 def up_to_stage(arguments: Mapping[str, Any], number: int) -> dict[str, Any]:
-    """The arguments of a job that ends with an earlier stage of this one."""
+    """Return the arguments of a copy of a job that ends after the stage at index `number`."""
     wanted = {**arguments, "save": False, "save_results": False}
     if wanted["pipeline"] is not None:
         return {**wanted, "pipeline": wanted["pipeline"][: number + 1]}
@@ -98,8 +98,8 @@ def _without_own_folders(environment: Mapping[str, str], files: Iterable[str]) -
     return {**environment, PATH: ":".join(paths)}
 
 
-def _reading(arguments: Mapping[str, Any]) -> dict[str, Any]:
-    """Adapt a job's input streams, so that they and its readers get what they got in Disco."""
+def _adapt_input_streams(arguments: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the changed arguments that make a job's input streams behave as in Disco."""
     changed: dict[str, Any] = {}
     if arguments["encoding"] not in (None, BYTES):  # an explicit encoding asks for native reading
         return changed
@@ -131,20 +131,20 @@ def _chain(name: str, streams: Any) -> tuple[Callable[..., Any], ...]:
 
 
 def _is_literal_url(entry: Any) -> bool:
-    """Whether an input is a `url://` URL, which is itself the input's only line."""
+    """Return True for a `url://` input, whose only line is the URL itself."""
     return isinstance(entry, str) and entry.startswith("url://")
 
 
 def _functions(arguments: Mapping[str, Any]) -> Iterator[Any]:
-    """All functions of a job, also those among its parameters."""
+    """Yield all functions of a job, including those in its stages and its `params`."""
     stages = [vars(stage) for _, stage, *_ in arguments["pipeline"] or ()]
     params = getattr(arguments["params"], "__dict__", arguments["params"])
-    for some in (arguments, *stages, params if isinstance(params, Mapping) else {}):
-        yield from filter(callable, flatten(some.values()))
+    for mapping in (arguments, *stages, params if isinstance(params, Mapping) else {}):
+        yield from filter(callable, flatten(mapping.values()))
 
 
 def _module(required: str | Iterable[str]) -> str:
-    """The name of a required module; one that comes with a path is loaded from there."""
+    """Return the name of a `required_modules` entry, importing it first if it has a path."""
     if isinstance(required, str):
         return required
     name, path = required

@@ -1,4 +1,4 @@
-"""The file that a program's own reader gets, which has a `len()` and a `url` as in Disco."""
+"""Wraps the file that a user's own reader receives, adding Disco's `len()` and `url`."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ def describing(streams: Sequence[Stream], reader: Stream | None = None) -> Seque
 
     Built-in readers do not need it, and are faster without it.
     """
-    readers = (one for one in (*streams, reader) if one not in (None, task_input_stream))
+    readers = (stream for stream in (*streams, reader) if stream not in (None, task_input_stream))
     first = next(readers, None)
     module = getattr(getattr(first, "func", first), "__module__", None) or ""
     if first is None or module.startswith("peerdisco."):
@@ -52,12 +52,12 @@ def describing(streams: Sequence[Stream], reader: Stream | None = None) -> Seque
 
 
 def opens_inputs(streams: Iterable[Stream]) -> bool:
-    """Whether a chain opens URLs itself, as Disco's did if they lacked `task_input_stream`."""
+    """Return True if a stream chain opens URLs itself, because it lacks `task_input_stream`."""
     streams = tuple(streams)
     return bool(streams) and task_input_stream not in streams
 
 
 def nothing(url: str) -> io.BytesIO:
-    """An empty placeholder for an input that the job's streams open themselves."""
+    """Return an empty file, as a placeholder for an input that the job's streams open."""
     del url
     return io.BytesIO()

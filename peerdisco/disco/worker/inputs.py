@@ -1,4 +1,4 @@
-"""Inputs by their URLs, for programs that read them without a job."""
+"""Disco's input classes, with which a program can read inputs by URL outside a job."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def InputIter(  # noqa: N802 - Disco's name
     open: Callable[[str], Iterable[Any]] | None = None,  # noqa: A002 - Disco's name
     start: int = 0,
 ) -> Iterator[Any]:
-    """The entries of an input from number `start` on. See Input."""
+    """Yield an input's entries from index `start`, switching replicas if one fails."""
     del task
     failure = None
     for url in ReplicaIter(input):
@@ -51,26 +51,28 @@ class Input:
     """
 
     def __init__(self, input: Any, task: Any = None, **more: Any) -> None:  # noqa: A002
-        self.input, self.task, self._more = input, task, more
+        self.input = input
+        self.task = task
+        self._more = more
 
     def __iter__(self) -> Iterator[Any]:
         return InputIter(self.input, self.task, **self._more)
 
 
 def SerialInput(inputs: Iterable[Any], **more: Any) -> Iterator[Any]:  # noqa: N802 - Disco's name
-    """The entries of some inputs, one after the other."""
-    return chain.from_iterable(Input(one, **more) for one in inputs)
+    """Iterate over the entries of several inputs, one input after another."""
+    return chain.from_iterable(Input(source, **more) for source in inputs)
 
 
 def ParallelInput(inputs: Iterable[Any], **more: Any) -> Iterator[Any]:  # noqa: N802
-    """The entries of some inputs, one of each in turn."""
-    turns = zip_longest(*(Input(one, **more) for one in inputs), fillvalue=MISSING)
+    """Iterate over the entries of several inputs in round-robin order."""
+    turns = zip_longest(*(Input(source, **more) for source in inputs), fillvalue=MISSING)
     return (entry for turn in turns for entry in turn if entry is not MISSING)
 
 
 def MergedInput(inputs: Iterable[Any], **more: Any) -> Iterator[Any]:  # noqa: N802 - Disco's name
     """Merge the entries of several sorted inputs into one sorted sequence."""
-    return heapq.merge(*(Input(one, **more) for one in inputs))
+    return heapq.merge(*(Input(source, **more) for source in inputs))
 
 
 def _records(url: str) -> Iterator[Any]:

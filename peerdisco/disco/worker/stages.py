@@ -34,7 +34,7 @@ class WorkerTask(DiscoTask):
 
 
 def own_items(worker: Worker) -> dict[str, Any]:
-    """The worker's items that differ from Disco's defaults; native jobs have their own."""
+    """Return the worker's parameters that differ from Disco's defaults."""
     return {
         name: value
         for name, value in worker.items()
@@ -43,7 +43,7 @@ def own_items(worker: Worker) -> dict[str, Any]:
 
 
 def overridden(worker: Worker) -> list[str]:
-    """The names of the node-side methods that a worker overrides."""
+    """Return the names of the node-side methods, such as `run`, that a worker overrides."""
     usual = classic.Worker if worker.jobpack_version == JOBPACK_VERSION1 else pipeline.Worker
     return [
         name
@@ -55,10 +55,13 @@ def overridden(worker: Worker) -> list[str]:
 def as_pipeline(
     arguments: Mapping[str, Any], worker: Worker, job: Any, jobargs: Mapping[str, Any]
 ) -> dict[str, Any]:
-    """The arguments of a job whose tasks call `worker.start`."""
-    described = worker.jobdict(job, **jobargs)
-    reducing = "group_all" if described["nr_reduces"] == 1 else "group_label"
-    sent = {name: _without_tokens(one) if name == "input" else one for name, one in jobargs.items()}
+    """Return the arguments of a pipeline job whose tasks call `worker.start`."""
+    jobdict = worker.jobdict(job, **jobargs)
+    reducing = "group_all" if jobdict["nr_reduces"] == 1 else "group_label"
+    sent = {
+        name: _without_tokens(value) if name == "input" else value
+        for name, value in jobargs.items()
+    }
     run = partial(_run, worker, job, sent)
 
     def stage(name: str) -> Stage:
@@ -79,12 +82,12 @@ def as_pipeline(
     return {
         **arguments,
         **dict.fromkeys(CLASSIC_OPTIONS),
-        "pipeline": [(stages[name], stage(name)) for name in stages if described[f"{name}?"]],
+        "pipeline": [(stages[name], stage(name)) for name in stages if jobdict[f"{name}?"]],
     }
 
 
 def _without_tokens(inputs: Any) -> Any:
-    """Inputs without the tokens of tags, since every user can read a job's pack."""
+    """Remove tag tokens from input URLs, because every user can read a job's pack."""
     if type(inputs) in (list, tuple):
         return type(inputs)(map(_without_tokens, inputs))
     return split_token(inputs)[0] if isinstance(inputs, str) else inputs
@@ -111,5 +114,6 @@ def _run(
     worker: Worker, job: Any, jobargs: dict[str, Any], interface: Any, records: Iterable[Any]
 ) -> None:
     task = WorkerTask(interface, records)
-    vars(worker)["task"], job.worker = task, worker
+    vars(worker)["task"] = task
+    job.worker = worker
     worker.start(task, job, **jobargs)

@@ -1,4 +1,4 @@
-"""Programs in any language as `map` or `reduce`, with Disco's format on their standard streams.
+"""Runs external programs as `map` or `reduce`, using Disco's format on their standard streams.
 
 A record is a key and a value, each preceded by its length: 4 bytes, little-endian. A map responds
 to each record with a list: the number of records, then the records. A reduce writes such lists at
@@ -30,7 +30,7 @@ Record = tuple[bytes, bytes]
 
 
 def package(files: Iterable[str]) -> dict[str, bytes]:
-    """The files of a program by their names; the first is the program."""
+    """Read an external program's files into a dictionary. The first path is the executable."""
     return external(files)
 
 
@@ -44,7 +44,7 @@ class Program:
 
     def __init__(self, role: str, params: Any) -> None:
         self._role = role
-        self._params = _encoded(params or {})
+        self._params = _encode_params(params or {})
         self._process: Popen[bytes] | None = None
         self._listener: Thread | None = None
         self._error = ""
@@ -57,11 +57,11 @@ class Program:
             self._process = self._start(PIPE)
             _stdin(self._process).write(self._params)
         try:
-            _stdin(self._process).write(_record(entry))
+            _stdin(self._process).write(_encode_record(entry))
             _stdin(self._process).flush()
         except BrokenPipeError:
             raise self._failure("the external map ended before its input") from None
-        records = _list(_stdout(self._process))
+        records = _read_records(_stdout(self._process))
         if records is None:
             raise self._failure("the external map ended without a response")
         if self._error:
@@ -73,13 +73,14 @@ class Program:
         del params
         with TemporaryFile(dir=".") as file:
             file.write(self._params)
-            file.writelines(map(_record, records))
+            file.writelines(map(_encode_record, records))
             file.seek(0)
             process = self._start(file)
-            while (some := _list(_stdout(process))) is not None:
-                yield from some
+            while (batch := _read_records(_stdout(process))) is not None:
+                yield from batch
             _stdout(process).close()
-            code, error = process.wait(), self._reported_error()
+            code = process.wait()
+            error = self._reported_error()
             if code or error:
                 raise DiscoError(error or f"the external reduce failed with exit code {code}")
 
@@ -119,7 +120,7 @@ class Program:
         return DiscoError(self._reported_error() or reason)
 
     def _reported_error(self) -> str:
-        """The fatal error that an exited program reported, if any."""
+        """Return the fatal error that the exited program reported, or ""."""
         assert self._listener is not None
         self._listener.join(STDERR_TIMEOUT_S)
         return self._error
@@ -135,8 +136,8 @@ def _stdout(process: Popen[bytes]) -> IO[bytes]:
     return process.stdout
 
 
-def _encoded(params: Any) -> bytes:
-    """Encode `ext_params`: text as it is, a mapping as its size and lines of sized strings."""
+def _encode_params(params: Any) -> bytes:
+    """Encode `ext_params`: a string as is, and a mapping as lines of length-prefixed strings."""
     if not isinstance(params, Mapping):
         return str_to_bytes(params)
     items = [[str_to_bytes(part) for part in item] for item in params.items()]
@@ -144,22 +145,22 @@ def _encoded(params: Any) -> bytes:
     return b"%d\n%s" % (sum(map(len, lines)), b"".join(lines))
 
 
-def _record(entry: Any) -> bytes:
+def _encode_record(entry: Any) -> bytes:
     """Encode an entry; one that is not a pair becomes a value without a key."""
     pair = entry if isinstance(entry, tuple) and len(entry) == 2 else (b"", entry)
-    parts = [one if isinstance(one, bytes) else str(one).encode() for one in pair]
+    parts = [field if isinstance(field, bytes) else str(field).encode() for field in pair]
     return b"".join(NUMBER.pack(len(part)) + part for part in parts)
 
 
-def _list(file: IO[bytes]) -> list[Record] | None:
+def _read_records(file: IO[bytes]) -> list[Record] | None:
     """Read the next list of records from a program's output; None at its end."""
     head = file.read(NUMBER.size)
     if not head:
         return None
-    return [(_item(file), _item(file)) for _ in range(*NUMBER.unpack(head))]
+    return [(_read_field(file), _read_field(file)) for _ in range(*NUMBER.unpack(head))]
 
 
-def _item(file: IO[bytes]) -> bytes:
+def _read_field(file: IO[bytes]) -> bytes:
     head = file.read(NUMBER.size)
     size = NUMBER.unpack(head)[0] if len(head) == NUMBER.size else ITEM_BYTES_MAX
     data = file.read(size) if size < ITEM_BYTES_MAX else b""

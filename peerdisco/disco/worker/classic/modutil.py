@@ -32,31 +32,32 @@ def find_modules(
     Raises ModUtilImportError.
     """
     excluded = set(exclude)
-    found: list[ModuleSpec] = []
+    specs: list[ModuleSpec] = []
     for function in functions:
         used = (*named_modules([function]), *parse_function(function))
         names = [name for name in used if name not in excluded]
         try:
-            found += locate_modules(names, recurse) if send_modules else names
+            specs += locate_modules(names, recurse) if send_modules else names
         except ImportError as error:
             raise ModUtilImportError(
                 f"{function!r} uses a module that cannot be found: {error}"
             ) from None
-    return list(dict.fromkeys(found))
+    return list(dict.fromkeys(specs))
 
 
 def parse_function(function: Callable[..., Any]) -> list[str]:
-    """The modules whose attributes a function uses, whether or not they are imported."""
+    """Return the names of the modules whose attributes a function uses, imported or not."""
     plain = plain_function(function)
     if plain is None:
         return []
-    unbound, found = {*unknown_names(plain), *MODULES}, []
+    unbound = {*unknown_names(plain), *MODULES}
+    names = []
     for name, *attributes in global_uses(plain.__code__, only_reads=True):
         if attributes and isinstance(bound := plain.__globals__.get(name), ModuleType):
-            found.append(bound.__name__)
+            names.append(bound.__name__)
         elif attributes and name in unbound and name not in plain.__globals__:
-            found.append(name)
-    return [name for name in dict.fromkeys(found) if name.partition(".")[0] != "peerdisco"]
+            names.append(name)
+    return [name for name in dict.fromkeys(names) if name.partition(".")[0] != "peerdisco"]
 
 
 def locate_modules(modules: Iterable[str], recurse: bool = True) -> list[ModuleSpec]:
@@ -65,17 +66,17 @@ def locate_modules(modules: Iterable[str], recurse: bool = True) -> list[ModuleS
     With `recurse`, also return the modules that these import from their own directory.
     """
     installed = tuple(sysconfig.get_paths().values())
-    found: list[ModuleSpec] = []
+    specs: list[ModuleSpec] = []
     for name in modules:
         spec = find_spec(name)
         if spec is None:
             raise ModuleNotFoundError(f"No module named {name!r}", name=name)
         file = spec.origin if spec.has_location else None
         if file is None or file.startswith(installed):
-            found.append(name)
+            specs.append(name)
         else:
-            found += [(name, file), *(_imported_siblings(file) if recurse else ())]
-    return list(dict.fromkeys(found))
+            specs += [(name, file), *(_imported_siblings(file) if recurse else ())]
+    return list(dict.fromkeys(specs))
 
 
 def _imported_siblings(file: str) -> Iterator[tuple[str, str]]:

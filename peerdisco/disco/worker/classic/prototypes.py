@@ -9,11 +9,11 @@ Records = Iterable[tuple[Any, Any]] | None
 
 
 def map(entry: Any, params: Any) -> Records:  # noqa: A001 - Disco's name
-    """The keys and values that an entry of the input becomes."""
+    """Return or yield the key-value pairs for one input entry."""
 
 
 def partition(key: Any, nr_partitions: int, params: Any) -> int:  # type: ignore[empty-body]
-    """The number of the partition that a key belongs to, from 0 on."""
+    """Return the number of a key's partition, from 0 to `nr_partitions - 1`."""
 
 
 def combiner(key: Any, value: Any, buffer: dict[Any, Any], done: bool, params: Any) -> Records:

@@ -53,7 +53,8 @@ class Worker(worker.Worker):
         """Apply the map function to each entry, then partition, combine and write the pairs."""
         entries = iter(self.input(task, open=self.opener("map", "in", params)))
         self["map_init"](entries, params)
-        combiner, buffers = self["combiner"], defaultdict[int, dict[Any, Any]](dict)
+        combiner = self["combiner"]
+        buffers = defaultdict[int, dict[Any, Any]](dict)
         for entry in entries:
             for key, value in self["map"](entry, params) or ():
                 partitions = self["partitions"]
