@@ -94,8 +94,8 @@ class _CreatesByDefault(Group):
         """Treat arguments that do not begin with a subcommand as those of `create`."""
         if args and args[0] in _SUGGESTIONS and not ctx.resilient_parsing:
             raise click.UsageError(
-                f"No such command {args[0]!r}. Use `peerdisco {_SUGGESTIONS[args[0]]}`; to back up into "
-                f"a folder of that name, write ./{args[0]}",
+                f"No such command {args[0]!r}. Use `peerdisco {_SUGGESTIONS[args[0]]}`; to back "
+                f"up into a folder of that name, write ./{args[0]}",
                 ctx,
             )
         is_known = not args or args[0] in (*self.commands, *ctx.help_option_names)

@@ -156,7 +156,7 @@ def test_clients_cannot_read_what_is_cached_of_a_protected_tag(run_there, name, 
 
 
 @pytest.mark.quick
-def test_a_request_that_is_not_clear_drops_nothing(run_there, whole_node, name):
+def test_an_ambiguous_drop_request_deletes_nothing(run_there, whole_node, name):
     (job := start(name, cache=True)).wait()
     for arguments, message in (
         ([job.name], "belongs to all jobs named"),

@@ -356,7 +356,7 @@ def test_a_list_of_jobs_that_is_cut_says_so(run, tmp_path):
 
 @pytest.mark.quick
 def test_the_newest_job_is_not_guessed(run, tmp_path, monkeypatch):
-    """`purge @` purged the second newest when the node of the newest one was slow."""
+    """Regression: `purge @` purged the second newest job if the newest job's node was slow."""
     program = tmp_path / "counting.py"
     program.write_text(PROGRAM)
     name = run("job", "submit", str(program), "raw://x").output.strip()
@@ -436,7 +436,7 @@ def test_an_argument_that_is_not_valid_utf_8_is_refused_in_one_line(run):
     assert result.stderr == "peerdisco: 'caf\\udce9' cannot be encoded in utf-8\n"
 
 
-def test_a_command_goes_on_at_the_next_node(run, servers):
+def test_a_command_fails_over_to_the_next_node(run, servers):
     servers.stop(0)
     assert run("status").exit_code == 0
     servers.stop(1)
@@ -477,7 +477,7 @@ def test_no_summary_of_a_command_is_cut_off_in_help():
         ("show", "peerdisco job show` or `peerdisco layout show"),
     ],
 )
-def test_a_command_that_is_elsewhere_is_named(old, new):
+def test_an_unknown_command_suggests_the_group_that_has_it(old, new):
     result = CliRunner().invoke(peerdisco, [old, "x"], prog_name="peerdisco")
     assert result.exit_code == 2
     assert f"use `{new}`" in result.output

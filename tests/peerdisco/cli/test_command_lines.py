@@ -130,7 +130,7 @@ def test_options_before_map_are_no_arguments():
         (["--partitions", "2", "echo"], "No such option"),
     ],
 )
-def test_what_cannot_work_is_refused_with_an_exit_code_that_counts_no_commands(words, told):
+def test_invalid_usage_exits_with_the_code_for_errors_of_the_map(words, told):
     done = command("map", "--dry-run", *words, input=b"a\0b")
     assert (255, "") == (done.exit_code, done.stdout)
     assert told in done.stderr

@@ -171,7 +171,7 @@ def test_the_age_of_a_job_counts_from_its_end(run, jobs, monkeypatch):
     assert ["long"] == plain(run("job", "purge", "--older-than", "0s"))
 
 
-def test_a_terminal_is_asked_first(jobs):
+def test_a_bulk_purge_asks_for_confirmation_on_a_terminal(jobs):
     name = jobs.ready("old")
     for answer, left in ((b"\n", ["old"]), (b"y\n", [])):
         ours, theirs = pty.openpty()
@@ -216,7 +216,7 @@ def test_an_empty_name_is_refused_before_anything_changes(run, jobs, command):
 @pytest.mark.quick
 @pytest.mark.usefixtures("mixed")
 def test_filters_hold_on_a_node_that_ignores_them(run, jobs, monkeypatch):
-    """A node of an earlier release lists all jobs, and they would all have been purged."""
+    """Regression: an older node ignored the filters, so all jobs would have been purged."""
     whole = JobsApi.list
 
     async def earlier(api, *, prefix, after, limit, **_):
@@ -256,7 +256,7 @@ def test_retention_is_off_until_set_and_keeps_what_was_saved(run, jobs, nodes, m
 
 
 @pytest.mark.quick
-def test_what_jobs_and_tags_need_is_spared_until_they_do_not(run, jobs, tmp_path):
+def test_a_job_is_kept_while_other_jobs_or_tags_need_it(run, jobs, tmp_path):
     gate, ddfs = tmp_path / "gate", DDFS(jobs.cluster)
     stored = jobs.cluster.job(jobs.ready("stored")).results
     kept = jobs.start("temporary", temporary=True).wait(show=False)
@@ -356,7 +356,7 @@ def test_du_ranks_prefixes_and_counts_a_blob_once_in_each(run, jobs):
     assert run("ddfs", "du", "-p", "no/name").exit_code != 0
 
 
-def test_a_node_sweeps_by_itself():
+def test_a_node_applies_retention_automatically():
     node = WholeNode(settings={"retention.sweep_interval_s": 0.05})
     try:
         jobs = Jobs([node])

@@ -95,7 +95,7 @@ def test_a_warning_advises_options_of_sql(run):
         "from 'days.csv'",
     ],
 )
-def test_advice_is_not_for_python(text):
+def test_advice_does_not_mention_python_arguments(text):
     Path("days.csv").write_text("day\n01/02/2026\n")
     result = command("sql", text)
     assert 2 == result.exit_code

@@ -17,7 +17,7 @@ def survey(root, file):
 
 
 @pytest.mark.parametrize("file", ["data/format", "lost+found/1"])
-def test_kept_data_and_a_new_disk_are_no_obstacle(file, tmp_path):
+def test_a_directory_with_only_kept_data_or_lost_and_found_is_accepted(file, tmp_path):
     assert survey(tmp_path, file)["setup"] is None
 
 
@@ -33,7 +33,7 @@ def test_variables_are_read_as_a_shell_reads_them():
 
 
 @pytest.mark.parametrize("line", ["hush", "A=hush b", "A=$hush", "A='hush", 'A="hush\\n"'])
-def test_a_line_with_several_readings_is_refused_and_not_shown(line):
+def test_an_ambiguous_variable_line_is_rejected_without_showing_its_value(line):
     with pytest.raises(StepFailed, match="line 2 of f is not NAME=VALUE") as caught:
         parse_variables(f"B=1\n{line}", "f")
     assert "hush" not in str(caught.value)

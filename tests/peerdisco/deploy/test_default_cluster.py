@@ -48,7 +48,9 @@ def test_a_node_of_this_machine_stays_the_default(file, monkeypatch):
 
 
 @pytest.mark.parametrize(("name", "value"), [("PEERDISCO", ""), ("DISCO_MASTER", "node9")])
-def test_the_environment_is_a_choice_too(name, value, file, monkeypatch):
+def test_an_environment_variable_prevents_setting_the_default_cluster(
+    name, value, file, monkeypatch
+):
     monkeypatch.setenv(name, value)
     assert not adopt(client("a"))
     assert not file.exists()

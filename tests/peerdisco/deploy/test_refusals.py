@@ -13,7 +13,7 @@ pytestmark = pytest.mark.quick
 
 
 @pytest.mark.parametrize("text", ["node1", "ada@node1.example:2222", "[fd00::4]", "a.b@10.0.0.1"])
-def test_a_host_reads_as_it_was_typed(text):
+def test_a_parsed_host_prints_as_it_was_typed(text):
     assert str(parse_host(text)) == text
 
 
@@ -85,7 +85,7 @@ def test_wrong_usage_reaches_no_host(words, message, monkeypatch):
 
 
 @pytest.mark.parametrize(("key", "patterns"), [(__file__, ""), ("", "a"), ("/no/such/key", "a")])
-def test_a_node_does_not_start_with_half_an_offer(key, patterns, tmp_path):
+def test_a_node_needs_both_a_deploy_key_and_host_patterns(key, patterns, tmp_path):
     with pytest.raises(ConfigurationError), host_deployer(tmp_path, key, patterns):
         pass
 

@@ -36,7 +36,7 @@ def test_an_error_ends_the_job_even_if_the_program_goes_on(program):
         list(lasting.reduce([b"a"], None))
 
 
-def test_a_failure_without_a_word_has_the_exit_code(program):
+def test_a_silent_failure_reports_the_exit_code(program):
     with pytest.raises(DiscoError, match="exit code 3"):
         list(program("reduce", "exit 3").reduce([b"a"], None))
 

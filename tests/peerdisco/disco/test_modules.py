@@ -271,7 +271,7 @@ def test_several_tags_are_named_at_once():
     assert ["tag://a"] == ddfs.relativizetags("a", "tag://host/parent")
 
 
-def test_a_look_at_a_job_tells_whether_to_look_again(monkeypatch):
+def test_check_results_tells_whether_to_poll_again(monkeypatch):
     answers = iter(
         [NoCluster("away"), ("active", []), ("active", []), ("dead", []), ("ready", ["x"])]
     )
@@ -359,7 +359,7 @@ def test_modules_are_found_with_what_they_import_and_a_missing_one_is_an_error(
         modutil.find_modules([lambda: misspelt.x])  # noqa: F821
 
 
-def test_the_host_and_the_port_name_the_master_unless_more_is_said(monkeypatch):
+def test_host_and_port_settings_are_the_fallback_for_the_master(monkeypatch):
     for name in ("PEERDISCO", "DISCO_MASTER"):
         monkeypatch.delenv(name, raising=False)
     monkeypatch.setenv("DISCO_MASTER_HOST", "far")

@@ -168,7 +168,7 @@ def test_a_stage_knows_its_task(running):
     assert input_hook(None, [2, 1]) == [2, 1]
 
 
-def test_prototypes_do_not_hide_what_python_calls_so():
+def test_prototypes_do_not_shadow_python_builtins():
     names = {}
     exec("from peerdisco.disco.func import *", names)
     assert "sum_reduce" in names

@@ -55,7 +55,7 @@ def test_workers_of_ones_own_decide_how_jobs_are_sent_and_run(disco):
     ]
 
 
-def test_the_table_of_nodes_takes_some_out_puts_them_back_and_sets_slots(disco):
+def test_the_config_table_removes_and_restores_nodes_and_sets_slots(disco):
     *done, unknown, slots = disco("table.py").stdout.splitlines()
     assert done == ["True True", "True", "True False", "True True", "True", "True"]
     assert "new is not a node of this cluster; `peerdisco token join`" in unknown

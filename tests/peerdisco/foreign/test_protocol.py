@@ -152,7 +152,7 @@ def test_ping_and_messages_in_any_encoding_are_answered():
         (b'MSG 3 "hello"\n', "invalid_body"),
     ],
 )
-def test_what_is_no_frame_is_named(said, reason):
+def test_an_invalid_frame_is_reported_with_its_reason(said, reason):
     worker = Worker()
     worker.says(b'PING 2 ""\n')
     with pytest.raises(BadFrame, match=rf"^frame 2 of the worker is invalid: {reason}"):
@@ -175,7 +175,7 @@ def test_what_is_no_frame_is_named(said, reason):
         (b'FATAL 6 "oops"\n', "oops"),
     ],
 )
-def test_what_no_attempt_can_mend_is_fatal(said, reason):
+def test_permanent_errors_are_fatal(said, reason):
     name, _, payload = said.split(b" ", 2)
     with pytest.raises(WorkerFatal, match=reason):
         Worker().says(b"%s %d %s" % (name, len(payload) - 1, payload))
@@ -197,7 +197,7 @@ def test_messages_are_delayed_after_five_in_a_second_and_fatal_at_ten():
         conversation.delay_s(message, 20.9)
 
 
-def test_a_worker_may_tell_of_each_of_many_inputs():
+def test_a_message_for_each_input_is_not_rate_limited():
     conversation = Conversation(TASK, WorkerInputs(100 * [REPLICAS]), print, print)
     assert {0} == {conversation.delay_s(WorkerFrame(1, "MSG", b'""'), 0.0) for _ in range(300)}
 

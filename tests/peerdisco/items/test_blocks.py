@@ -97,7 +97,7 @@ def counter():
     return lambda: increased(numbers)
 
 
-def test_equal_items_are_not_taken_for_one():
+def test_equal_items_remain_distinct_objects():
     assert results(increased, [[0] * 20_000 for _ in range(4)]) == [1] * 4
     assert results(lambda count: count(), (counter() for _ in range(4))) == [1] * 4
 

@@ -98,7 +98,7 @@ def test_a_buffer_that_is_filled_anew_does_not_send_the_large_value_in_it_again(
     assert stored(items()) < 2.2 * 800_000
 
 
-def test_only_what_runs_code_has_values_compared_again():
+def test_values_are_rechecked_only_if_the_iterable_runs_code():
     value = Counted([os.urandom(100) for _ in range(500)])
     counts = []
     for second in (range(50), [0] * 50, (number for number in range(50))):
@@ -120,7 +120,7 @@ def test_an_executor_sends_a_large_value_once_and_what_it_has_taken_cannot_chang
 
 
 @pytest.mark.quick
-def test_slow_comparing_and_copying_are_told_once(monkeypatch):
+def test_slow_comparing_and_copying_warn_once(monkeypatch):
     for module, name in ((values, "COMPARING"), (item_loading, "COPYING")):
         monkeypatch.setattr(module, f"{name}_S_MIN", 0)
         monkeypatch.setattr(module, f"{name}_S_MAX", 1e-9)
@@ -515,7 +515,7 @@ def test_a_link_that_is_not_pickled_does_not_bring_the_graph_along():
     assert results(lambda item: getattr(item[0], "parent", 0) is None, items)[-1]
 
 
-def test_a_default_is_the_global_that_it_was_made_of(call):
+def test_a_default_argument_stays_identical_to_its_global(call):
     first, second = (lambda one=UNSET: one is UNSET), (lambda *, one=UNSET: one is UNSET)
     assert [call(one) for one in (first, second, first)] == [True] * 3
 
@@ -659,14 +659,14 @@ def test_a_global_within_a_large_default_stays_that_global(call):
 
 @pytest.mark.quick
 @pytest.mark.parametrize("size", [3, 200_000])
-def test_a_cell_of_a_table_is_the_argument_beside_it(size):
+def test_a_table_cell_stays_identical_to_the_same_argument(size):
     pandas = pytest.importorskip("pandas")
     table = pandas.DataFrame({"number": range(size), "tags": [["a"], *[None] * (size - 1)]})
     pairs = [(table, table.at[0, "tags"])] * 3
     assert results(lambda pair: pair[0].at[0, "tags"] is pair[1], pairs) == [True] * 3
 
 
-def test_a_cloudpickle_without_what_we_use_of_it_is_refused(monkeypatch):
+def test_a_cloudpickle_without_the_required_internals_is_rejected(monkeypatch):
     monkeypatch.delattr(cloudpickle_internals.load(), "_DYNAMIC_CLASS_TRACKER_BY_CLASS")
     cloudpickle_internals.load.cache_clear()
     with pytest.raises(ImportError, match="lacks _DYNAMIC_CLASS_TRACKER_BY_CLASS"):

@@ -38,7 +38,7 @@ def test_a_record_gets_the_class_and_the_methods_of_this_run():
     assert (kind(3), 3) == (loads(data), loads(data).size())
 
 
-def test_a_record_leaves_the_class_of_the_program_that_sent_it_as_it_is():
+def test_loading_a_record_does_not_modify_the_senders_class():
     rate = 1
     kind = sent(point("Own", "x", price=lambda self: self.x * rate, made=0), claims=False)
     data = cloudpickle.dumps(kind(3))
@@ -57,12 +57,12 @@ def test_without_cache_or_resume_a_record_keeps_its_own_methods():
     assert [1, 2, 0] == [one.size() for one in (*map(loads, stored), kind(3))]
 
 
-def test_an_ordinary_job_takes_cached_records_as_its_own():
+def test_an_ordinary_job_loads_cached_records_with_its_own_classes():
     data = of_another_run(point("Cached", "x")(3), claims=True)
     assert sent(point("Cached", "x"), claims=False)(3) == loads(data)
 
 
-def test_a_plain_class_that_sets_other_attributes_is_another():
+def test_plain_classes_with_different_attributes_do_not_match():
     def old(self):
         self.x = 1
 
@@ -74,7 +74,7 @@ def test_a_plain_class_that_sets_other_attributes_is_another():
     assert type(loads(data)) is not other
 
 
-def test_a_class_with_other_fields_or_constants_is_another():
+def test_classes_with_different_fields_or_constants_do_not_match():
     data = of_another_run(point("Other", "x", unit="m")(3))
     kinds = [sent(point("Other", "y", unit="m")), sent(point("Other", "x", unit="km"))]
     assert type(loads(data)) not in kinds

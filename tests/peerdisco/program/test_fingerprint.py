@@ -113,7 +113,7 @@ def test_every_item_of_a_long_list_counts(item):
     assert 6 == len(set(map(digest, [items, items[:-1], *changed])))
 
 
-def test_sharing_counts_across_a_long_list():
+def test_shared_objects_affect_the_fingerprint_of_a_long_list():
     def with_last(last):
         rows = [{"a": [n % 2]} for n in range(RUN_ITEMS + 5)]
         return digest([*rows, last(rows)])

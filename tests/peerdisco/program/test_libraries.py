@@ -86,7 +86,7 @@ def test_every_installed_module_has_the_distribution_that_python_names():
             assert found.distribution[:2] in known, module
 
 
-def test_a_job_that_imports_nothing_names_nothing():
+def test_a_job_without_imports_lists_no_libraries():
     def mapper(line, params):
         import json
 
@@ -134,7 +134,7 @@ def test_imports_inside_functions_are_found_without_importing_them(site):
 
 
 @pytest.mark.quick
-def test_a_library_that_may_come_another_way_is_not_needed(site):
+def test_a_library_that_the_job_may_provide_is_not_required_on_nodes(site):
     thing = importlib.import_module("imaging").Thing
     assert (IMAGING(),) == libraries(params=thing, required_files={"lib/imaging.py": b""})
 
@@ -157,7 +157,7 @@ def test_an_environment_lacks_a_library_only_if_no_package_may_have_it(site):
     assert not any(lacks("old", one) for one in ("pillow-like", "pillow-simd", "unknown"))
 
 
-def test_our_own_readers_and_formats_name_arrow():
+def test_builtin_arrow_readers_and_formats_list_pyarrow():
     for options in ({"map_reader": partial(parquet_reader)}, {"output_format": "parquet"}):
         found = {one.module: one.need for one in libraries(**options)}
         assert {"numpy": Need.RUN, "pyarrow": Need.RUN} == found
@@ -186,7 +186,7 @@ def preloaded(folder, **functions):
 
 
 @pytest.mark.parametrize("rows", [1, 400_000])
-def test_a_table_does_not_end_the_sharing_whatever_its_columns_are_called(site, rows):
+def test_column_names_of_a_table_do_not_disable_library_preloading(site, rows):
     frame = pytest.importorskip("pandas").DataFrame({"imaging": range(rows), "bare": 0.5})
     value = frame, list(frame), "environ > 1"
     for functions in (
@@ -197,7 +197,7 @@ def test_a_table_does_not_end_the_sharing_whatever_its_columns_are_called(site, 
         assert preloaded(site.parent, **functions).are_shared
 
 
-def test_other_code_beside_a_table_ends_the_sharing(site):
+def test_other_code_beside_a_table_disables_library_preloading(site):
     table = pytest.importorskip("numpy").zeros(1 << 20)
     for functions in (
         {"params": (table, importlib.import_module("imaging").Thing())},

@@ -42,7 +42,7 @@ def in_a_task():
         ((Scaled(2),), "needs the class"),
     ],
 )
-def test_what_could_not_be_built_or_called_is_refused_at_once(arguments, message):
+def test_an_unusable_constructor_is_rejected_immediately(arguments, message):
     with pytest.raises(TypeError, match=message):
         per_process(*arguments)
 
@@ -55,7 +55,7 @@ def test_a_job_checks_the_arguments_of_the_object_without_building_it():
         planned({"pipeline": [("split", Stage("one", process=function))]})
 
 
-def test_the_program_can_call_it_and_does_not_send_what_that_has_built(monkeypatch):
+def test_calling_a_wrapper_locally_does_not_pickle_the_built_object(monkeypatch):
     monkeypatch.setattr(Objects, "current", None)  # other tests have run tasks in this process
     made = []
 
@@ -73,7 +73,7 @@ def test_the_program_can_call_it_and_does_not_send_what_that_has_built(monkeypat
 
 
 @pytest.mark.usefixtures("in_a_task")
-def test_equal_ones_share_an_object_however_they_arrive():
+def test_equal_wrappers_share_one_object():
     one, equal, other = (pickle.loads(dumps(per_process(Scaled, n))) for n in (2, 2, 3))
     assert (
         resolve_per_process(one)
@@ -109,7 +109,7 @@ def test_classes_count_by_identity():
 
 
 @pytest.mark.usefixtures("in_a_task")
-def test_its_function_may_refer_to_it():
+def test_a_factory_may_refer_to_its_own_wrapper():
     def load():
         return lambda number: number * factorial(number - 1) if number else 1
 

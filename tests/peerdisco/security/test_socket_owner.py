@@ -92,7 +92,7 @@ def test_ipv4_within_ipv6_is_known_too(connect, listener):
             assert not connect(both, target, user=NOBODY).is_own, target
 
 
-def test_a_connection_that_is_over_is_nobodys(connect, listener):
+def test_a_closed_connection_has_no_owner(connect, listener):
     """Also where another program listens at its client's port by now."""
     pair = connect(listener, source=HOST)  # an unbound client may share its port with others
     port = pair.client.getsockname()[1]
@@ -104,7 +104,7 @@ def test_a_connection_that_is_over_is_nobodys(connect, listener):
         assert not pair.is_own
 
 
-def test_users_without_a_number_are_strangers():
+def test_unmapped_users_are_not_trusted():
     """In a user namespace all of them share one, perhaps with the node."""
     program = (
         "import os; "
