@@ -183,7 +183,7 @@ def _parse(command: str, sources: int) -> list[str | _Replacement]:
         return [*pieces, command[start:]]
     if within and within[-1] in _CLOSERS:
         raise BadInput(
-            f"the command has an unmatched {within[-1]}; with --quote its words are text"
+            f"the command has an unmatched {within[-1]}; to pass it literally, use --quote"
         )
     return _parse(f"{command} {{}}", sources)
 
@@ -194,7 +194,7 @@ def _line(pieces: Sequence[str | _Replacement], number: int, arguments: Sequence
     if len(line) > LINE_BYTES_MAX:
         raise BadInput(
             f"command {number} has {len(line):,} bytes, and a shell takes {LINE_BYTES_MAX:,}: "
-            "pass so much data in a file"
+            "put the data in a file, and pass the file's name"
         )
     return line
 

@@ -102,7 +102,8 @@ def _read_all(files: DDFS, names: list[str]) -> tuple[dict[str, list[list[str]]]
     """Return the entries of each readable tag, and the errors for tags that need a token."""
     from peerdisco.client.errors import NotFound, TokenNeeded
 
-    tree, denied = {}, []
+    tree = {}
+    denied = []
     for name in names:
         try:
             tree[name] = files.urls(name)

@@ -136,13 +136,13 @@ def deploy(words: Sequence[str], peer: str | None, output: Printer, **flags: Any
     from peerdisco.deploy.build import Build
     from peerdisco.deploy.rollout import Rollout
     from peerdisco.deploy.ssh import Ssh
-    from peerdisco.deploy.target import TargetHost, Wishes
+    from peerdisco.deploy.target import DeployRequest, TargetHost
 
     hosts, options = _hosts_and_options(words)
     _check_combination(flags, options)
     key_file, patterns = flags["offer"] or ("", "")
     dialogue = _Dialogue(output, hosts, flags["fingerprints"])
-    request = Wishes(
+    request = DeployRequest(
         ssh=Ssh(flags["identity"] or "", flags["known_hosts"] or ""),
         confirm=dialogue.confirm,
         service=flags["service"],
@@ -220,10 +220,10 @@ def _hosts_and_options(words: Sequence[str]) -> tuple[list[Host], tuple[str, ...
     hosts = list(dict.fromkeys(map(parse_host, words[:count])))
     options = tuple(words[count:])
     if not 0 < len(hosts) <= HOSTS_MAX:
-        raise click.UsageError(f"name 1 to {HOSTS_MAX} hosts; none begins with a dash")
+        raise click.UsageError(f"name 1 to {HOSTS_MAX} hosts; a host cannot begin with a dash")
     for name in (word.partition("=")[0] for word in options):
         if name in OWN_OPTIONS:
-            raise click.UsageError(f"leave out {name}: deploy sets it, by PEERDISCO or --offer")
+            raise click.UsageError(f"leave out {name}: deploy sets it from PEERDISCO or --offer")
         if name in FOR_ONE_HOST and len(hosts) > 1:
             raise click.UsageError(f"{name} differs for each node: deploy one host at a time")
     node = click.get_current_context().find_root().command

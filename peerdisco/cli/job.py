@@ -230,7 +230,7 @@ def show(name: str, cluster: Cluster, output: Printer) -> None:
     if not view.state.is_final:
         click.echo(f"coordinator: {view.coordinator or 'none at the moment'}")
     if view.items:
-        click.echo(f"{item_tally(view)}; the tasks that were made of them so far:")
+        click.echo(f"{item_tally(view)}; the tasks created for them so far:")
     rows = [
         (stage.name, stage.pending, stage.waiting, stage.running, stage.done, stage.failed)
         for stage in (*view.sampling, *view.stages)

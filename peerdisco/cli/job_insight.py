@@ -134,7 +134,7 @@ def show_stacks(
     if not stacks and not output.json:
         raise click.ClickException(
             f"no {'such ' if stage else ''}task of job {view.name} is running; "
-            "`peerdisco job show` says how far it is"
+            "`peerdisco job show` shows its progress"
         )
     now = time.time_ns() / 1e9
     texts = (

@@ -130,7 +130,7 @@ def _without_needed(jobs: list[JobSummary], cluster: Cluster) -> list[JobSummary
         return jobs
     if jobs[0].outcome is None:
         click.echo(
-            "warning: this node is of an earlier release, and cannot tell whether other jobs or "
+            "warning: this node runs an earlier release, and cannot tell whether other jobs or "
             "tags need these jobs",
             err=True,
         )
@@ -184,7 +184,7 @@ def show_retention(cluster: Cluster, output: Printer) -> None:
         done = f"{plural(view.purged, 'job')} purged, {view.spared} kept because others need them"
         lines.append(f"last check at {moment(view.swept_at)} UTC: {done}")
     elif view.max_age_s or view.max_jobs:
-        lines.append("not checked yet: that takes a few minutes, and all nodes of this release")
+        lines.append("not checked yet: that takes a few minutes, and all nodes must be upgraded")
     if view.problem:
         lines.append(f"postponed: {view.problem}")
     output.value(view, "\n".join(lines))

@@ -142,7 +142,7 @@ def _advice(error: Exception) -> str:
     if not isinstance(error, ModuleNotFoundError) or not error.name:
         return ""
     return (
-        f"\nThe file is imported on this machine first, and --packages serves only the nodes. "
+        f"\nThe file is imported on this machine first, and --packages affects only the nodes. "
         f"Install {error.name.partition('.')[0]} here (or for one command, by `uv run --with`), or "
         "import it inside the functions that use it."
     )

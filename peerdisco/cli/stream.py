@@ -137,7 +137,7 @@ def contents(files: Sequence[str]) -> dict[str, bytes]:
     for file in map(Path, files):
         content = file.read_bytes()
         if by_name.setdefault(file.name, content) != content:
-            raise click.UsageError(f"two of --file are called {file.name}: rename one")
+            raise click.UsageError(f"two --file arguments are called {file.name}: rename one")
     return by_name
 
 

@@ -304,7 +304,7 @@ class HostAgent:
         if self._service == "user":
             if not _enable_linger():
                 raise StepFailed(
-                    "a user service would end with the last login: run `sudo loginctl "
+                    "a user service would stop when the user logs out: run `sudo loginctl "
                     "enable-linger $USER` there"
                 )
             return
@@ -429,7 +429,7 @@ class HostAgent:
                         os.kill(int((self._root / "running").read_text()), number)
                     _wait(lambda: not self._is_running(), STOP_TIMEOUT_S)
         if self._is_running():
-            raise StepFailed("the node that runs there does not stop")
+            raise StepFailed("the running node did not stop in time")
 
     def _uninstall(self) -> None:
         if self._service == "process":

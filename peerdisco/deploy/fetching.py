@@ -52,7 +52,9 @@ class Fetcher:
     ) -> Path:
         target = parse_platform(platform)
         if target is None or target.options is None:
-            raise PeerdiscoError(f"uv knows no wheels for {platform}: deploy from such a machine")
+            raise PeerdiscoError(
+                f"uv cannot fetch wheels for {platform}: deploy from that platform"
+            )
         prefix = Path(tempfile.mkdtemp(dir=self._folder))
         (prefix / "pins").write_text("\n".join(pins))
         (prefix / "excluded").write_text("peerdisco")

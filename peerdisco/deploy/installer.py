@@ -38,7 +38,7 @@ class _Installer(HostAgent):
             self._add(name, "own", "libraries")
             with suppress(StepFailed):  # if an import fails, the libraries are fetched instead
                 return self.check(name, about["modules"])
-        _say("fetching libraries from this machine's index, since the node's do not work here")
+        _say("fetching libraries from this machine's index, since the sent ones do not work here")
         self.create(name)
         self.fetch(name, about["requirements"], about["pins"])
         self._add(name, "own")

@@ -92,7 +92,7 @@ class Rollout:
         self._finish(is_strict=bool(restarted))
 
     def remove(self, *, force: bool) -> None:
-        """Drain each host's node and delete it; with `force`, only stop it and keep its data."""
+        """Drain and delete each host's node. With `force`, skip draining and keep the data."""
         self._connect()
         # A node without data may have ended by itself, and has nothing to hand over.
         ended = [
@@ -149,7 +149,9 @@ class Rollout:
             self._run_in_parallel(lambda host: host.start_first_node(setup), [first])
         if first.has_failed:
             for target in self._healthy():
-                target.fail(f"not started, since the cluster begins on {first.host}", "start")
+                target.fail(
+                    f"not started, because the first node, {first.host}, has failed", "start"
+                )
 
     def _reach_cluster(self) -> Cluster:
         """Connect to the cluster through any of its nodes."""
@@ -271,7 +273,7 @@ class Rollout:
                         raise
                     return str(error)
         if any(member.id == target.node and member.slots_busy for member in members):
-            return "its last tasks are running"
+            return "its last tasks are still running"
         others = [member for member in members if member.id != target.node]
         votes = sum(
             member.state is MemberState.ALIVE and member.name in layout.voters for member in others

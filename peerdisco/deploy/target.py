@@ -350,7 +350,7 @@ class TargetHost:
             return
         except HostFailed as error:
             refusal = f"it cannot get {what}: {error}"
-        self.begin("install", "that has failed; fetching them on this machine")
+        self.begin("install", "the host could not fetch them; fetching them on this machine")
         platform = f"{self._facts['system']} {self._facts['library']}"
         try:
             archive = build.fetched_archive(wanted, self._facts["python"], platform)

@@ -84,7 +84,7 @@ class Disco:
         if name := referred_job(jobpack):
             if jobpack != self.jobpack(name).dumps():
                 raise DiscoError(
-                    f"Failed to submit jobpack: that of {name} was changed, but can only be "
+                    f"Failed to submit jobpack: the pack of {name} was changed, but can only be "
                     "submitted as it is; use Job.run for other inputs or settings"
                 )
             return self.cluster.rerun(name)

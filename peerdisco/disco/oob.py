@@ -16,7 +16,7 @@ def save(peer: Peer, job: str, key: str, value: bytes, token: str | None = None)
 
 
 def keys(job: Job) -> list[str]:
-    """List a job's out-of-band keys: first those that programs saved, then those that tasks put."""
+    """List a job's side result keys: first the keys from `save`, then the keys from tasks."""
     saved = map(name_in, DDFS(job.cluster).blobs(DDFS.job_oob(job.name)))
     return list(dict.fromkeys([*saved, *job.oob_list()]))
 

@@ -70,4 +70,4 @@ def _write(interface: Any, inputs: list[list[str]]) -> None:
 
 
 def _nothing(*_: Any) -> None:
-    """A `process` that reads nothing."""
+    """Do nothing. This is the `process` function of a stage that reads no input."""

@@ -1,4 +1,4 @@
-"""Makes the preview of an export, reading no more of its sources than it shows."""
+"""Creates the preview of an export, reading only as much data as the preview shows."""
 
 from __future__ import annotations
 

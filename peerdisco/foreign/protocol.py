@@ -44,7 +44,7 @@ class WorkerFatal(Exception):
 
 @dataclass(frozen=True, slots=True)
 class ForeignInput:
-    """An input as workers see it: one label, and the URLs of its replicas."""
+    """A task's input in the worker protocol: a label, and the URLs of the replicas."""
 
     label: int
     urls: tuple[str, ...]
@@ -266,7 +266,8 @@ _OK = encode_frame("OK", "ok")
 
 def _shorten(error: str) -> str:
     """Cut out the middle of a long error, since a traceback has its reason in the last line."""
-    head, rest = error[:ERROR_HEAD_CHARACTERS], error[ERROR_HEAD_CHARACTERS:]
+    head = error[:ERROR_HEAD_CHARACTERS]
+    rest = error[ERROR_HEAD_CHARACTERS:]
     if len(rest) <= ERROR_TAIL_CHARACTERS:
         return error
     return f"{head} [...] {rest[-ERROR_TAIL_CHARACTERS:]}"

@@ -225,7 +225,7 @@ class Draft:
             self.objects | self.others | {id(packed.value): packed.value for packed in referenced}
         )
 
-    def packed(self, value: object, role: Role, parcel: Parcel) -> Packed:
+    def to_packed(self, value: object, role: Role, parcel: Parcel) -> Packed:
         """Return the `Packed` record for a value whose finished pickle is `parcel`."""
         packed = Packed(value, role, parcel)
         packed.needs_definitions = any(

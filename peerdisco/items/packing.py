@@ -382,4 +382,4 @@ class Packer:
         parcel = Parcel.of(draft.parts, draft.buffers, trailer, draft.parcels())
         if self._copies:
             parcel = self._copied.setdefault(parcel.key, parcel).copied()
-        return draft.packed(value, role, parcel)
+        return draft.to_packed(value, role, parcel)

@@ -55,7 +55,7 @@ class ModuleLocation(NamedTuple):
 
 
 def find(module: str) -> ModuleLocation | None:
-    """Locate a dotted module name without importing it; return None if it is surely missing."""
+    """Locate a module by its dotted name, without importing it. Return None if it is missing."""
     top, *inner = module.split(".")
     try:
         spec = find_spec(top)
@@ -86,7 +86,7 @@ def find(module: str) -> ModuleLocation | None:
 
 
 def versions_with_requirements(modules: Iterable[str]) -> dict[str, str]:
-    """Map each distribution that these modules need, without extras, to its version.
+    """Return the version of each distribution that `modules` need, directly or indirectly.
 
     A module without metadata is listed by its own name, with a checksum of its first file.
     """

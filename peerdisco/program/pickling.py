@@ -502,7 +502,8 @@ def _reduce_cached_function(
     by_value: tuple[str, ...], function: Any
 ) -> str | tuple[Any, tuple[Any, ...]]:
     """Reduce an `lru_cache` function; cloudpickle would send a name that nodes may lack."""
-    module, name = function.__module__, getattr(function, "__qualname__", "")
+    module = function.__module__
+    name = getattr(function, "__qualname__", "")
     is_own = f"{module}.".startswith(tuple(f"{own}." for own in by_value))
     try:
         # A cache around a library's function has that function's name, but is another object.

@@ -122,7 +122,8 @@ def read_grant(secret: ClusterSecret, purpose: str, grant: str) -> Grant | None:
         raw = base64.urlsafe_b64decode(grant + "=" * (-len(grant) % 4))
     except ValueError:
         raw = b""
-    body, mac = raw[:-_MAC_BYTES], raw[-_MAC_BYTES:]
+    body = raw[:-_MAC_BYTES]
+    mac = raw[-_MAC_BYTES:]
     genuine = hmac.compare_digest(mac, _sign(secret, purpose, body))
     if len(body) != 6 + _NONCE_BYTES or not genuine:
         return None

@@ -172,7 +172,7 @@ class Worker(dict[str, Any]):
             return "ok"
         if type in ("ERROR", "FATAL"):
             raise DataError(payload, "") if type == "ERROR" else DiscoError(payload)
-        raise DiscoError(f"workers in Python send no {type}: use their methods")
+        raise DiscoError(f"a Python worker cannot send {type}: use the Worker's methods")
 
     @classmethod
     def main(cls) -> None:

@@ -34,7 +34,8 @@ class _Text(_Described, io.StringIO):
 def described_stream(stream: Any, size: int, url: str) -> tuple[Any, int, str]:
     """Wrap a file so that it has a size and a URL."""
     file = _Text(stream.read()) if isinstance(stream, io.StringIO) else _File(stream)
-    file.size, file.url = size, url
+    file.size = size
+    file.url = url
     return file, size, url
 
 

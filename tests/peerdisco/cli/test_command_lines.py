@@ -123,7 +123,7 @@ def test_options_before_map_are_no_arguments():
         (["echo $(({}))", ":::", "$(date)"], "cannot be quoted"),
         (["cat <<E\n{}\nE", ":::", "$x"], "cannot be quoted"),
         (["true # {}", ":::", "a\nb"], "cannot be quoted"),
-        (["echo", ":::", "x" * 200_000], "pass so much data in a file"),
+        (["echo", ":::", "x" * 200_000], "put the data in a file"),
         (["-a", "absent", "echo"], "absent: No such file"),
         (["--max-output", "much", "echo"], "not a size"),
         (["--timeout", "nan", "echo"], "seconds above 0"),

@@ -38,5 +38,5 @@ def test_a_mistake_gets_advice(arguments, advice):
 
 def test_no_file_replaces_another_of_its_name():
     assert contents(["plain", "./plain"]) == {"plain": b"plain"}
-    with pytest.raises(click.UsageError, match="two of --file are called plain"):
+    with pytest.raises(click.UsageError, match="two --file arguments are called plain"):
         contents(["plain", "other/plain"])

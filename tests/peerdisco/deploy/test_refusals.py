@@ -64,7 +64,7 @@ def test_patterns_allow_only_what_they_name(patterns, host, expected):
 @pytest.mark.parametrize(
     ("words", "message"),
     [
-        ("-- -v", "none begins with a dash"),
+        ("-- -v", "cannot begin with a dash"),
         ("a;b", "invalid host"),
         ("a -- --slots none", "--slots"),
         ("a -- --slot 1", "No such option"),

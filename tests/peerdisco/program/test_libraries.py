@@ -186,7 +186,7 @@ def preloaded(folder, **functions):
 
 
 @pytest.mark.parametrize("rows", [1, 400_000])
-def test_column_names_of_a_table_do_not_disable_library_preloading(site, rows):
+def test_column_names_of_a_table_do_not_prevent_sharing_preloaded_libraries(site, rows):
     frame = pytest.importorskip("pandas").DataFrame({"imaging": range(rows), "bare": 0.5})
     value = frame, list(frame), "environ > 1"
     for functions in (
@@ -197,7 +197,7 @@ def test_column_names_of_a_table_do_not_disable_library_preloading(site, rows):
         assert preloaded(site.parent, **functions).are_shared
 
 
-def test_other_code_beside_a_table_disables_library_preloading(site):
+def test_other_code_beside_a_table_prevents_sharing_preloaded_libraries(site):
     table = pytest.importorskip("numpy").zeros(1 << 20)
     for functions in (
         {"params": (table, importlib.import_module("imaging").Thing())},
