@@ -76,7 +76,7 @@ class Rollout:
         # Members that are down need no token, and the cluster may need them.
         down = [host for host in self._targets if host.cluster and not host.is_running]
         self._run_in_parallel(lambda host: host.start(setup_of[host]), down)
-        # No cluster exists yet, so the first host creates one.
+        # If no cluster exists yet, the first host creates one.
         if not self._peer and not any(host.cluster for host in self._targets):
             self._create_cluster(setup_of.get(self._targets[0]))
         if not self._healthy():

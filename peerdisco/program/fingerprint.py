@@ -127,7 +127,7 @@ class _Reduction(NamedTuple):
     """The tuple that `__reduce__` returns, with a name for each item."""
 
     constructor: Any
-    arguments: Any = None
+    arguments: Any
     state: Any = None
     list_items: Any = None
     dict_items: Any = None

@@ -163,7 +163,7 @@ class ObjectStore(Store):
         from fsspec.asyn import sync
 
         waiting = iter(paths)
-        results = {}
+        results: dict[str, Any] = {}
 
         async def work() -> None:
             for path in waiting:
