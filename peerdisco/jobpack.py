@@ -232,6 +232,7 @@ def build(
             for one in ("databases", "sources.delta")
         ),
         Feature.SUMMARIES: is_named("NumericCells", pickles[:1]),
+        Feature.PARTIAL_VARIANCES: is_named("VarianceDivision", pickles[:1]),
         Feature.MORE_FORMATS: any(
             is_named(f"peerdisco.dataset.sources.{one}", pickles[:1])
             for one in ("arrow", "csv.nulls", "excel")

@@ -123,6 +123,21 @@ class Decision(Message, frozen=True, array_like=True):
     if_beyond: str
 
 
+class Pruning(Message, frozen=True, array_like=True):
+    """The inputs that later stages may skip, depending on one side of a join (`spec/pruning.py`).
+
+    Attributes:
+        sizes: The names of the side's contributions, whose totals are all 0 if it has no rows. The
+            marks belong to the first name.
+        inputs: The names of the inputs that are skipped if the side has no rows.
+        files: For each partition column that is a join key, an input's name and its files' marks.
+    """
+
+    sizes: tuple[str, ...]
+    inputs: tuple[str, ...]
+    files: tuple[tuple[str, bytes], ...] = ()
+
+
 class PlanStep(Message, frozen=True, array_like=True):
     """One step of a query's plan, for display.
 
@@ -157,6 +172,7 @@ class StageSpec(Message, frozen=True, array_like=True):
         calls: The limits on calls of the stage's functions.
         beside: The other stages whose records count towards this stage's fraction of bad records.
         plan: In the first stage of a query, the steps of the whole query.
+        prunings: The inputs that later stages may skip, depending on this stage's contributions.
     """
 
     name: str
@@ -175,6 +191,7 @@ class StageSpec(Message, frozen=True, array_like=True):
     calls: tuple[CallLimits, ...] = ()
     beside: tuple[int, ...] = ()
     plan: tuple[PlanStep, ...] = ()
+    prunings: tuple[Pruning, ...] = ()
 
 
 class RunOptions(Message, frozen=True, array_like=True):
@@ -820,6 +837,7 @@ class SideResults(Message, frozen=True, array_like=True):
         stage, task: The task that stored the data. These are set only in a job's status.
         bad_records: The start and end offsets of the task's encoded `SetAside` records in the blob.
         contributed: The name and size of each contribution in the stream. `keys` omits these.
+        marks: The name and the bitmap of each contribution that has one; see `spec/pruning.py`.
     """
 
     url: str
@@ -829,6 +847,7 @@ class SideResults(Message, frozen=True, array_like=True):
     task: int = 0
     bad_records: tuple[int, int] | None = None
     contributed: tuple[tuple[str, int], ...] = ()
+    marks: tuple[tuple[str, bytes], ...] = ()
 
 
 class Finished(Message, frozen=True, array_like=True, tag="finished"):

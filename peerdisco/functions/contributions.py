@@ -14,12 +14,13 @@ from peerdisco.spec.running_task import RUNNING, TaskFacts
 SIZE_MAX = 1 << 62
 
 
-def contribute(name: str, size: int, data: bytes, records: int = 0) -> None:
+def contribute(name: str, size: int, data: bytes, records: int = 0, marks: bytes = b"") -> None:
     """Publish this task's data and its size under `name`, for later stages to read.
 
     If the task succeeds, `size` is added to `total(name)`, and `data` to `contributions(name)`.
 
-    The `records` in the data count among those that the task has made.
+    The `records` in the data count among those that the task has made. `marks` is a bitmap of the
+    data's join keys, for the coordinator (`spec/pruning.py`).
     Raises ValueError for a second call with the name, and if `data` is larger than `room()`.
     """
     facts = _facts()
@@ -31,6 +32,8 @@ def contribute(name: str, size: int, data: bytes, records: int = 0) -> None:
         raise ValueError(f"the side results of the task have no room for its part of {name}")
     facts.side_results[MARK + name], facts.sizes[name] = bytes(data), int(size)
     facts.contributed_records[name] = records
+    if marks:
+        facts.marks[name] = marks
 
 
 def room() -> int:

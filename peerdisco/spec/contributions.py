@@ -56,11 +56,13 @@ class Gathered(NamedTuple):
 
     Attributes:
         urls: The side results that hold them, one for each task, in the order of the tasks.
+        marks: The union of their bitmaps (`pruning.py`), or None unless each of them has one.
     """
 
     total: int
     urls: Sequence[str]
     version: str
+    marks: int | None = None
 
 
 def version_of(urls: Iterable[str]) -> str:
@@ -68,14 +70,34 @@ def version_of(urls: Iterable[str]) -> str:
     return blake2b(" ".join(urls).encode(), digest_size=VERSION_BYTES).hexdigest()
 
 
-def gathered(contributions: Iterable[tuple[str, int, str]]) -> dict[str, Gathered]:
-    """Group contributions, each a name, a size and a URL, by their names."""
+def gathered(
+    contributions: Iterable[tuple[str, int, str]],
+    marks: Mapping[tuple[str, str], bytes] | None = None,
+) -> dict[str, Gathered]:
+    """Group contributions, each a name, a size and a URL, by their names.
+
+    `marks` contains their bitmaps, keyed by name and URL.
+    """
     totals: dict[str, int] = {}
     urls: dict[str, list[str]] = {}
     for name, size, url in contributions:
         totals[name] = totals.get(name, 0) + size
         urls.setdefault(name, []).append(url)
-    return {name: Gathered(totals[name], some, version_of(some)) for name, some in urls.items()}
+    return {
+        name: Gathered(totals[name], some, version_of(some), _unite_marks(name, some, marks or {}))
+        for name, some in urls.items()
+    }
+
+
+def _unite_marks(
+    name: str, urls: Iterable[str], marks: Mapping[tuple[str, str], bytes]
+) -> int | None:
+    united = 0
+    for url in urls:
+        if (name, url) not in marks:
+            return None
+        united |= int.from_bytes(marks[name, url])
+    return united
 
 
 def told(earlier: Mapping[str, Gathered], own: Mapping[str, int]) -> tuple[Contributed, ...]:

@@ -128,6 +128,7 @@ class TaskFacts:
     is_repeated: bool = False  # for `findings.py`
     contributed: tuple[Contributed, ...] = ()  # for `contributions.py`, like the next
     sizes: dict[str, int] = field(default_factory=dict)  # of the task's own contributions
+    marks: dict[str, bytes] = field(default_factory=dict)  # likewise
     contributed_records: dict[str, int] = field(default_factory=dict)
     calls: Mapping[int, CallLimits] = field(default_factory=dict)  # for datasets, like the next two
     retries: int | None = None

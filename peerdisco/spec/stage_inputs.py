@@ -2,15 +2,16 @@
 
 The first stage reads all that no stage lists. A later stage has a *scan task* for each part of the
 inputs that it lists with conditions that hold, after the tasks of its grouping. Whoever writes the
-conditions must see to it that they hold in one stage at most.
+conditions must see to it that they hold in one stage at most. `pruning.py` may leave out parts.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 
 from peerdisco.messages import Decision, Grouping, Input, JobSpec, StageSpec
 from peerdisco.spec.contributions import Gathered
+from peerdisco.spec.pruning import prune
 from peerdisco.spec.wire_versions import Feature
 from peerdisco_common.units import format_size
 
@@ -38,7 +39,12 @@ def may_read(stages: Sequence[StageSpec], stage: int, name: str) -> bool:
 
 
 def scanned_by(
-    stages: Sequence[StageSpec], stage: int, inputs: Iterable[Input], before: Contributions
+    stages: Sequence[StageSpec],
+    stage: int,
+    inputs: Sequence[Input],
+    before: Contributions,
+    *,
+    may_prune: bool = True,
 ) -> list[int]:
     """The numbers of the inputs for which a stage after the first has scan tasks."""
     if not stage or not stages[stage].inputs:
@@ -53,7 +59,9 @@ def scanned_by(
         for one in stages[stage].inputs
         if all(map(is_within.get, one.within)) and not any(map(is_within.get, one.beyond))
     }
-    return [number for number, one in enumerate(inputs if names else ()) if one.name in names]
+    numbers = [number for number, one in enumerate(inputs if names else ()) if one.name in names]
+    prunings = [pruning for earlier in stages[:stage] for pruning in earlier.prunings]
+    return prune(numbers, inputs, prunings, before(stage)) if may_prune and prunings else numbers
 
 
 def decided(stages: Sequence[StageSpec], stage: int, before: Contributions) -> tuple[str, ...]:

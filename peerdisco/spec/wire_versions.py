@@ -83,6 +83,8 @@ class Feature(enum.Enum):
     RUN_MODULES = 7, "A run may execute a module, check its own restart, and keep file modes."
     SUMMARIES = 7, "A dataset's tasks can compute the means and quartiles of all columns."
     MORE_FORMATS = 7, "Datasets read Excel and Arrow files, and CSV with `null_values`."
+    PRUNED_SCANS = 7, "Coordinators create no tasks for files whose rows a join would discard."
+    PARTIAL_VARIANCES = 7, "A dataset's tasks aggregate variances before the shuffle."
 
     def __init__(self, since: int, _description: str) -> None:
         self.since = since

@@ -186,7 +186,10 @@ class TaskContext:
             writer.close()
         keys = tuple(key for key in kept if not key.startswith(MARK))
         sizes = tuple(self._facts.sizes.items())
-        return SideResults(path, writer.size, keys, bad_records=note, contributed=sizes)
+        marks = tuple(self._facts.marks.items())
+        return SideResults(
+            path, writer.size, keys, bad_records=note, contributed=sizes, marks=marks
+        )
 
     def _step(self, steps: Generator[None, None, list[Segment]], task: Task) -> None:
         reporting = reported_in(task.entries.warnings) if self._facts.has_items else nullcontext()

@@ -126,6 +126,7 @@ class LocalRunner:
         self.findings: Findings = ()
         self.repeated: set[int] = set()
         self.contributions: list[tuple[int, str, int, str]] = []
+        self._marks: dict[tuple[str, str], bytes] = {}
         self._files_of: dict[str, str] = {}
         """The files with contributions, by the hashes that stand for their URLs."""
         self._reported: dict[tuple[str, bytes], None] = {}
@@ -164,7 +165,7 @@ class LocalRunner:
         return True
 
     def contributions_before(self, stage: int) -> dict[str, Gathered]:
-        return gathered(one[1:] for one in self.contributions if one[0] < stage)
+        return gathered((one[1:] for one in self.contributions if one[0] < stage), self._marks)
 
     def use_ranges(self, url: str) -> None:
         """In place of `sample`, take the ranges that a cluster has found."""
@@ -306,6 +307,7 @@ class LocalRunner:
                 url = file_digest(file, "sha256").hexdigest()
             self._files_of[url] = put.url
             self.contributions += ((stage, name, size, url) for name, size in put.contributed)
+            self._marks.update(((name, url), marks) for name, marks in put.marks)
 
     @contextmanager
     def _as_in_a_worker(self, work: Path, ending: ExitStack) -> Iterator[None]:

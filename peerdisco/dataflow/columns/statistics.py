@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import re
+from bisect import bisect_left
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from typing import Any
 
 Bound = tuple[str, str, Any]
 """A column, an operator and a value."""
+AMONG = "among sorted keys"
+"""An internal operator, whose value is an ascending list."""
 
 _EXCLUDES: dict[str, Callable[[Any, Any, Any], bool]] = {
     "=": lambda least, most, value: value < least or most < value,
@@ -29,16 +32,22 @@ def may_hold(bounds: Iterable[Bound], constants: Mapping[str, object], group: An
     for chunk in chunks:  # the column "a.b" and the field b of a have the same path
         by_path[chunk.path_in_schema] = None if chunk.path_in_schema in by_path else chunk
     for column, operator, value in bounds:
-        if operator not in _EXCLUDES:
+        excludes = _excludes_all if operator == AMONG else _EXCLUDES.get(operator)
+        if excludes is None:
             raise ValueError(f"unknown operator {operator!r}: use one of {', '.join(_EXCLUDES)}")
         with suppress(*_UNKNOWN):
             if column in by_path:
                 least, most = (known := by_path[column].statistics).min, known.max
             else:
                 least = most = constants[column]
-            if _EXCLUDES[operator](least, most, value):
+            if excludes(least, most, value):
                 return False
     return True
+
+
+def _excludes_all(least: Any, most: Any, keys: Any) -> bool:
+    position = bisect_left(keys, least)
+    return position == len(keys) or bool(most < keys[position])
 
 
 def has_misordered_decimals(metadata: Any) -> bool:

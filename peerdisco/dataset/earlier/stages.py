@@ -66,7 +66,7 @@ class DatasetStage:
         is_last = isinstance(program.operators[-1].step, Result)
         sender = Sender(program, interface, session, finish if is_last else None)
         with closing(Spools(int(interface.buffer_bytes * SPOOL_FRACTION))) as spools:
-            task = DatasetTask(program, records, sender, spools)
+            task = DatasetTask(program, records, sender, spools, session)
             bindings = Bindings(session.engine, program.graph, values_with, findings)
             task.run((0, 1), partial(_WithTables, bindings, session))
 

@@ -11,6 +11,7 @@ import os
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from hashlib import blake2b
+from itertools import accumulate
 from pathlib import Path
 from typing import Any, BinaryIO, NamedTuple
 
@@ -34,6 +35,8 @@ from peerdisco_common.display import few
 ROWS_MIN = 50_000
 FILES_MIN = 4
 """A direct scan takes longer to start, so it needs this many rows or this many files."""
+RUNS_MAX = 16
+"""The maximum number of separate ranges of rows in a scan's condition."""
 DESCRIPTORS = Path("/proc/self/fd")
 ROW_NUMBER = "file_row_number"
 
@@ -96,6 +99,7 @@ def _scan(
     columns = [index for index, column in enumerate(layout) if column.path in names]
     rows = size = 0
     condition = ""
+    needed_files = []
     for (local, file), footer in zip(opened, footers, strict=True):
         metadata = parsed(footer)
         if not metadata.schema.equals(layout) or has_misordered_decimals(metadata):
@@ -106,23 +110,44 @@ def _scan(
         # Arrow hides the wrongly ordered statistics of old writers, but DuckDB would use them.
         if not all(group.column(index).is_stats_set for group in groups for index in columns):
             return None
-        rows += sum(group.num_rows for group in groups if not bounds or may_hold(bounds, {}, group))
+        starts = accumulate((group.num_rows for group in groups), initial=first)
+        needed = [
+            range(start, start + group.num_rows)
+            for start, group in zip(starts, groups, strict=False)
+            if not bounds or may_hold(bounds, {}, group)
+        ]
+        rows += sum(map(len, needed))
         size += os.fstat(file.fileno()).st_size // count
-        if local.split:
-            assert len(opened) == 1, "a split is never grouped with other files"
-            end = first + sum(group.num_rows for group in groups)
-            condition = f"WHERE {ROW_NUMBER} >= {first} AND {ROW_NUMBER} < {end}"
-    if rows < ROWS_MIN and len(opened) < FILES_MIN:
+        if not needed:
+            continue
+        needed_files.append((local, file, footer))
+        assert not local.split or len(opened) == 1, "a split is never grouped with other files"
+        if local.split or (len(opened) == 1 and len(needed) < len(groups)):
+            condition = _select_rows(needed)
+    if not needed_files or (rows < ROWS_MIN and len(needed_files) < FILES_MIN):
         return None
     paths = [
-        _link_file(file, footers[number], number, ending) for number, (_, file) in enumerate(opened)
+        _link_file(file, footer, number, ending)
+        for number, (_, file, footer) in enumerate(needed_files)
     ]
     listed = ", ".join(map(literal, paths))
     table = f"read_parquet([{listed}], hive_partitioning = false, can_have_nan = true)"
     text = f"SELECT {', '.join(map(quoted, schema.names))} FROM {table} {condition}"  # noqa: S608
-    origins = [local.origin or local.url for local, _ in opened]
+    origins = [local.origin or local.url for local, _, _ in needed_files]
     query = Query(schema, text, {}, has_scan=True)
     return DirectScan(query, rows, size, dict(zip(paths, origins, strict=True)))
+
+
+def _select_rows(groups: Sequence[range]) -> str:
+    """Return a `WHERE` clause for the rows of some row groups, and perhaps of those in between."""
+    runs = [groups[0]]
+    for group in groups[1:]:
+        if group.start == runs[-1].stop or len(runs) == RUNS_MAX:
+            runs[-1] = range(runs[-1].start, group.stop)
+        else:
+            runs.append(group)
+    tests = (f"{ROW_NUMBER} >= {run.start} AND {ROW_NUMBER} < {run.stop}" for run in runs)
+    return f"WHERE {' OR '.join(tests)}"
 
 
 def _link_file(file: BinaryIO, footer: bytes, number: int, ending: ExitStack) -> str:

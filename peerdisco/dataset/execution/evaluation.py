@@ -28,7 +28,7 @@ from peerdisco.dataset.execution.keys import count_keys
 from peerdisco.dataset.execution.row_counts import count_rows, counting_source_rows
 from peerdisco.dataset.execution.sampling import sample_source
 from peerdisco.dataset.execution.session import Session
-from peerdisco.dataset.execution.small_sides import contributed_tables, is_broadcast
+from peerdisco.dataset.execution.small_sides import is_broadcast, load_broadcast
 from peerdisco.dataset.execution.source_files import SourceFiles
 from peerdisco.dataset.execution.spool import Spools
 from peerdisco.dataset.plan.binding import Binding, bind
@@ -187,7 +187,8 @@ class Evaluation:
         schema = self._schema(node)
 
         def joined() -> pa.Table:
-            tables = (conformed(table, schema) for table in contributed_tables(step.limits))
+            published = load_broadcast(self._session, step.limits)
+            tables = (conformed(table, schema) for table in published)
             return pa.concat_tables([empty_table(schema), *tables])
 
         return self._session.get_or_compute(step.name, joined)

@@ -17,6 +17,7 @@ from peerdisco.dataset.plan import shortcuts
 from peerdisco.dataset.plan.join_step import Join
 from peerdisco.dataset.plan.nodes import Node, rewrite_plan, walk
 from peerdisco.dataset.plan.partitions import skip_folders
+from peerdisco.dataset.plan.pruning import add_pruning
 from peerdisco.dataset.plan.rules import optimize
 from peerdisco.dataset.plan.stages import PhysicalPlan, lower
 from peerdisco.dataset.sources.files import File, list_files
@@ -94,6 +95,8 @@ def plan_query(query: Node, cluster: Cluster, choices: Choices | None = None) ->
     if choices.may_read_less:
         query = skip_folders(query, lambda source: list_files(cluster, source.inputs))
     plan = lower(query, allows_runtime_filters=choices.may_read_less)
+    if choices.may_read_less:
+        add_pruning(plan)
     if _fits_one_task(plan, cluster, choices) and not shortcuts.may_multiply_rows(query):
         return shortcuts.as_single_task(plan)
     if choices.may_hand_over:

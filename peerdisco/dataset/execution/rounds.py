@@ -13,8 +13,10 @@ from typing import Any
 import msgspec
 import pyarrow as pa
 
+from peerdisco.dataflow.columns.statistics import Bound
 from peerdisco.dataset.execution.evaluation import Evaluation
 from peerdisco.dataset.execution.inference import is_rerun_requested, request_rerun_for_types
+from peerdisco.dataset.execution.pruned_scans import derive_bounds, open_source
 from peerdisco.dataset.execution.row_counts import count_joins
 from peerdisco.dataset.execution.sending import Sender
 from peerdisco.dataset.execution.small_sides import (
@@ -25,8 +27,14 @@ from peerdisco.dataset.execution.small_sides import (
 )
 from peerdisco.dataset.execution.source_files import SourceFiles
 from peerdisco.dataset.execution.spool import Spools
-from peerdisco.dataset.plan.exchanges import Exchange, LargeSide, Result, SmallSide
-from peerdisco.dataset.plan.programs import Operator, Program, find_reachable, hand_over_name
+from peerdisco.dataset.plan.exchanges import Exchange, LargeSide, Limits, Result, SmallSide
+from peerdisco.dataset.plan.programs import (
+    KeyPair,
+    Operator,
+    Program,
+    find_reachable,
+    hand_over_name,
+)
 from peerdisco.errors import BadQuery
 from peerdisco.functions.contributions import contribute, contributions
 
@@ -94,7 +102,9 @@ class Rounds:
         self._records.point_at(None)
         for entering, bypassable in self._program.rounds:
             source = next((node.name for node in entering if not node.inputs), "")
-            files = SourceFiles(self._records.source_files, source)
+            files = open_source(
+                self._program, self._records.source_files, source, self._find_bounds
+            )
             try:
                 if not is_rerun_requested():
                     self._run_round(entering, bypassable, files, evaluation)
@@ -129,6 +139,14 @@ class Rounds:
                     self._buffer(node, rows.sent(node))
         for node in running:
             self._spools.discard(node)
+
+    def _find_bounds(self, limits: Limits, pairs: Sequence[KeyPair]) -> Sequence[Bound] | None:
+        """A `FindBounds` function for a small side that an earlier round has buffered."""
+        small = self._small_sides[limits.name]
+        if self._spools.sizes.get(small) == 0:
+            return None
+        is_small = pairs and self._is_shared_table(small)
+        return derive_bounds(self._spools.read(small), pairs) if is_small else ()
 
     def _is_shared_table(self, node: Operator) -> bool:
         """Return True for a buffered join side that is small enough for a broadcast."""

@@ -254,6 +254,7 @@ class Run:
             spec = {
                 "inputs": tuple(_stage_inputs(stage, inputs)),
                 "decisions": tuple(description.decisions(stage)),
+                "prunings": tuple(stage.prunings),
                 "tasks_min": self._tasks_min(stage),
                 "beside": tuple(sorted(stage.beside)),
                 "divides": _may_divide(stage),

@@ -55,7 +55,9 @@ class Sender:
         tables = filter(len, tables)
         # No empty table is needed: the large side triggers the join.
         if isinstance(step, SmallSide):
-            self.carry(step, contribute_small_side(step, tables))
+            keys = self._program.marked
+            marked = [(key, kind) for join, key, kind in keys if join == step.limits.name]
+            self.carry(step, contribute_small_side(step, tables, marked))
             return
         if isinstance(step, Ranges):
             tables = ranges.sample_sort_keys(step, tables)

@@ -13,7 +13,7 @@ again and contributes different data, all those tasks run again too.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from itertools import chain, groupby
 from operator import attrgetter
 
@@ -22,10 +22,13 @@ import numpy as np
 import pyarrow as pa
 
 from peerdisco.dataset.execution.keys import hash_keys
+from peerdisco.dataset.execution.session import Session
 from peerdisco.dataset.execution.spool import deserialize_table, serialize_table
 from peerdisco.dataset.plan.exchanges import LargeSide, Limits, SmallSide
+from peerdisco.dataset.tables.join_keys import KEY_ROWS_MAX, find_key_columns, list_keys
 from peerdisco.dataset.tables.rows import take_bytes
 from peerdisco.functions.contributions import contribute, contributions, room, total
+from peerdisco.spec.pruning import encode_marks, find_mark
 
 RESERVED_BYTES = 1 << 20
 """The number of bytes reserved for a task's side results other than join data."""
@@ -48,11 +51,14 @@ def has_runtime_filter(limits: Limits) -> bool:
     return limits.keys is not None and total(limits.keys_name) <= limits.keys
 
 
-def contribute_small_side(side: SmallSide, tables: Iterable[pa.Table]) -> Iterator[pa.Table]:
+def contribute_small_side(
+    side: SmallSide, tables: Iterable[pa.Table], marked: Sequence[tuple[str, str]] = ()
+) -> Iterator[pa.Table]:
     """Publish this task's rows for a broadcast join, or yield them if they must be shuffled.
 
     A task can see the sizes that finished tasks of its stage have reported, so it may already know
-    that the side is too large to broadcast.
+    that the side is too large to broadcast. `marked` contains the name and kind of each key by
+    which the coordinator prunes files.
     """
     limits = side.limits
     tables = iter(tables)
@@ -63,12 +69,26 @@ def contribute_small_side(side: SmallSide, tables: Iterable[pa.Table]) -> Iterat
     if is_broadcast(limits) and size <= bytes_max:
         data = encode_tables(buffered)
         if _fits(data):
-            contribute(limits.rows_name, size, data, sum(map(len, buffered)))
+            rows = sum(map(len, buffered))
+            marks = _mark_keys(buffered, marked) if marked and rows <= KEY_ROWS_MAX else b""
+            contribute(limits.rows_name, size, data, rows, marks)
             # A runtime filter would have to download these rows to get their keys.
             contribute(limits.keys_name, len(data), b"")
             return
     _report_over_limit(limits.rows_name, limits.rows)
     yield from _contribute_keys(side, chain(buffered, tables))
+
+
+def _mark_keys(tables: Sequence[pa.Table], marked: Iterable[tuple[str, str]]) -> bytes:
+    """Return the bitmap of the join keys, or no bytes if a key has an unexpected type or value."""
+    marks: list[int] = []
+    for name, kind in marked:
+        columns = find_key_columns(tables, name, kind)
+        keys = None if columns is None else list_keys(columns)
+        if keys is None:
+            return b""
+        marks += (find_mark(name, key) for key in keys)
+    return encode_marks(marks)
 
 
 def _contribute_keys(side: SmallSide, tables: Iterable[pa.Table]) -> Iterator[pa.Table]:
@@ -115,6 +135,11 @@ def contributed_tables(limits: Limits) -> Iterator[pa.Table]:
     """Yield the tables that the tasks of a join's small side have published for broadcast."""
     for data in filter(None, contributions(limits.rows_name)):
         yield from decode_tables(data)
+
+
+def load_broadcast(session: Session, limits: Limits) -> list[pa.Table]:
+    """Like `contributed_tables`, but download the tables only once for each worker process."""
+    return session.get_or_compute(limits.rows_name, lambda: list(contributed_tables(limits)))
 
 
 class KeyFilter:

@@ -22,12 +22,12 @@ from peerdisco.dataflow.heavy_keys import HeavyKeys
 from peerdisco.dataset.execution.evaluation import Evaluation
 from peerdisco.dataset.execution.folders import Layout
 from peerdisco.dataset.execution.inference import Bindings, own_notes, request_rerun_for_types
+from peerdisco.dataset.execution.pruned_scans import find_published_bounds, open_source
 from peerdisco.dataset.execution.rounds import NamedTables, Rounds, try_hand_over
 from peerdisco.dataset.execution.row_counts import count_joins
 from peerdisco.dataset.execution.sending import Sender, as_part, as_result
 from peerdisco.dataset.execution.session import Session
 from peerdisco.dataset.execution.small_sides import contributed_tables, is_broadcast
-from peerdisco.dataset.execution.source_files import SourceFiles
 from peerdisco.dataset.execution.spool import Spools
 from peerdisco.dataset.plan.exchanges import Exchange, LargeSide, Sharing, SmallSide
 from peerdisco.dataset.plan.programs import NO_ROWS, Operator, Program, find_reachable
@@ -86,7 +86,10 @@ class Process:
             for node in (*program.inputs.values(), *program.operators)
         ]
         trait = operators, [node.number for node in program.bypassable], program.shuffles
-        return (trait, HAND_OVER) if program.may_hand_over else trait
+        whole = (trait, HAND_OVER) if program.may_hand_over else trait
+        # A pruned output lacks rows that another kind of join in a later stage would need.
+        pruned = [(name, limits.name, pairs) for name, limits, pairs in program.pruned]
+        return (whole, pruned) if pruned else whole
 
     def __call__(self, interface: Any, _state: None, _label: int, records: Any) -> None:
         session = self.session(interface.memory_bytes)
@@ -104,14 +107,17 @@ class Process:
                     rounds.take_over(name)
                 rounds.run(evaluation)
             else:
-                task = DatasetTask(self.program, records, sender, spools)
+                task = DatasetTask(self.program, records, sender, spools, session)
                 task.run(interface.share, evaluation, is_alone=interface.is_alone)
 
 
 class DatasetTask:
     """Reads the input of one query task, runs the operators, and sends their output."""
 
-    def __init__(self, program: Program, records: Any, sender: Sender, spools: Spools) -> None:
+    def __init__(
+        self, program: Program, records: Any, sender: Sender, spools: Spools, session: Session
+    ) -> None:
+        self._find_bounds = partial(find_published_bounds, session)
         self._program = program
         self._records = records
         self._sender = sender
@@ -140,7 +146,8 @@ class DatasetTask:
         entry_nodes = self._open_input(name) if name else self._receive(share, is_alone)
         running, sent = find_reachable(self._program.operators, entry_nodes, self._bypassed)
         count_joins(running)
-        files = SourceFiles(self._records.source_files, "" if name.endswith(NO_ROWS) else name)
+        source = "" if name.endswith(NO_ROWS) else name
+        files = open_source(self._program, self._records.source_files, source, self._find_bounds)
         try:
             with ExitStack() as ending:
                 rows = evaluation(running, sent, files, self._records, self._spools, ending)

@@ -61,7 +61,7 @@ class Description:
         for node in stage.nodes:
             read = self._plan.reads.get(node.name)
             if read and read.source:
-                yield read.source.describe(node.wanted)
+                yield read.source.describe(node.wanted) + self._describe_pruning(node)
                 yield from map(str, node.step.draws if isinstance(node.step, Read) else ())
             elif isinstance(node.step, Exchange):
                 if not (isinstance(node.step, Result) or self._plan.is_single_task):
@@ -76,6 +76,14 @@ class Description:
                 yield "cut the rows of the sort into ranges"
             elif isinstance(node.step, Exchange) and not stage.nodes:
                 yield f"pass on the rows of stage {self._homes[node]}"
+
+    def _describe_pruning(self, read: Operator) -> str:
+        scans = (scan for stage in self._plan.stages for scan in stage.program.pruned)
+        keys = [pairs for name, _, pairs in scans if name == read.name]
+        columns = ", ".join(dict.fromkeys(column for pairs in keys for _, column, _ in pairs))
+        if columns:
+            return f"; skip what joins rule out by {columns}"
+        return "; skip all if a join's other side is empty" if keys else ""
 
     def steps(self, sql: str = "") -> tuple[PlanStep, ...]:
         """Return the plan as a graph without exchanges, for the tree on the job's page."""

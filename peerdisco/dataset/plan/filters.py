@@ -11,7 +11,7 @@ Each operand of an `and` moves separately:
 
 A pushed filter sees rows that the join would have dropped, so only conditions that cannot raise an
 error are moved. No filter moves past a Python function or a random step, or into a node that has
-several consumers.
+several consumers. `shared_filters.py` handles such nodes.
 """
 
 from __future__ import annotations
@@ -69,12 +69,12 @@ def _push_filter(
         return node
     staying = []
     for part in conjuncts(condition):
-        sides = _pushable_sides(child, part, shared)
+        sides = find_pushable_sides(child, part, shared)
         is_postponed = not between_joins and _stops_at_join(child, part, shared)
         if (
             sides
             and not is_postponed
-            and not any(_may_raise(part, child.inputs[side]) for side in sides)
+            and not any(may_raise_on(part, child.inputs[side]) for side in sides)
         ):
             child = _insert_filter(child, part, shared)
         else:
@@ -85,7 +85,7 @@ def _push_filter(
 
 
 def _stops_at_join(node: Node, condition: Expression, shared: Container[Node]) -> bool:
-    while sides := _pushable_sides(node, condition, shared):
+    while sides := find_pushable_sides(node, condition, shared):
         node = node.inputs[sides[0]]
     return isinstance(node.step, Join)
 
@@ -94,7 +94,7 @@ def _skip_filters(node: Node) -> Node:
     return _skip_filters(node.inputs[0]) if isinstance(node.step, Filter) else node
 
 
-def _may_raise(condition: Expression, child: Node) -> bool:
+def may_raise_on(condition: Expression, child: Node) -> bool:
     """Return True if evaluating the condition on the rows of `child` could raise an error.
 
     This is assumed if a CSV column without sampled values is involved, since its type is unknown.
@@ -110,7 +110,7 @@ def _may_raise(condition: Expression, child: Node) -> bool:
 
 def _insert_filter(node: Node, condition: Expression, shared: Container[Node]) -> Node:
     """Return the plan `node` with a filter inserted as close to the sources as is safe."""
-    sides = _pushable_sides(node, condition, shared)
+    sides = find_pushable_sides(node, condition, shared)
     if not sides:
         step = node.step
         if isinstance(step, Filter) and step.is_moved and node not in shared:
@@ -127,7 +127,9 @@ def _insert_filter(node: Node, condition: Expression, shared: Container[Node]) -
     )
 
 
-def _pushable_sides(node: Node, condition: Expression, shared: Container[Node]) -> Sequence[int]:
+def find_pushable_sides(
+    node: Node, condition: Expression, shared: Container[Node]
+) -> Sequence[int]:
     """Return the indexes of the inputs to which a filter after `node` can safely be moved."""
     step = node.step
     names = lowercase_names(condition.columns)
@@ -139,7 +141,7 @@ def _pushable_sides(node: Node, condition: Expression, shared: Container[Node]) 
         return ()
     match step:
         case Filter():
-            can_push = bool(_pushable_sides(node.inputs[0], condition, shared))
+            can_push = bool(find_pushable_sides(node.inputs[0], condition, shared))
         case Project() | Rename() | Drop() | Unnest():
             can_push = all(map(step.keeps, names))
         case Numbering():

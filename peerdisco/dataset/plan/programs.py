@@ -43,6 +43,13 @@ class Operator(Node):
 
 Round = tuple[Sequence[Operator], Sequence[Operator]]
 """The operators at which rows enter a stage, and the exchanges that this stage may bypass."""
+KeyPair = tuple[str, str, str]
+"""A key of a join's small side, the equal column of a scan, and the `key_kind` of that column."""
+PrunedScan = tuple[str, Limits, tuple[KeyPair, ...]]
+"""The name of an input, a join whose small side prunes it, and the keys that can skip rows.
+
+These are plain tuples, so that nodes of earlier releases can load a program and ignore them.
+"""
 
 
 @dataclass(frozen=True, eq=False)
@@ -63,6 +70,9 @@ class Program:
         rounds: For a task that runs several stages, the work to do in order. See `shortcuts.py`.
         may_hand_over: Whether a task that is alone may pass its input to the last stage.
         pending_joins: If so, the limits of the joins in this stage and in later stages.
+        pruned: The stage's scans that joins of earlier stages can shorten. See `pruning.py`.
+        marked: The keys that the coordinator compares with partition values. Each is given by the
+            name of its join, its name on the small side, and its `key_kind`.
     """
 
     number: int
@@ -74,6 +84,8 @@ class Program:
     rounds: Sequence[Round] = ()
     may_hand_over: bool = False
     pending_joins: Sequence[Limits] = ()
+    pruned: Sequence[PrunedScan] = ()
+    marked: Sequence[tuple[str, str, str]] = ()
 
 
 def hand_over_name(stage: int) -> str:

@@ -16,7 +16,7 @@ from peerdisco.dataset.plan.nodes import Node, rewrite_plan
 from peerdisco.dataset.plan.order import has_order
 from peerdisco.dataset.plan.sql_steps import FIRST, Aggregate, Group, Step, Ties
 from peerdisco.dataset.sql.engine import Engine, quoted
-from peerdisco.dataset.sql.expressions import split_aggregates
+from peerdisco.dataset.sql.expressions import VarianceDivision, split_aggregates
 from peerdisco.dataset.tables.schemas import lowercase_names
 
 _REWRITTEN: WeakKeyDictionary[Node, Node] = WeakKeyDictionary()
@@ -64,12 +64,18 @@ def make_repeatable(root: Node) -> Node:
     return rewrite_plan(root, rewrite)
 
 
+def _depends_on_order(step: Aggregate) -> bool:
+    division = split_aggregates(tuple(step.expressions))
+    # The last digits of a variance depend on the order, even for integers.
+    return division is None or isinstance(division, VarianceDivision)
+
+
 def _ordered_step(node: Node) -> Step:
     step = node.step
     if type(step) is Group:
         is_ordered = has_order(node.inputs[0], step.keys)
         return OrderedGroup(step.keys, Ties.BY_PLACE if is_ordered else Ties.BY_VALUES)
-    if type(step) is Aggregate and split_aggregates(tuple(step.expressions)) is None:
+    if type(step) is Aggregate and _depends_on_order(step):
         if has_order(node.inputs[0], step.keys):
             return step
         return OrderedAggregate(step.keys, step.results, None)

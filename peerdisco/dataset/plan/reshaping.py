@@ -8,7 +8,7 @@ from dataclasses import dataclass
 import pyarrow as pa
 
 from peerdisco.dataflow.columns.nesting import is_list
-from peerdisco.dataset.plan.sql_steps import FIRST, LEFT, Keys, Partitioning, SqlStep
+from peerdisco.dataset.plan.sql_steps import FIRST, LEFT, Keys, Partitioning, Project, SqlStep, Step
 from peerdisco.dataset.sql.engine import Engine, quoted
 from peerdisco.dataset.sql.expressions import Expression, column
 from peerdisco.dataset.sql.types import to_duckdb_type
@@ -25,6 +25,23 @@ def _build_select(columns: Sequence[tuple[str, str]], remedy: str) -> str:
         seen.add(name.lower())
     terms = (f"{text} AS {quoted(name)}" for name, text in columns or [(FILLER, "NULL")])
     return f"SELECT {', '.join(terms)} FROM {FIRST}"
+
+
+def find_input_column(step: Step, name: str) -> str | None:
+    """Return the input column that a step copies to the output column with this lowercase name.
+
+    Returns None if the column is computed, or if the step does more than select columns.
+    """
+    if not isinstance(step, Project | Rename | Drop):
+        return None
+    if step.keeps(name):
+        return name
+    outputs = step.results if isinstance(step, Project) else step.names
+    origins = (step.origin(output) for output in outputs if output.lower() == name)
+    origin = next(origins, None)
+    if origin is None or isinstance(step, Drop):
+        return None
+    return origin.columns[0] if origin.is_column else None
 
 
 @dataclass(frozen=True)

@@ -24,6 +24,7 @@ from peerdisco.dataset.plan.nodes import Node, find_consumers, rewrite_plan, wal
 from peerdisco.dataset.plan.python_steps import Limit, Read, Settle, Tabulate
 from peerdisco.dataset.plan.reshaping import Drop, Rename
 from peerdisco.dataset.plan.semi_joins import add_semi_joins
+from peerdisco.dataset.plan.shared_filters import push_shared_filters
 from peerdisco.dataset.plan.sql_steps import (
     Aggregate,
     Distinct,
@@ -172,7 +173,7 @@ def add_partial_aggregation(root: Node) -> Node:
             return _chain_steps(node, [top_k, step], *inputs)
         if isinstance(step, Distinct):
             return _chain_steps(node, _local_then_global(step), *inputs)
-        if isinstance(step, Aggregate) and _is_divisible(step):
+        if type(step) is Aggregate and _is_divisible(step):  # not an `OrderedAggregate`
             whole = replace(step, division=split_aggregates(tuple(step.expressions)))
             return _chain_steps(node, [PartialAggregate(whole), whole], *inputs)
         return node.over(*inputs)
@@ -222,6 +223,7 @@ RULES: tuple[Callable[[Node], Node], ...] = (
     duplicate_scans,
     simplify_counts,
     push_table_filters,
+    push_shared_filters,
     order_joins,
     push_filters,
     add_semi_joins,
@@ -236,6 +238,7 @@ RULES: tuple[Callable[[Node], Node], ...] = (
 _CHANGING_READS = (
     duplicate_scans,
     push_table_filters,
+    push_shared_filters,
     push_filters,
     order_joins,
     add_semi_joins,

@@ -18,7 +18,7 @@ from peerdisco.dataset.plan.estimates import Estimates
 from peerdisco.dataset.plan.exchanges import Exchange, LargeSide, SmallSide
 from peerdisco.dataset.plan.join_step import Join
 from peerdisco.dataset.plan.nodes import Node, find_consumers, walk
-from peerdisco.dataset.plan.programs import Program, Round, hand_over_name
+from peerdisco.dataset.plan.programs import Program, PrunedScan, Round, hand_over_name
 from peerdisco.dataset.plan.python_steps import Function, Limit, Read, Tabulate
 from peerdisco.dataset.plan.sql_steps import Project
 from peerdisco.dataset.plan.stages import PhysicalPlan, Stage
@@ -86,8 +86,15 @@ def as_single_task(plan: PhysicalPlan) -> PhysicalPlan:
         bypassable=(),
         shuffles=False,
         rounds=tuple(_rounds(plan.stages)),
+        pruned=tuple(scan for part in plan.stages for scan in _list_own_pruned_scans(part)),
     )
     return replace(plan, stages=[stage], is_single_task=True)
+
+
+def _list_own_pruned_scans(stage: Stage) -> list[PrunedScan]:
+    """Omit the scans that a stage runs only after a broadcast, since a round has read them."""
+    own = {node.name for node in stage.nodes}
+    return [scan for scan in stage.program.pruned if scan[0] in own]
 
 
 def allow_hand_overs(plan: PhysicalPlan) -> None:

@@ -16,6 +16,7 @@ from itertools import chain
 import pyarrow as pa
 from duckdb.sqltypes import DuckDBPyType
 
+from peerdisco.dataset.sql import variances
 from peerdisco.dataset.sql.engine import Engine, quoted
 from peerdisco.dataset.sql.expressions import ORDER, Division, Expression, Use, column
 from peerdisco.dataset.tables.schemas import (
@@ -292,8 +293,8 @@ class Aggregate(SqlStep):
     def statement(self, _engine: Engine, *_: pa.Schema) -> str:
         return self.group_statement({name: value.text for name, value in self.results.items()})
 
-    def group_statement(self, results: Mapping[str, str]) -> str:
-        return f"{self._selected(results)} FROM {FIRST} GROUP BY ({_column_list(self.keys)})"
+    def group_statement(self, results: Mapping[str, str], table: str = FIRST) -> str:
+        return f"{self._selected(results)} FROM {table} GROUP BY ({_column_list(self.keys)})"
 
     def _selected(self, results: Mapping[str, str]) -> str:
         named = (f"{text} AS {quoted(name)}" for name, text in results.items())
@@ -314,10 +315,14 @@ class Aggregate(SqlStep):
         """Return the SQL that merges partial aggregates, given the schema of the original rows."""
         assert self.division is not None
         merged = {}
+        with_means = []
         for number, (function, _, kind) in enumerate(self.calls(engine, schema)):
             part = f'"peerdisco: part {number}"'
             if function == "avg":
                 text = f'sum({part})::DOUBLE / sum("peerdisco: count {number}")'
+            elif function in variances.VARIANCES:
+                text = variances.merge_parts(number, function)
+                with_means.append(number)
             elif function.startswith("count"):
                 text = f"coalesce(sum({part}), 0)::BIGINT"
             else:
@@ -326,7 +331,8 @@ class Aggregate(SqlStep):
         if not merged:
             return self.statement(engine)
         results = dict(zip(self.results, self.division.results, strict=True))
-        return f"{self._selected(results)} FROM ({self.group_statement(merged)})"
+        table = variances.add_overall_means(FIRST, self.keys, with_means)
+        return f"{self._selected(results)} FROM ({self.group_statement(merged, table)})"
 
 
 @dataclass(frozen=True)
@@ -354,6 +360,9 @@ class PartialAggregate(SqlStep):
     def statement(self, engine: Engine, *schemas: pa.Schema) -> str:
         parts = {}
         for number, (function, rest, _) in enumerate(self.whole.calls(engine, schemas[0])):
+            if function in variances.VARIANCES:
+                parts |= variances.list_parts(number, rest)
+                continue
             parts[f"peerdisco: part {number}"] = function.replace("avg", "sum") + rest
             if function == "avg":
                 parts[f"peerdisco: count {number}"] = f"count{rest}"

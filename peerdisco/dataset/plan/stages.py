@@ -47,7 +47,7 @@ from peerdisco.dataset.plan.programs import Operator, Program
 from peerdisco.dataset.plan.python_steps import Read, Settle, Union
 from peerdisco.dataset.plan.scan_fusion import allows_pushdown
 from peerdisco.dataset.plan.sql_steps import Step
-from peerdisco.messages import StageInput
+from peerdisco.messages import Pruning, StageInput
 
 
 @dataclass(eq=False)
@@ -60,6 +60,7 @@ class Stage:
         resources: The resources that its tasks need, or None if the stage has no fragment.
         inputs: The job inputs that the stage reads, possibly depending on broadcast decisions.
         beside: The stages that run other branches of the same unions. See `_link_branches`.
+        prunings: The files that later stages may skip, depending on the stage's join sides.
     """
 
     nodes: list[Operator] = field(default_factory=list)
@@ -67,6 +68,7 @@ class Stage:
     resources: Mapping[str, Any] | None = None
     inputs: list[StageInput] = field(default_factory=list)
     beside: set[int] = field(default_factory=set)
+    prunings: list[Pruning] = field(default_factory=list)
     program: Program = field(init=False)
 
     def take(self, fragment: Fragment) -> bool:

@@ -15,17 +15,18 @@ from typing import Any
 import pyarrow as pa
 from pyarrow import types
 
-from peerdisco.dataset.sql.engine import Query, Stream, planning_engine
+from peerdisco.dataset.sql.engine import Query, Stream, planning_engine, quoted
 from peerdisco.dataset.sql.expressions import (
     Expression,
     Tree,
     find_uses,
     names_a_column,
     parse_tree,
+    replace_nodes,
     tree_to_sql,
     walk_tree,
 )
-from peerdisco.dataset.tables.schemas import find_field
+from peerdisco.dataset.tables.schemas import find_field, lowercase_names
 from peerdisco.errors import BadQuery
 
 COMPARED_COLUMNS_MAX = 8
@@ -79,6 +80,34 @@ def conjunction(conditions: Sequence[Expression]) -> Expression:
         tuple(name for condition in conditions for name in condition.columns),
         uses=tuple(use for condition in conditions for use in condition.uses),
     )
+
+
+def disjunction(conditions: Sequence[Expression]) -> Expression:
+    """Combine conditions into one expression with `or`, omitting repeated conditions."""
+    distinct = list({condition.text: condition for condition in conditions}.values())
+    return replace(
+        conjunction(distinct),
+        text=" OR ".join(f"({condition.text})" for condition in distinct),
+        shown=" or ".join(condition.shown for condition in distinct),
+    )
+
+
+def rename_column(condition: Expression, name: str) -> Expression:
+    """Return a condition on a single column as a condition on the column `name`."""
+    if lowercase_names(condition.columns) == {name.lower()}:
+        return condition
+    column = parse_tree(quoted(name))
+
+    def rename(text: str) -> Tree:
+        tree: Tree = replace_nodes(
+            parse_tree(text), lambda node: column if names_a_column(node) else None
+        )
+        return tree
+
+    shown = condition.shown
+    with suppress(BadQuery):
+        shown = tree_to_sql(rename(shown))
+    return replace(_part(condition, rename(condition.text), shown), columns=(name,))
 
 
 def is_negation(condition: Expression) -> bool:

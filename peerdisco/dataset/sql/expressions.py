@@ -17,6 +17,7 @@ import duckdb
 
 from peerdisco.dataset.sql.bare_dates import check_dates_are_quoted
 from peerdisco.dataset.sql.engine import planning_engine, quoted
+from peerdisco.dataset.sql.variances import VARIANCES
 from peerdisco.errors import BadQuery
 
 Tree = dict[str, Any]
@@ -47,7 +48,7 @@ _STATEMENT = re.compile(
 )
 _RANDOM = ("random", "uuid", "uuidv4", "uuidv7", "gen_random_uuid")
 _BY_ORDER = ("arg_min", "arg_max", "min_by", "max_by")
-_DIVISIBLE = ("count_star", "count", "sum", "min", "max", "avg", "mean")
+_DIVISIBLE = ("count_star", "count", "sum", "min", "max", "avg", "mean", *VARIANCES)
 
 
 @dataclass(frozen=True)
@@ -141,6 +142,11 @@ class Division:
     calls: tuple[tuple[str, str], ...]
     results: tuple[str, ...]
     is_plain: bool
+
+
+@dataclass(frozen=True)
+class VarianceDivision(Division):
+    """A division with variances. Its name keeps the job off nodes that cannot merge them."""
 
 
 def column(name: str) -> Expression:
@@ -381,6 +387,8 @@ def split_aggregates(results: tuple[Expression, ...]) -> Division | None:
             return None
         partial_calls.append((function, text[text.index("(") :]))
         is_plain &= function != "avg" and not node["filter"] and all(map(names_a_column, arguments))
+    if any(function in VARIANCES for function, _ in partial_calls):
+        return VarianceDivision(tuple(partial_calls), texts, is_plain=False)
     return Division(tuple(partial_calls), texts, is_plain) if partial_calls else None
 
 

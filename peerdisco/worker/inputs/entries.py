@@ -261,6 +261,10 @@ class Entries:
         """Return the reader of a named input."""
         return self._named.readers.get(name)
 
+    def use_reader(self, name: str, reader: Reader) -> None:
+        """Replace the reader of a named input, for this task only."""
+        self._named.readers = {**self._named.readers, name: reader}
+
     def open_local(self, name: str, ending: ExitStack) -> list[tuple[LocalInput, BinaryIO]]:
         """Open all files of a named input, or none unless all are on this machine's disk.
 

@@ -35,6 +35,7 @@ def describe_spec(spec: JobSpec | None, request: DescriptionRequest) -> Descript
         origins=select_page(spec.origins),
         input_names=select_page(spec.input_names),
         labels=select_page(spec.labels),
+        stages=tuple(replace(stage, prunings=()) for stage in spec.stages),
         splits=(),
         file_groups=(),
         cuts=(),

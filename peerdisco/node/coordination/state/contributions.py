@@ -17,6 +17,7 @@ from peerdisco.node.coordination.state.state import JobState
 from peerdisco.spec.contributions import Contributed, Gathered, gathered, told
 from peerdisco.spec.file_groups import group_files
 from peerdisco.spec.stage_inputs import decided, scanned_by
+from peerdisco.spec.wire_versions import Feature, supports
 
 
 def collect_contributions(state: JobState, stage: int) -> dict[str, Gathered]:
@@ -27,15 +28,17 @@ def collect_contributions(state: JobState, stage: int) -> dict[str, Gathered]:
     if not state.with_side_results:
         return {}
     if stage not in state.cached.contributions:
-        side_results = (
-            earlier.tasks[number].side_results
-            for earlier in state.stages[:stage]
-            for number in earlier.numbers
+        tasks = (
+            earlier.tasks[number] for earlier in state.stages[:stage] for number in earlier.numbers
         )
+        side_results = [task.side_results for task in tasks if task.side_results]
         state.cached.contributions[stage] = gathered(
-            (name, size, stored.url)
-            for stored in filter(None, side_results)
-            for name, size in stored.contributed
+            (
+                (name, size, stored.url)
+                for stored in side_results
+                for name, size in stored.contributed
+            ),
+            {(name, stored.url): marks for stored in side_results for name, marks in stored.marks},
         )
     return state.cached.contributions[stage]
 
@@ -53,7 +56,11 @@ def list_scan_groups(state: JobState, stage: int) -> list[InputGroup]:
     The previous stage must be complete.
     """
     inputs = state.inputs or ()
-    numbers = scanned_by(state.stage_specs, stage, inputs, partial(collect_contributions, state))
+    # `max_failed_inputs` is a fraction of the tasks, so their number must not depend on the data.
+    counts_inputs = state.spec is None or state.spec.options.max_failed_inputs
+    may_prune = supports(state.wire, Feature.PRUNED_SCANS) and not counts_inputs
+    before = partial(collect_contributions, state)
+    numbers = scanned_by(state.stage_specs, stage, inputs, before, may_prune=may_prune)
     return [
         InputGroup(label=0, node="", sources=(), scanned=files.start, scanned_count=len(files))
         for files in group_files(numbers, inputs, state.file_groups)

@@ -118,7 +118,8 @@ def _regroup(grouping: Grouping, previous: StageState, stage: StageState) -> lis
 def _make_key(grouping: Grouping, reader: JobTask | InputGroup) -> Hashable:
     """Return the key by which an existing task is matched with a new input group."""
     if reader.scanned is not None:
-        return reader.scanned
+        # Other join keys may prune other files, and so end a group of files elsewhere.
+        return range(reader.scanned, reader.scanned + reader.scanned_count)
     if grouping is Grouping.SPLIT:
         return reader.sources
     return reader.label, reader.node, reader.share

@@ -1,0 +1,78 @@
+"""Which parts of an input need no scan task, because a join would discard all their rows. Pure.
+
+A `Pruning` belongs to the stage that computes one side of a join, and applies to later stages:
+
+- If that side has no rows, the inputs that feed only the other side are skipped.
+- Otherwise, each of its tasks reports *marks*: a bitmap with one bit set for each join key. The
+  client has noted the bit of each file's partition value. A file whose bit is not set is skipped.
+
+The first part of an input is kept if no other part remains, so that the later steps still run. Its
+task drops the rows itself (`dataset/execution/pruned_scans.py`).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping, Sequence
+from hashlib import blake2b
+from struct import Struct
+
+from peerdisco.messages import Input, Pruning
+from peerdisco.spec.contributions import Gathered
+
+MARK_BITS = 1 << 13
+"""The size of a bitmap. With 30 keys, one in 270 needless partitions is read by coincidence."""
+_NAME_BYTES = 8
+_FILE = Struct(f"<{_NAME_BYTES}sH")
+
+
+def find_mark(column: str, value: object) -> int:
+    """Return the bit of a join key. Clients and nodes of all releases must agree on it."""
+    return int.from_bytes(_hash(f"{column.lower()}={value}")) % MARK_BITS
+
+
+def encode_marks(marks: Iterable[int]) -> bytes:
+    """Return a bitmap in which the given bits are set."""
+    return sum(1 << mark for mark in set(marks)).to_bytes(MARK_BITS // 8)
+
+
+def encode_files(marks: Mapping[str, int]) -> bytes:
+    """Encode the bit of each file, given by the file's name, for `Pruning.files`."""
+    return b"".join(_FILE.pack(_hash(name), mark) for name, mark in marks.items())
+
+
+def prune(
+    numbers: Sequence[int],
+    inputs: Sequence[Input],
+    prunings: Iterable[Pruning],
+    known: Mapping[str, Gathered],
+) -> list[int]:
+    """Return the `numbers` of those job inputs that still need a scan task."""
+    skipped: set[str] = set()
+    unmatched: dict[str, set[bytes]] = {}
+    for pruning in prunings:
+        if not any(known[name].total for name in pruning.sizes if name in known):
+            skipped.update(pruning.inputs)
+        side = known.get(pruning.sizes[0])
+        if side is None or side.marks is None:
+            continue
+        for name, files in pruning.files:
+            unmarked = (
+                file for file, mark in _FILE.iter_unpack(files) if not side.marks >> mark & 1
+            )
+            unmatched.setdefault(name, set()).update(unmarked)
+
+    def is_needed(part: Input) -> bool:
+        if part.name in skipped:
+            return False
+        files = unmatched.get(part.name)
+        return not (files and part.urls and _hash(part.origin or part.urls[0]) in files)
+
+    kept = [number for number in numbers if is_needed(inputs[number])]
+    firsts = {inputs[number].name: number for number in reversed(numbers)}
+    for number in kept:
+        firsts.pop(inputs[number].name, None)
+    return sorted([*kept, *firsts.values()])
+
+
+def _hash(text: str) -> bytes:
+    return blake2b(text.encode(errors="surrogatepass"), digest_size=_NAME_BYTES).digest()
