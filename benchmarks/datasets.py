@@ -43,6 +43,8 @@ says how the peers are installed. The last line is one JSON object, with null fo
     upsert     upsert_x_rewrite         upserting 1,000 rows of one day into 365 days of 100,000
                                         rows, over rewriting the table; the key grows with time
                upsert_random_x_rewrite  the same with a random key, which rules out no file
+    pruned     pruned_join_x_filter     one month of those 365 days, chosen by a join with a
+                                        calendar, over the same month chosen by a filter
 """
 
 from __future__ import annotations
@@ -68,6 +70,7 @@ from datasets_parts.cold_start import program_cpu_s
 from datasets_parts.daily import expected_checks, make_daily
 from datasets_parts.data import TIMED, generate
 from datasets_parts.events import WINDOWS, make_events
+from datasets_parts.one_month import expected_month
 from datasets_parts.orders import make_orders, make_three_orders
 from datasets_parts.queries import WORST_ORDER
 from datasets_parts.small_files import FEW_PARTS, MANY_PARTS, ROWS_PER_SMALL_PART, expected_totals
@@ -85,7 +88,7 @@ KEYS = ("tpch_equal", "tpch_x_peer", "tpch_x_duckdb", "tpch_x_duckdb_unhinted")
 KEYS += ("tpch_x_dask_unhinted", "tpch_x_sail", "tpch22_x_sail")
 KEYS += ("worst_order_x_best", "tiny_query_x_job")
 KEYS += ("words_x_job", "spill_worker_mb", "csv_x_duckdb", "jsonl_x_duckdb", "window_x_duckdb")
-KEYS += ("upsert_x_rewrite", "upsert_random_x_rewrite")
+KEYS += ("upsert_x_rewrite", "upsert_random_x_rewrite", "pruned_join_x_filter")
 KEYS += ("tpch_sql_equal", "tpcds_sql_equal", "tpcds_x_sail", "tpcds_worst_x_sail")
 KEYS += ("tpcds_compared", "tpch_growth", "cold_query_x_before")
 KEYS += ("small_files_x_few", "small_files_x_few_wall")
@@ -244,6 +247,17 @@ def upsert(options: Any) -> Figures:
     }
 
 
+def pruned(options: Any) -> Figures:
+    """Choose the same partitions by a join and by a filter."""
+    make_once(folder := options.inputs / f"daily-{options.size:g}", make_daily, options.size)
+    works = dict.fromkeys(["month_by_join", "month_by_filter"], expected_month(folder))
+    with _system(OURS, folder, options) as ours:
+        for work in ("daily_load", *works):
+            ours.do(work)
+        by_join, by_filter = _medians(ours, works, options.rounds, "cpu_s")
+    return {"pruned_join_x_filter": round(by_join / by_filter, 2)}
+
+
 def _orders(options: Any, form: str) -> Figures:
     make_once(folder := options.inputs / f"orders-{options.size:g}", make_orders, options.size)
     runs = compare(PACKAGE, folder, {form: ""}, (JUDGE, OURS), options.rounds, options.limit)
@@ -288,7 +302,7 @@ def _mean(runs: Runs, others: Sequence[str]) -> float | None:
 def main() -> None:
     """Measure and print the results."""
     every = [equal, tpch, unhinted, sql_equal, all22, tpcds, growth, worst, tiny, small, cold]
-    every += [words, spill, csv, jsonl, window, upsert]
+    every += [words, spill, csv, jsonl, window, upsert, pruned]
     parts = {part.__name__: part for part in every}
     parser = comparison_parser(__doc__, parts, PEERS, WORK_S_MAX)
     parser.set_defaults(only=",".join(name for name in parts if name != "growth"))

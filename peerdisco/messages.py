@@ -99,12 +99,14 @@ class StageInput(Message, frozen=True, array_like=True):
         beyond: The stage reads the input only if all of these decisions exceed their limits.
         pool: If set, the allowed fractions of failed inputs and bad records also apply separately
             to the inputs that have this pool name.
+        team: If not 0, one task reads the neighbouring inputs that have this number.
     """
 
     name: str
     within: tuple[str, ...] = ()
     beyond: tuple[str, ...] = ()
     pool: str = ""
+    team: int = 0
 
 
 class Decision(Message, frozen=True, array_like=True):
@@ -437,12 +439,14 @@ class FileGroups(Message, frozen=True, array_like=True):
         length: The average number of files in a group.
         large: The URLs of the files that are not grouped.
         files: The number of small files that the client found.
+        team: See `StageInput`.
     """
 
     name: str
     length: int
     large: tuple[str, ...] = ()
     files: int = 0
+    team: int = 0
 
 
 class TableSnapshot(Message, frozen=True, array_like=True):

@@ -117,7 +117,7 @@ def test_datasets_are_measured():
     options = "--queries q3 --peers= --size 0.04 --rounds 1"
     keys = "tpch_equal tpch_x_duckdb tpch_x_duckdb_unhinted words_x_job spill_worker_mb"
     keys += " csv_x_duckdb jsonl_x_duckdb window_x_duckdb tiny_query_x_job upsert_x_rewrite"
-    keys += " small_files_x_few"
+    keys += " small_files_x_few pruned_join_x_filter"
     test_a_benchmark_measures("datasets", options, keys.split())
 
 

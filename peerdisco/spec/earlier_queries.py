@@ -7,6 +7,11 @@ from peerdisco.spec.wire_versions import Feature
 
 DATASET = "a dataset's SQL, types and tables"
 """The trait of the stages of queries."""
+OF_READ_OPTIONS = -3
+"""The stage number of the traits that hash the options of `read` for each input of a query.
+
+Jobs before 0.7.0 have none.
+"""
 
 
 def is_earlier_query(spec: JobSpec) -> bool:
@@ -15,8 +20,8 @@ def is_earlier_query(spec: JobSpec) -> bool:
 
 
 def may_be_replanned(spec: JobSpec) -> bool:
-    """Return True for a query from before 0.6.0, which was the first to record its plan."""
-    return _is_query(spec) and not spec.stages[0].plan
+    """Return True for a query from before 0.7.0, whose planner had other rules."""
+    return _is_query(spec) and all(stage != OF_READ_OPTIONS for stage, _, _ in spec.traits)
 
 
 def _is_query(spec: JobSpec) -> bool:

@@ -3,6 +3,8 @@
 The client measures the files (`client/jobs/small_files.py`), and the coordinator forms the groups.
 A hash of each file's name decides whether a group ends after that file. Adding or removing a file
 therefore changes only the groups around it, and all other groups stay in the cache.
+
+Several small inputs with different names can also share a task, as a *team*.
 """
 
 from __future__ import annotations
@@ -10,7 +12,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Sequence
 from hashlib import blake2b
 
-from peerdisco.messages import FileGroups, Input
+from peerdisco.messages import FileGroups, Input, StageSpec
 
 LONGEST_FACTOR = 2
 """A group ends at this multiple of the average length, whatever the names of its files are."""
@@ -21,6 +23,7 @@ def group_files(
 ) -> Iterator[range]:
     """Divide the ascending `numbers` of some job inputs into one range per task."""
     lengths = {rule.name: rule.length for rule in rules}
+    teams = {rule.name: rule.team for rule in rules if rule.team}
     large = {url for rule in rules for url in rule.large}
 
     def average_length(file: Input) -> int:
@@ -32,6 +35,8 @@ def group_files(
             return False
         last = inputs[number - 1]
         following = inputs[number]
+        if last.name in teams and teams[last.name] == teams.get(following.name):
+            return all(file.urls and file.split is None for file in (last, following))
         length = min(average_length(last), average_length(following))
         if length == 1 or last.name != following.name:
             return False
@@ -47,6 +52,14 @@ def group_files(
         group = range(number, number + 1)
     if group:
         yield group
+
+
+def add_teams(rules: Iterable[FileGroups], stages: Sequence[StageSpec]) -> tuple[FileGroups, ...]:
+    """Add a rule for each member of a team, unless that input has so many files that it has one."""
+    by_name = {rule.name: rule for rule in rules}
+    for entry in (entry for stage in stages for entry in stage.inputs if entry.team):
+        by_name.setdefault(entry.name, FileGroups(entry.name, 1, team=entry.team))
+    return tuple(by_name.values())
 
 
 def _hash_name(file: Input) -> int:

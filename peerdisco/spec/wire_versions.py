@@ -84,6 +84,7 @@ class Feature(enum.Enum):
     SUMMARIES = 7, "A dataset's tasks can compute the means and quartiles of all columns."
     MORE_FORMATS = 7, "Datasets read Excel and Arrow files, and CSV with `null_values`."
     PRUNED_SCANS = 7, "Coordinators create no tasks for files whose rows a join would discard."
+    SCAN_TEAMS = 7, "One task of a dataset may read the small sides of several joins."
     PARTIAL_VARIANCES = 7, "A dataset's tasks aggregate variances before the shuffle."
 
     def __init__(self, since: int, _description: str) -> None:

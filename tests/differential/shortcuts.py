@@ -4,8 +4,8 @@ from contextlib import contextmanager
 from unittest.mock import patch
 
 from peerdisco.client.jobs import inline, small_files
-from peerdisco.dataset.execution import direct_scans
-from peerdisco.dataset.plan import duplicates, early_aggregation, semi_joins, shortcuts
+from peerdisco.dataset.execution import direct_scans, planning
+from peerdisco.dataset.plan import duplicates, early_aggregation, rules, semi_joins, shortcuts
 
 
 @contextmanager
@@ -18,5 +18,16 @@ def eager_shortcuts():
         patch.multiple(semi_joins, REDUCED_ROWS_MIN=0, KEPT_FRACTION_MAX=1),
         patch.multiple(early_aggregation, ROWS_MIN=0, ROWS_PER_GROUP_MIN=0),
         patch.multiple(duplicates, ROWS_MIN=0, GROWTH_MIN=0),
+    ):
+        yield
+
+
+@contextmanager
+def without_pruning():
+    """Turn off what skips rows for the sake of later joins, or of several consumers."""
+    others = [rule for rule in rules.RULES if rule is not rules.push_shared_filters]
+    with (
+        patch.object(planning, "add_pruning", lambda _: None),
+        patch.object(rules, "RULES", others),
     ):
         yield

@@ -109,6 +109,6 @@ def test_a_failed_query_of_0_5_0_is_resumed_after_an_upgrade(tmp_path, capfd, ki
     try:
         failed = run(released, "").strip()
         assert f"3 {reused}\n" == run(ROOT, failed)
-        assert ("planned by 0.5.0" in capfd.readouterr().err) == (not reused)
+        assert ("planned by an earlier release" in capfd.readouterr().err) == (not reused)
     finally:
         node.stop()

@@ -15,6 +15,7 @@ from common_parts.session import Work
 from datasets_parts.daily import daily_works
 from datasets_parts.data import cells, counted_cells
 from datasets_parts.events import CHECKS, WINDOWS
+from datasets_parts.one_month import calendar_works
 from datasets_parts.orders import AGGREGATES, CONDITION, KEYS, ROW_BYTES, path_of
 from datasets_parts.queries import QUERIES, WORST_ORDER, Database
 from datasets_parts.small_files import small_file_works
@@ -80,6 +81,7 @@ def session(data: Path) -> Iterator[Mapping[str, Work]]:
             **{f"{name}_worst": partial(worst, name) for name in WORST_ORDER},
             **{name: partial(window, *texts) for name, texts in WINDOWS.items()},
             **daily_works(data, peers),
+            **calendar_works(peers),
             "tiny_query": tiny_query,
             "tiny_job": tiny_job,
             "words": words,

@@ -43,6 +43,7 @@ from peerdisco.client.storage.folders import with_partition_types
 from peerdisco.client.transport.forking import PICKLING
 from peerdisco.client.warnings import warn
 from peerdisco.messages import INPUTS_MAX, Cut, FileGroups, Grouping, JobSpec, Split
+from peerdisco.spec.file_groups import add_teams
 from peerdisco.spec.stage_inputs import read_later
 from peerdisco.spec.table_folders import name_in_table
 from peerdisco.spec.wire_versions import Feature
@@ -281,7 +282,7 @@ def _with_tasks(
     ]
     return msgspec.structs.replace(
         spec,
-        file_groups=tuple(filter(None, groups)),
+        file_groups=add_teams(filter(None, groups), spec.stages),
         splits=tuple(split for splits, _ in divided for split in splits),
         cuts=tuple(cut for _, cut in divided if cut != Cut(cut.name)),
     )

@@ -17,12 +17,12 @@ from peerdisco import jobpack
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import BadJob, NotFound, Refused, Unavailable
 from peerdisco.client.jobs.plain_names import ask_for_full_name, instead_of_shorthand
-from peerdisco.client.jobs.traits import OF_COLUMNS, OF_READ_OPTIONS
+from peerdisco.client.jobs.traits import OF_COLUMNS
 from peerdisco.client.storage.folders import TEXT
 from peerdisco.client.warnings import warn
 from peerdisco.messages import EARLIER_MAX, WIRE, ErrorKind, JobSpec, Reuse, StageSpec
 from peerdisco.spec.auto_labels import label_count
-from peerdisco.spec.earlier_queries import is_earlier_query, may_be_replanned
+from peerdisco.spec.earlier_queries import OF_READ_OPTIONS, is_earlier_query, may_be_replanned
 from peerdisco.spec.wire_versions import Feature, outputs_wire, supports
 from peerdisco_common.display import moment
 from peerdisco_common.rest.jobs import JobState, JobView
@@ -30,7 +30,7 @@ from peerdisco_common.urls import blob_id
 
 AFRESH = "Run it without resume"
 EARLIER_QUERY = "its query was planned by 0.4.0, and this release plans it in another way"
-REPLANNED_QUERY = "its query was planned by 0.5.0, and this job has a different plan"
+REPLANNED_QUERY = "its query was planned by an earlier release, and this job has a different plan"
 SAME_OR_AFRESH = "Make them the same, or run it without resume"
 
 

@@ -17,7 +17,7 @@ from peerdisco.messages import JobSpec
 from peerdisco.program.bytecode import attributes_read, code_names, codes, may_use_argument
 from peerdisco.program.extras import STAGES
 from peerdisco.program.modules import find_own_modules, own_modules_by_value
-from peerdisco.spec.earlier_queries import DATASET
+from peerdisco.spec.earlier_queries import DATASET, OF_READ_OPTIONS
 from peerdisco.spec.job_options import BYTES, is_total
 from peerdisco.spec.stage_inputs import may_read, read_later
 from peerdisco.spec.written_output import is_tag
@@ -32,11 +32,6 @@ Jobs before 0.4.0 have none, and their clients ignore them.
 """
 OF_QUERY_TIMES = -2
 """The stage number of the traits that are named after the `query_times` of a job."""
-OF_READ_OPTIONS = -3
-"""The stage number of the traits that hash the options of `read` for each input of a query.
-
-Jobs before 0.7.0 have none.
-"""
 
 
 def recorded_query_times(spec: JobSpec) -> tuple[str, ...]:

@@ -19,6 +19,7 @@ from peerdisco.dataset.plan.nodes import Node, rewrite_plan, walk
 from peerdisco.dataset.plan.partitions import skip_folders
 from peerdisco.dataset.plan.pruning import add_pruning
 from peerdisco.dataset.plan.rules import optimize
+from peerdisco.dataset.plan.scan_teams import form_teams
 from peerdisco.dataset.plan.stages import PhysicalPlan, lower
 from peerdisco.dataset.sources.files import File, list_files
 from peerdisco.dataset.sources.source import Source
@@ -30,6 +31,7 @@ from peerdisco.dataset.sources.statistics import (
 )
 from peerdisco.dataset.tables.schemas import is_wanted, lowercase_names
 from peerdisco.messages import Grouping, JobSpec
+from peerdisco.spec.earlier_queries import may_be_replanned
 from peerdisco.spec.stage_inputs import HAND_OVER
 from peerdisco.spec.wire_versions import Feature, supports
 from peerdisco_common.urls import BLOB, FILE, file_path, is_foreign
@@ -53,6 +55,8 @@ class Choices:
         keeps_parts: Whether the result is stored for later queries, whose parallelism depends on
             its number of files.
         allows_one_task: Returns whether the cluster can run a whole query in one task.
+        may_prune: False if the job resumes one whose release did not prune scans by joins.
+        may_form_teams: Whether small scans may share a task; see `plan/scan_teams.py`.
     """
 
     may_read_less: bool = True
@@ -60,6 +64,8 @@ class Choices:
     may_hand_over: bool = False
     keeps_parts: bool = False
     allows_one_task: Callable[[], bool] = lambda: True
+    may_prune: bool = True
+    may_form_teams: bool = False
 
 
 def choose(options: Mapping[str, Any], resumed: JobSpec | None = None) -> Choices:
@@ -71,11 +77,20 @@ def choose(options: Mapping[str, Any], resumed: JobSpec | None = None) -> Choice
     may_hand_over = options.get("single_task", SINGLE_TASK_DEFAULT) and not needs_tasks
     counts_inputs = has_fraction or options.get("max_failed_inputs") or options.get("split_size")
     may_use_one_task = may_hand_over and not counts_inputs
+    may_form_teams = may_use_one_task
     if resumed is not None:  # Its finished tasks fit only the same kind of plan.
         may_use_one_task &= resumed.stages[0].grouping is Grouping.GROUP_ALL
+        may_form_teams &= any(rule.team for rule in resumed.file_groups)
         names = (decision.name for stage in resumed.stages for decision in stage.decisions)
         may_hand_over = any(name.startswith(HAND_OVER) for name in names)
-    return Choices(not has_fraction, may_use_one_task, may_hand_over)
+    may_prune = resumed is None or not may_be_replanned(resumed)
+    return Choices(
+        not has_fraction,
+        may_use_one_task,
+        may_hand_over,
+        may_prune=may_prune,
+        may_form_teams=may_form_teams,
+    )
 
 
 def allows_one_task(cluster: Cluster) -> bool:
@@ -95,10 +110,12 @@ def plan_query(query: Node, cluster: Cluster, choices: Choices | None = None) ->
     if choices.may_read_less:
         query = skip_folders(query, lambda source: list_files(cluster, source.inputs))
     plan = lower(query, allows_runtime_filters=choices.may_read_less)
-    if choices.may_read_less:
+    if choices.may_read_less and choices.may_prune:
         add_pruning(plan)
     if _fits_one_task(plan, cluster, choices) and not shortcuts.may_multiply_rows(query):
         return shortcuts.as_single_task(plan)
+    if choices.may_form_teams:
+        form_teams(plan)
     if choices.may_hand_over:
         shortcuts.allow_hand_overs(plan)
     return plan

@@ -320,7 +320,7 @@ def _subject(plan: PhysicalPlan, target: str) -> str:
 def _stage_inputs(stage: Stage, inputs: Mapping[str, Source]) -> Iterator[StageInput]:
     for entry in stage.inputs:
         for name in filter(inputs.__contains__, (entry.name, entry.name + NO_ROWS)):
-            yield StageInput(name, entry.within, entry.beyond, entry.pool)
+            yield StageInput(name, entry.within, entry.beyond, entry.pool, entry.team)
 
 
 def _limited_steps(stage: Stage) -> Iterable[int]:

@@ -1,6 +1,6 @@
 """The entry point of a dataset task.
 
-A task reads either files of one source, or tables from exchanges. It forwards the tables that are
+A task reads either files of sources, or tables from exchanges. It forwards the tables that are
 destined for a later stage. For all other rows, it runs every operator that they reach, up to the
 next exchanges. `evaluation.py` computes the rows, and `sending.py` writes them.
 """
@@ -36,7 +36,7 @@ from peerdisco.dataset.plan.sql_steps import EVERY, describe_keys
 from peerdisco.dataset.tables.schemas import lowercase_names
 from peerdisco.errors import BadQuery
 from peerdisco.functions.findings import findings
-from peerdisco.functions.task import Task, values_with
+from peerdisco.functions.task import values_with
 from peerdisco.spec.stage_inputs import HAND_OVER
 
 SPOOL_FRACTION = 1 / 2
@@ -140,10 +140,16 @@ class DatasetTask:
         If a skewed partition is split among tasks, `share` is this task's index and the number of
         those tasks. Otherwise it is `(0, 1)`. `is_alone` is True if the stage has no other task.
         """
-        assert Task.unasked is not None
         self._records.point_at(None)
-        name = Task.unasked.input_name()
-        entry_nodes = self._open_input(name) if name else self._receive(share, is_alone)
+        names = dict.fromkeys(self._records.source_files.names)
+        for name in names:  # A team of scans has several names.
+            self._run_from(self._open_input(name), name, evaluation)
+        if not names:
+            self._run_from(self._receive(share, is_alone), "", evaluation)
+
+    def _run_from(
+        self, entry_nodes: list[Operator], name: str, evaluation: Callable[..., Evaluation]
+    ) -> None:
         running, sent = find_reachable(self._program.operators, entry_nodes, self._bypassed)
         count_joins(running)
         source = "" if name.endswith(NO_ROWS) else name

@@ -121,3 +121,23 @@ def test_resume_refuses_other_options_of_read(cluster, tmp_path):
     with pytest.raises(BadJob, match="it passed other options to read"):
         collect("-9", resume=failure.value.__cause__.job)
     assert collect("NA", resume=failure.value.__cause__.job)["v"] == [1, -9, 2, 10]
+
+
+def test_a_pruned_join_is_cached_under_the_keys_of_its_calendar(cluster, tmp_path):
+    days = pa.table({"day": [n // 4 for n in range(24)], "n": range(24)})
+    from_items(days, peer=cluster).write("tag://files:days", partition_by="day")
+    parquet.write_table(days, tmp_path / "groups.parquet", row_group_size=4)
+
+    def total(source, *chosen):
+        parquet.write_table(pa.table({"day": pa.array(chosen, pa.int64())}), tmp_path / "c.parquet")
+        calendar = read(tmp_path / "c.parquet", peer=cluster)
+        joined = read(source, peer=cluster).join(calendar, "day", broadcast=True)
+        rows = joined.group_by().agg(total="sum(n)").collect(cache=True)
+        scan = rows.jobs[0].status().stages[2]
+        return next(iter(rows))["total"], scan.done, scan.reused
+
+    assert total("tag://files:days", 1, 2) == (22 + 38, 2, 0)
+    assert total("tag://files:days", 2, 5) == (38 + 86, 2, 0)
+    assert total("tag://files:days", 1, 2) == (22 + 38, 2, 2)
+    totals = [total(tmp_path / "groups.parquet", *chosen) for chosen in ((), (1,), (2,))]
+    assert totals == [(None, 1, 0), (22, 1, 0), (38, 1, 0)]

@@ -238,7 +238,10 @@ class JobState:
         # the job skip all files of its task.
         if self.spec is None or self.spec.options.max_failed_inputs:
             return ()
-        return self.spec.file_groups if supports(self.wire, Feature.FEWER_TASKS) else ()
+        if not supports(self.wire, Feature.FEWER_TASKS):
+            return ()
+        has_teams = supports(self.wire, Feature.SCAN_TEAMS)
+        return tuple(rule for rule in self.spec.file_groups if has_teams or not rule.team)
 
     def reads_bundles(self, stage: int) -> bool:
         """Return True if `stage` has begun, and reads shuffle outputs grouped by node (bundles)."""

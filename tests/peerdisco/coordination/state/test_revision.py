@@ -15,12 +15,14 @@ from peerdisco.messages import (
     Decision,
     ErrorKind,
     Failed,
+    FileGroups,
     Finished,
     Grouping,
     Input,
     InputsLost,
     JobSpec,
     Output,
+    Pruning,
     RunOptions,
     SideResults,
     StageInput,
@@ -62,6 +64,7 @@ from peerdisco.node.coordination.state.view import job_status
 from peerdisco.spec import bad_records
 from peerdisco.spec.bundle_messages import Bundle, Sums
 from peerdisco.spec.output_index import digest_of
+from peerdisco.spec.pruning import encode_files, encode_marks
 from peerdisco_common.codec import decode
 
 NODES = ("n0", "n1", "n2")
@@ -90,7 +93,17 @@ class Job:
     """
 
     def __init__(
-        self, stages, choose, *, temporary=False, width=LABELS, auto=False, wire=3, **options
+        self,
+        stages,
+        choose,
+        *,
+        temporary=False,
+        width=LABELS,
+        auto=False,
+        wire=3,
+        names="abc",
+        file_groups=(),
+        **options,
     ):
         self.width, self.outputs, self.sums = width, {}, []
         self.state, self.choose, self.log = JobState(), choose, []
@@ -111,9 +124,10 @@ class Job:
             temporary=temporary,
             options=RunOptions(**options),
             auto_partitions=auto,
+            file_groups=file_groups,
         )
         self.tell(JobSubmitted(spec, "pack", 1.0, wire=wire))
-        inputs = tuple(Input(one, name=name) for one, name in zip(urls, "abc", strict=True))
+        inputs = tuple(Input(one, name=name) for one, name in zip(urls, names, strict=True))
         self.tell(InputsResolved(inputs, ("",) * INPUTS, 1.0))
 
     def tell(self, event):
@@ -549,6 +563,34 @@ def test_each_input_is_read_once_however_decisions_flip(
     assert ([[1], [2]] if is_within else [[], [1, 2]]) == scanned(job)
     assert [False, finds and is_within, finds and not is_within] == [s.is_repeated for s in stages]
     assert len(RECORDS) == job.status().records
+
+
+def test_other_join_keys_regroup_the_files_that_remain():
+    def files_of(wire, *marks):
+        files = encode_files({f"raw://{number}": number for number in (1, 2)})
+        pruning = Pruning(("size",), ("b",), (("b", files),))
+        stages = (
+            StageSpec("build", Grouping.SPLIT, prunings=(pruning,)),
+            StageSpec("scan", Grouping.GROUP_LABEL, inputs=(StageInput("b"),)),
+        )
+        groups = (FileGroups("b", 1000),)
+        job = Job(
+            stages, lambda attempt, _: attempt % LABELS, wire=wire, names="abb", file_groups=groups
+        )
+        for attempt, marked in enumerate(marks):
+            bitmaps = (("size", encode_marks(marked)),)
+            side = SideResults(f"blob:{attempt}", 1, (), contributed=(("size", 1),), marks=bitmaps)
+            job.put = lambda _, side=side: side
+            if attempt:
+                job.tell(OutputsLost(0, (0,), 5.0))
+            job.run((0, 0))
+        job.run_out()
+        tasks = (job.state.stages[1].tasks[number] for number in job.state.stages[1].numbers)
+        return [task.input_numbers for task in tasks if task.is_scan and not task.is_void]
+
+    assert files_of(7, [2]) == [[2]]
+    assert files_of(7, [1], [1, 2]) == [[1, 2]]
+    assert files_of(6, [2]) == [[1, 2]]  # An earlier release must replay the log in the same way.
 
 
 def test_a_flipped_decision_stops_later_attempts_and_moves_the_scan():
