@@ -133,11 +133,13 @@ class Pruning(Message, frozen=True, array_like=True):
             marks belong to the first name.
         inputs: The names of the inputs that are skipped if the side has no rows.
         files: For each partition column that is a join key, an input's name and its files' marks.
+        optional: Those of `inputs` that need no task at all, since no later step waits for them.
     """
 
     sizes: tuple[str, ...]
     inputs: tuple[str, ...]
     files: tuple[tuple[str, bytes], ...] = ()
+    optional: tuple[str, ...] = ()
 
 
 class PlanStep(Message, frozen=True, array_like=True):

@@ -6,8 +6,8 @@ A `Pruning` belongs to the stage that computes one side of a join, and applies t
 - Otherwise, each of its tasks reports *marks*: a bitmap with one bit set for each join key. The
   client has noted the bit of each file's partition value. A file whose bit is not set is skipped.
 
-The first part of an input is kept if no other part remains, so that the later steps still run. Its
-task drops the rows itself (`dataset/execution/pruned_scans.py`).
+If no part of an input remains, its first part is usually kept, so that the later steps still run.
+That task drops the rows itself (`dataset/execution/pruned_scans.py`).
 """
 
 from __future__ import annotations
@@ -48,10 +48,12 @@ def prune(
 ) -> list[int]:
     """Return the `numbers` of those job inputs that still need a scan task."""
     skipped: set[str] = set()
+    dropped: set[str] = set()
     unmatched: dict[str, set[bytes]] = {}
     for pruning in prunings:
         if not any(known[name].total for name in pruning.sizes if name in known):
             skipped.update(pruning.inputs)
+            dropped.update(pruning.optional)
         side = known.get(pruning.sizes[0])
         if side is None or side.marks is None:
             continue
@@ -69,8 +71,8 @@ def prune(
 
     kept = [number for number in numbers if is_needed(inputs[number])]
     firsts = {inputs[number].name: number for number in reversed(numbers)}
-    for number in kept:
-        firsts.pop(inputs[number].name, None)
+    for name in (*dropped, *(inputs[number].name for number in kept)):
+        firsts.pop(name, None)
     return sorted([*kept, *firsts.values()])
 
 

@@ -15,7 +15,7 @@ compute a value that they would not have computed otherwise, and so raise no new
 from __future__ import annotations
 
 import enum
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Container, Iterator, Mapping, Sequence
 from dataclasses import replace
 from functools import cache
 from typing import TYPE_CHECKING, Any
@@ -67,6 +67,7 @@ def add_pruning(plan: PhysicalPlan) -> None:
     names: dict[Node, str] = {
         node: node.name for node in walk(plan.root) if _is_prunable(plan, node)
     }
+    optional = {name for scan, name in names.items() if _is_optional(scan, consumers)}
     for join in consumers if names else ():
         sides = (
             side for side, child in enumerate(join.inputs) if isinstance(child.step, LargeSide)
@@ -85,7 +86,7 @@ def add_pruning(plan: PhysicalPlan) -> None:
                 if names.get(scan) in keys and pair[1] in _stored(plan, names[scan]).names:
                     keys[names[scan]].append(pair)
         scans = [(name, step.limits, tuple(pairs)) for name, pairs in keys.items()]
-        _tell_stages(plan, step, scans)
+        _tell_stages(plan, step, scans, optional)
 
 
 def _is_prunable(plan: PhysicalPlan, node: Any) -> bool:
@@ -94,13 +95,25 @@ def _is_prunable(plan: PhysicalPlan, node: Any) -> bool:
     return is_whole_scan and plan.reads[node.name].is_plain_parquet
 
 
+def _is_optional(node: Node, consumers: Consumers) -> bool:
+    """Return True if an empty scan only leads to an empty small side, which sends nothing."""
+    while len(consumers[node]) == 1 and not isinstance(node.step, SmallSide):
+        (consumer,) = consumers[node]
+        if not _allow_loss(consumer, consumer.inputs.index(node), _Loss.ALL_OR_NONE):
+            return False
+        node = consumer
+    return isinstance(node.step, SmallSide)
+
+
 def _stored(plan: PhysicalPlan, name: str) -> pa.Schema:
     source = plan.reads[name].source
     assert source is not None
     return source.stored
 
 
-def _tell_stages(plan: PhysicalPlan, large: LargeSide, scans: Sequence[PrunedScan]) -> None:
+def _tell_stages(
+    plan: PhysicalPlan, large: LargeSide, scans: Sequence[PrunedScan], optional: Container[str]
+) -> None:
     used: dict[PrunedScan, None] = {}
     for stage in plan.stages[large.measured + 1 :]:
         own = [scan for scan in scans if scan[0] in stage.program.inputs]
@@ -121,7 +134,9 @@ def _tell_stages(plan: PhysicalPlan, large: LargeSide, scans: Sequence[PrunedSca
     limits = large.limits
     stage = plan.stages[large.measured]
     sizes = limits.rows_name, limits.keys_name
-    stage.prunings.append(Pruning(sizes, tuple(name for name, _, _ in used), tuple(files)))
+    inputs = tuple(name for name, _, _ in used)
+    dropped = tuple(name for name in inputs if name in optional)
+    stage.prunings.append(Pruning(sizes, inputs, tuple(files), dropped))
     # After a broadcast, an earlier stage than planned may compute the small side.
     for stage in plan.stages[: large.measured + 1] if marked else ():
         steps = (node.step for node in stage.program.operators)

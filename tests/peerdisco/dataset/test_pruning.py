@@ -112,6 +112,13 @@ def test_a_skipped_scan_causes_no_error_in_the_steps_after_it(sales, scanned, ot
     assert (scanned(joined, []) == 0) == is_skipped
 
 
+def test_a_skipped_scan_for_a_small_side_needs_no_task(sales):
+    nothing = sales.join(keys(**NOTHING), "k", broadcast=True).select("k")
+    joined = keys(1).join(nothing, "k", how="left", broadcast=True)
+    rows, _, stages = run(joined)
+    assert (rows, sum(stage.done for stage in stages)) == ([(1,)], 2)
+
+
 def test_a_scan_that_another_step_reads_is_kept(sales, scanned):
     rows = sales.with_columns(twice="2 * amount")
     assert scanned(rows.join(keys(**NOTHING), "k").union(rows)) == ROWS
