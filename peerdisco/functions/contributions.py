@@ -57,8 +57,17 @@ def contributions(name: str) -> Iterator[bytes]:
     Raises ConnectionError if the data cannot be fetched.
     """
     told = _told(name)
+    prefetched = _facts().prefetched
+    if (name, told.version) in prefetched:
+        yield prefetched.pop((name, told.version))
+        return
     for place in range(told.count):
-        yield RUNNING.ask(Wanted(name, told.version, place).key)[MARK + name]
+        found = RUNNING.ask(Wanted(name, told.version, place).key)
+        # The contributions of one task arrive together, and a star join needs all of them.
+        for other in _facts().contributed if told.count == 1 else ():
+            if other.name != name and other.version == told.version and MARK + other.name in found:
+                prefetched[other.name, other.version] = found[MARK + other.name]
+        yield found[MARK + name]
 
 
 def contributions_version() -> Hashable:

@@ -129,6 +129,7 @@ class TaskFacts:
     contributed: tuple[Contributed, ...] = ()  # for `contributions.py`, like the next
     sizes: dict[str, int] = field(default_factory=dict)  # of the task's own contributions
     marks: dict[str, bytes] = field(default_factory=dict)  # likewise
+    prefetched: dict[tuple[str, str], bytes] = field(default_factory=dict)  # by name and version
     contributed_records: dict[str, int] = field(default_factory=dict)
     calls: Mapping[int, CallLimits] = field(default_factory=dict)  # for datasets, like the next two
     retries: int | None = None

@@ -31,8 +31,8 @@ FACTS = [
     "(select a.day, b.k, a.n from facts a {how} join (from facts where n % 3 = 0) b on a.n = b.n)",
     "(select b.day, a.k, a.n from facts a {how} join (from facts where n < 9) b on a.day = b.day)",
     "(from facts a where not exists (from facts b where b.day = a.k and b.n > 40))",
-    "(with t as (select day, k as j, sum(n) as n from facts group by all) "
-    "select day, j as k, n from t where day < 2 and j > 0 union all from t where day = 4)",
+    """(with t as (select day, k as j, sum(n) as n from facts group by all)
+    select day, j as k, n from t where day < 2 and j > 0 union all from t where day = 4)""",
 ]
 JOINS = ["inner", "inner", "semi", "left", "right", "full", "anti"]
 

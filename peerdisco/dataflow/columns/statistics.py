@@ -25,9 +25,17 @@ _UNKNOWN = (AttributeError, KeyError, TypeError, ValueError, ArithmeticError, No
 """Statistics may be missing, of another type, or of one that this pyarrow cannot decode."""
 
 
-def may_hold(bounds: Iterable[Bound], constants: Mapping[str, object], group: Any) -> bool:
-    """False if no row can be within all bounds; `constants` are the columns of folders."""
-    chunks = (group.column(number) for number in range(group.num_columns))
+def may_hold(
+    bounds: Iterable[Bound],
+    constants: Mapping[str, object],
+    group: Any,
+    columns: Iterable[int] | None = None,
+) -> bool:
+    """False if no row can be within all bounds; `constants` are the columns of folders.
+
+    `columns` saves time for a wide table: only the columns with these indexes are inspected.
+    """
+    chunks = map(group.column, range(group.num_columns) if columns is None else columns)
     by_path: dict[str, Any] = {}
     for chunk in chunks:  # the column "a.b" and the field b of a have the same path
         by_path[chunk.path_in_schema] = None if chunk.path_in_schema in by_path else chunk

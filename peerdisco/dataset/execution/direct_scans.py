@@ -114,7 +114,7 @@ def _scan(
         needed = [
             range(start, start + group.num_rows)
             for start, group in zip(starts, groups, strict=False)
-            if not bounds or may_hold(bounds, {}, group)
+            if not bounds or may_hold(bounds, {}, group, columns)
         ]
         rows += sum(map(len, needed))
         size += os.fstat(file.fileno()).st_size // count

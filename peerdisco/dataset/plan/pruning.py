@@ -225,8 +225,7 @@ def _trace_column(
     if isinstance(step, Read):
         yield node, find_field(node.schema, name).name
         return
-    # Another branch may still widen the type of a union.
-    if isinstance(step, Union) and any(upstream.is_guessed for upstream in walk(node)):
+    if isinstance(step, Union) and _may_widen(node):
         return
     for side, column in _list_input_columns(node, name):
         if _allow_loss(node, side, _Loss.ANY) is _Loss.ANY:
@@ -240,14 +239,21 @@ def _list_input_columns(node: Node, name: str) -> list[tuple[int, str]]:
         if node.inputs[0].schema is None or step.how in ("right", "full"):
             return []
         side = 0 if name in node.inputs[0].names else 1
-        pairs = zip(step.keys[side], step.keys[1 - side], strict=True)
         if side and (step.suffix or step.how != "inner"):
             return []
+        if _may_widen(node.inputs[side]):
+            return [(side, name)]
+        pairs = zip(step.keys[side], step.keys[1 - side], strict=True)
         return [(side, name), *((1 - side, equal) for key, equal in pairs if key.lower() == name)]
     if isinstance(step, Exchange | Filter | Arrange | Union):
         return [(side, name) for side in range(len(node.inputs))]
     column = find_input_column(step, name)
     return [] if column is None else [(0, column)]
+
+
+def _may_widen(node: Node) -> bool:
+    """Return True if a column may still become a float, for example, and so compare inexactly."""
+    return any(upstream.is_guessed for upstream in walk(node))
 
 
 def _find_kind(node: Node, name: str) -> str:

@@ -33,7 +33,7 @@ def form_teams(plan: PhysicalPlan) -> None:
             read = plan.reads.get(scan.name)
             if read is None or not read.is_plain_parquet or not _is_small_side(scan, consumers):
                 continue
-            statistics = read.source and read.source.statistics
+            statistics = read.source.statistics if read.source else None
             if statistics is None or (size := statistics.size(read.wanted)) > TEAM_BYTES:
                 continue
             if not members or size > room or members == TEAM_SCANS_MAX:

@@ -358,7 +358,7 @@ class PartialAggregate(SqlStep):
         return self.whole.keeps(name)
 
     def statement(self, engine: Engine, *schemas: pa.Schema) -> str:
-        parts = {}
+        parts: dict[str, str] = {}
         for number, (function, rest, _) in enumerate(self.whole.calls(engine, schemas[0])):
             if function in variances.VARIANCES:
                 parts |= variances.list_parts(number, rest)

@@ -22,7 +22,8 @@ so exactly one of them reads it. If the large side comes from an earlier shuffle
 source, a broadcast lets its tasks *bypass* the exchange and run the join one stage early.
 
 Anything that depends on the size of a small side runs in a later stage than that side.
-`programs.py` defines the part of the plan that tasks receive.
+`pruning.py` then lets small sides shorten the later scans. `programs.py` defines the part
+of the plan that tasks receive.
 """
 
 from __future__ import annotations

@@ -102,10 +102,12 @@ def test_an_empty_side_leaves_one_task_of_a_large_scan(sales):
         ("select k, ln(sum(amount)) from sales group by k", True),
         ("select k, amount from sales union all select k + 1, amount from sales", True),
         ("select min(k) as k, ln(count(amount)) from sales", False),
-        ("select k, ln(count(amount)) from (from range(3) t(k)) left join sales using (k) group by k",
-         False),
+        (
+            "select k, ln(count(amount)) from range(3) t(k) left join sales using (k) group by k",
+            False,
+        ),
     ],
-)  # fmt: skip
+)
 def test_a_skipped_scan_causes_no_error_in_the_steps_after_it(sales, scanned, other, is_skipped):
     nothing = keys(1, 2).join(keys(**NOTHING), "k", broadcast=True)
     joined = query(other, sales=sales).join(nothing, "k", broadcast=True)
