@@ -71,7 +71,7 @@ def prune(
 
     kept = [number for number in numbers if is_needed(inputs[number])]
     firsts = {inputs[number].name: number for number in reversed(numbers)}
-    for name in (*dropped, *(inputs[number].name for number in kept)):
+    for name in (*sorted(dropped), *(inputs[number].name for number in kept)):
         firsts.pop(name, None)
     return sorted([*kept, *firsts.values()])
 
