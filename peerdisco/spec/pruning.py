@@ -19,8 +19,8 @@ from struct import Struct
 from peerdisco.messages import Input, Pruning
 from peerdisco.spec.contributions import Gathered
 
-MARK_BITS = 1 << 13
-"""The size of a bitmap. With 30 keys, one in 270 needless partitions is read by coincidence."""
+MARK_BITS = 1 << 15
+"""The size of a bitmap. With 30 keys, one in 1,100 needless partitions is read by coincidence."""
 _NAME_BYTES = 8
 _FILE = Struct(f"<{_NAME_BYTES}sH")
 

@@ -253,10 +253,10 @@ def test_a_fraction_of_failures_turns_pruning_off(by_day):
 
 def test_marks_are_the_same_in_every_release():
     assert [find_mark("Day", key) for key in (7, "é", DAYS[0], AUTUMN[0])] == [
-        3967,
+        20351,
         315,
         4327,
-        7311,
+        23695,
     ]
 
 
