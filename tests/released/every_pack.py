@@ -88,6 +88,7 @@ def submit_datasets():
     joined.sample(0.9, seed=1).sort("id").limit(5).collect(single_task=False)
     orders.map(dict).flat_map(lambda row: [row]).map_batches(lambda batch: batch).count()
     orders.group_by("id").map_groups(lambda rows: rows).group_by().agg(total="sum(id)").take(1)
+    orders.group_by().agg(spread="stddev(id)").take(1)
     ranks = (
         "select id, rank() over (order by amount) from orders where id in (select id from delta)"
     )

@@ -141,3 +141,12 @@ def test_a_pruned_join_is_cached_under_the_keys_of_its_calendar(cluster, tmp_pat
     assert total("tag://files:days", 1, 2) == (22 + 38, 2, 2)
     totals = [total(tmp_path / "groups.parquet", *chosen) for chosen in ((), (1,), (2,))]
     assert totals == [(None, 1, 0), (22, 1, 0), (38, 1, 0)]
+
+
+def test_only_a_partial_variance_needs_the_nodes_that_can_merge_it(cluster):
+    numbers = from_items(pa.table({"n": [1, 3]}), peer=cluster).group_by()
+    for function, value, needs_new_nodes in (("avg", 2, False), ("var_pop", 1, True)):
+        result = numbers.agg(x=f"{function}(n)").collect()
+        spec = jobpack.parse(cluster.job_pack(result.jobs[0].name)).spec
+        assert [{"x": value}] == list(result)
+        assert needs_new_nodes == supports(spec.wire, Feature.PARTIAL_VARIANCES)
