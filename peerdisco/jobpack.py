@@ -233,6 +233,7 @@ def build(
         ),
         Feature.SUMMARIES: is_named("NumericCells", pickles[:1]),
         Feature.REPARTITION: is_named("peerdisco.dataset.plan.repartitioning", pickles[:1]),
+        Feature.PARTIAL_VARIANCES: is_named("VarianceDivision", pickles[:1]),
         Feature.MORE_FORMATS: any(
             is_named(f"peerdisco.dataset.sources.{one}", pickles[:1])
             for one in ("arrow", "csv.nulls", "excel")

@@ -100,12 +100,14 @@ class StageInput(Message, frozen=True, array_like=True):
         beyond: The stage reads the input only if all of these decisions exceed their limits.
         pool: If set, the allowed fractions of failed inputs and bad records also apply separately
             to the inputs that have this pool name.
+        team: If not 0, one task reads the neighbouring inputs that have this number.
     """
 
     name: str
     within: tuple[str, ...] = ()
     beyond: tuple[str, ...] = ()
     pool: str = ""
+    team: int = 0
 
 
 class Decision(Message, frozen=True, array_like=True):
@@ -122,6 +124,23 @@ class Decision(Message, frozen=True, array_like=True):
     limit: int
     if_within: str
     if_beyond: str
+
+
+class Pruning(Message, frozen=True, array_like=True):
+    """The inputs that later stages may skip, depending on one side of a join (`spec/pruning.py`).
+
+    Attributes:
+        sizes: The names of the side's contributions, whose totals are all 0 if it has no rows. The
+            marks belong to the first name.
+        inputs: The names of the inputs that are skipped if the side has no rows.
+        files: For each partition column that is a join key, an input's name and its files' marks.
+        optional: Those of `inputs` that need no task at all, since no later step waits for them.
+    """
+
+    sizes: tuple[str, ...]
+    inputs: tuple[str, ...]
+    files: tuple[tuple[str, bytes], ...] = ()
+    optional: tuple[str, ...] = ()
 
 
 class PlanStep(Message, frozen=True, array_like=True):
@@ -158,6 +177,7 @@ class StageSpec(Message, frozen=True, array_like=True):
         calls: The limits on calls of the stage's functions.
         beside: The other stages whose records count towards this stage's fraction of bad records.
         plan: In the first stage of a query, the steps of the whole query.
+        prunings: The inputs that later stages may skip, depending on this stage's contributions.
     """
 
     name: str
@@ -176,6 +196,7 @@ class StageSpec(Message, frozen=True, array_like=True):
     calls: tuple[CallLimits, ...] = ()
     beside: tuple[int, ...] = ()
     plan: tuple[PlanStep, ...] = ()
+    prunings: tuple[Pruning, ...] = ()
 
 
 class RunOptions(Message, frozen=True, array_like=True):
@@ -423,12 +444,14 @@ class FileGroups(Message, frozen=True, array_like=True):
         length: The average number of files in a group.
         large: The URLs of the files that are not grouped.
         files: The number of small files that the client found.
+        team: See `StageInput`.
     """
 
     name: str
     length: int
     large: tuple[str, ...] = ()
     files: int = 0
+    team: int = 0
 
 
 class TableSnapshot(Message, frozen=True, array_like=True):
@@ -823,6 +846,7 @@ class SideResults(Message, frozen=True, array_like=True):
         stage, task: The task that stored the data. These are set only in a job's status.
         bad_records: The start and end offsets of the task's encoded `SetAside` records in the blob.
         contributed: The name and size of each contribution in the stream. `keys` omits these.
+        marks: The name and the bitmap of each contribution that has one; see `spec/pruning.py`.
     """
 
     url: str
@@ -832,6 +856,7 @@ class SideResults(Message, frozen=True, array_like=True):
     task: int = 0
     bad_records: tuple[int, int] | None = None
     contributed: tuple[tuple[str, int], ...] = ()
+    marks: tuple[tuple[str, bytes], ...] = ()
 
 
 class Finished(Message, frozen=True, array_like=True, tag="finished"):

@@ -307,6 +307,7 @@ class Run:
             spec = {
                 "inputs": tuple(_stage_inputs(stage, inputs)),
                 "decisions": tuple(description.decisions(stage)),
+                "prunings": tuple(stage.prunings),
                 "tasks_min": max(self._tasks_min(stage), stage.tasks_asked_for),
                 "beside": tuple(sorted(stage.beside)),
                 "divides": _may_divide(stage),
@@ -396,7 +397,7 @@ def _subject(plan: PhysicalPlan, target: str) -> str:
 def _stage_inputs(stage: Stage, inputs: Mapping[str, Source]) -> Iterator[StageInput]:
     for entry in stage.inputs:
         for name in filter(inputs.__contains__, (entry.name, entry.name + NO_ROWS)):
-            yield StageInput(name, entry.within, entry.beyond, entry.pool)
+            yield StageInput(name, entry.within, entry.beyond, entry.pool, entry.team)
 
 
 def _limited_steps(stage: Stage) -> Iterable[int]:
