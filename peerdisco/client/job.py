@@ -30,7 +30,7 @@ from peerdisco.client.jobs.future import POLL_S, Future, JobHost, Outages, follo
 from peerdisco.client.jobs.inputs import Input
 from peerdisco.client.jobs.left_running import announce_interrupt, how_to_stop
 from peerdisco.client.jobs.links import linked
-from peerdisco.client.jobs.output import check_target
+from peerdisco.client.jobs.output import check_output
 from peerdisco.client.jobs.packing import packed, worker_pack
 from peerdisco.client.jobs.planning import JobPlan, planned, takes_job_options
 from peerdisco.client.jobs.progress import (
@@ -554,7 +554,7 @@ class Job(Future):
 
 
 def _upload_and_submit(cluster: Cluster, name: str, plan: JobPlan) -> None:
-    check_target(cluster, plan.values.get("output", ""))
+    check_output(cluster, plan.values.get("output", ""))
     packages = Packages(cluster, plan.values, plan)
     with packages.as_libraries():
         pack, pushed = packed(cluster, name, plan, packages)

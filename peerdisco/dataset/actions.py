@@ -39,6 +39,7 @@ from peerdisco.dataset.sql.expressions import (
 )
 from peerdisco.dataset.writes.request import DEFAULT_MODE, build_request
 from peerdisco.dataset.writes.writing import write
+from peerdisco.spec.write_target import WriteTarget
 
 if TYPE_CHECKING:
     import pandas as pd
@@ -98,7 +99,13 @@ class DatasetActions:
         """
         warn_if_random_step_repeats(self._table)
         request = build_request(
-            str(target), format, partition_by, mode, key, replace_where, evolve_schema
+            WriteTarget.parse(str(target)),
+            format,
+            partition_by,
+            mode,
+            key,
+            replace_where,
+            evolve_schema,
         )
         return write(self._table, self._peer, request, options)
 

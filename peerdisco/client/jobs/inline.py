@@ -22,7 +22,7 @@ from typing import Any, NamedTuple
 
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import BadJob, JobError, NotFound
-from peerdisco.client.jobs.output import check_target, store_parts
+from peerdisco.client.jobs.output import check_output, store_parts
 from peerdisco.client.jobs.packing import packed
 from peerdisco.client.jobs.planning import planned
 from peerdisco.client.opening import open_any
@@ -96,7 +96,7 @@ class InlineJob:
         if plan.values.pop("packages", None) is not None:
             warn(OWN_LIBRARIES.format("runner='inline'"))
         self.cluster = _Workspace(peer)
-        check_target(self.cluster, plan.values.get("output", ""))
+        check_output(self.cluster, plan.values.get("output", ""))
         # Packing also refuses the jobs that could not be sent to a cluster.
         pack, _ = packed(_LocalUploads(self.cluster), name, plan)
         self._outputs: list[list[str]] = []

@@ -27,6 +27,7 @@ from peerdisco.client.warnings import warn
 from peerdisco.messages import Grouping, Input, JobSpec, StageSpec
 from peerdisco.spec.table_changes import REPLACE, Misfit, Write, parsed
 from peerdisco.spec.table_folders import PARQUET, partition_folders
+from peerdisco.spec.write_target import WriteTarget
 from peerdisco.spec.written_output import (
     COMMIT,
     EXTENSIONS,
@@ -35,7 +36,6 @@ from peerdisco.spec.written_output import (
     TEMPORARY,
     WRITES,
     is_part,
-    is_tag,
     part_names,
     shown,
     without_credentials,
@@ -74,24 +74,30 @@ def with_output(stages: tuple[StageSpec, ...], values: dict[str, Any]) -> tuple[
     return (*stages, commit)
 
 
-def check_target(cluster: Cluster, output: str) -> None:
-    """Raises BadJob for an output that the job could not write, as far as that is known here."""
-    if is_tag(output):
-        _check_tag(cluster, output)
-    elif output.startswith(FILE) and find_spec("fsspec"):
+def check_output(cluster: Cluster, output: str) -> None:
+    """Like `check_target`, for the option `output` of a job, which may be empty."""
+    if output:
+        check_target(cluster, WriteTarget.parse(output))
+
+
+def check_target(cluster: Cluster, target: WriteTarget) -> None:
+    """Raise BadJob if the client can already tell that a job could not write to the target."""
+    if target.is_tag:
+        _check_tag(cluster, target)
+    elif target.location.startswith(FILE) and find_spec("fsspec"):
         from peerdisco.worker.loading import BadFunctions
         from peerdisco.worker.output.folder import Folder
 
         try:
-            Folder(output, "").check()
+            Folder(target.location, "").check()
         except BadFunctions as error:
             raise BadJob(str(error)) from None
 
 
-def _check_tag(cluster: Cluster, output: str) -> None:
+def _check_tag(cluster: Cluster, target: WriteTarget) -> None:
     files = []
     try:
-        tag = cluster.tag(tag_name(output), token=default_token(write=False))
+        tag = cluster.tag(target.tag, token=default_token(write=False))
         needs_token, files = tag.write_protected, list(map(file_name, tag.urls))
     except NotFound:
         needs_token = default_token(write=True) is not None  # the user expects the tag to get it
@@ -99,14 +105,14 @@ def _check_tag(cluster: Cluster, output: str) -> None:
         needs_token = True  # as far as can be known before the job's end
     if needs_token:
         raise BadJob(
-            f"the output {output} needs a write token, or would get that of {WRITE_TOKEN_VARIABLE}"
+            f"the output {target.location} needs a write token, or would get that of {WRITE_TOKEN_VARIABLE}"
             ", but a job cannot hold a token, since every user can read it. Without one, write to "
             "another tag, and move its blobs: DDFS().put(tag, DDFS().blobs(other))"
         )
     if not all(file and parsed(file.name) for file in files):
         raise BadJob(
-            f"the output {output} has data that is not the output of a job, which would be lost: "
-            f"name another tag, or delete this one first (peerdisco ddfs rm {tag_name(output)})"
+            f"the output {target.location} has data that is not the output of a job, which would be lost: "
+            f"name another tag, or delete this one first (peerdisco ddfs rm {target.tag})"
         )
 
 
@@ -154,14 +160,13 @@ def _entries(cluster: Cluster, name: str) -> tuple[int, Sequence[Sequence[str]]]
     return tag.version, tag.urls
 
 
-def parts_in(cluster: Cluster, output: str) -> dict[str, Sequence[str]]:
-    """The URLs of each committed part of an output, by its path. Raises BadInput, BadJob."""
-    if is_tag(output):
-        entries = _entries(cluster, tag_name(output))[1]
-        return {file.name: one for one in entries if (file := file_name(one))}
-    return read_recorded(
-        f"list the parts of {shown(output)}", output, lambda: _parts_in_folder(output)
-    )
+def parts_in(cluster: Cluster, target: WriteTarget) -> dict[str, Sequence[str]]:
+    """Return the URLs of each committed part of a target, by path. Raises BadInput or BadJob."""
+    if target.is_tag:
+        entries = _entries(cluster, target.tag)[1]
+        return {file.name: entry for entry in entries if (file := file_name(entry))}
+    folder = target.location
+    return read_recorded(f"list the parts of {target}", folder, lambda: _parts_in_folder(folder))
 
 
 def _parts_in_folder(output: str) -> dict[str, Sequence[str]]:

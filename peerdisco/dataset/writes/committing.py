@@ -25,7 +25,7 @@ from peerdisco.errors import BadQuery
 from peerdisco.messages import TableChange, TableSnapshot
 from peerdisco.spec.table_changes import CONFLICT, REPLACE_PARTITIONS, Misfit, Write, parsed
 from peerdisco.spec.wire_versions import Feature
-from peerdisco.spec.written_output import is_folder, shown
+from peerdisco.spec.write_target import WriteTarget
 
 
 def commit(
@@ -41,7 +41,7 @@ def commit(
     target = request.target
     try:
         return run.result(
-            rows, layout, output=target, output_format=request.format, output_change=change
+            rows, layout, output=target.location, output_format=request.format, output_change=change
         )
     except Exception as error:  # an inline job raises the errors of its tasks as they are
         failure = error.__cause__ if isinstance(error.__cause__, JobError) else error
@@ -56,21 +56,21 @@ def commit(
         raise WriteConflict("", message) from None
 
 
-def _removed_while_read(target: str, snapshot: TableSnapshot | None, error: str) -> str:
+def _removed_while_read(target: WriteTarget, snapshot: TableSnapshot | None, error: str) -> str:
     """Return the part file named in `error` if another write has deleted it, otherwise ""."""
-    if snapshot is not None and is_folder(target):
+    if snapshot is not None and not target.is_tag:
         with suppress(BadInput):
-            removed = sorted(set(snapshot.listed).difference(committed_parts(target)))
+            removed = sorted(set(snapshot.listed).difference(committed_parts(target.location)))
             return next((path for path in removed if path.rpartition("/")[2] in error), "")
     return ""
 
 
-def conflict(target: str, difference: str) -> WriteConflict:
+def conflict(target: WriteTarget, difference: str) -> WriteConflict:
     """Build the WriteConflict error for a conflict that the client has detected."""
-    return WriteConflict("", f"cannot write the output {shown(target)}: {Misfit(difference)}")
+    return WriteConflict("", f"cannot write the output {target}: {Misfit(difference)}")
 
 
-def build_snapshot(target: str, listings: Sequence[Listing]) -> TableSnapshot | None:
+def build_snapshot(target: WriteTarget, listings: Sequence[Listing]) -> TableSnapshot | None:
     """Return a snapshot that lists the files that a query has read from its target table.
 
     Returns None if the query does not read that table.

@@ -15,8 +15,8 @@ from peerdisco.client.runs.current import current_attempt
 from peerdisco.client.tagging.tagnames import default_token
 from peerdisco.errors import BadQuery
 from peerdisco.spec.table_changes import PartName
-from peerdisco.spec.written_output import mark_of, shown
-from peerdisco_common.urls import tag_name
+from peerdisco.spec.write_target import WriteTarget
+from peerdisco.spec.written_output import mark_of
 
 
 def first_load_suffix() -> str:
@@ -25,18 +25,20 @@ def first_load_suffix() -> str:
     return f"-first-{mark_of(attempt.schedule)}" if attempt and attempt.schedule else ""
 
 
-def check_history_is_kept(cluster: Cluster, target: str, matching: Iterable[PartName]) -> None:
+def check_history_is_kept(
+    cluster: Cluster, target: WriteTarget, matching: Iterable[PartName]
+) -> None:
     """Raise BadQuery unless this schedule's first load has written all parts with matching rows."""
     marks = {part.mark for part in matching}
     suffix = first_load_suffix()
     if marks and suffix:
         token = default_token(write=False)
-        history = cluster.tag_history(tag_name(target), token=token, complete=True)
+        history = cluster.tag_history(target.tag, token=token, complete=True)
         jobs = (event.job for event in history.events)
         marks -= {mark_of(job) for job in jobs if job.partition("@")[0].endswith(suffix)}
     if marks:
         command = "peerdisco schedule add --replace" if suffix else "peerdisco run"
         raise BadQuery(
             f"the run's interval has no start, so replace_where would remove the history in "
-            f"{shown(target)}. Nothing was written. Set a start with `{command} --since TIME`"
+            f"{target}. Nothing was written. Set a start with `{command} --since TIME`"
         )

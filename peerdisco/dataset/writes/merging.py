@@ -51,7 +51,6 @@ from peerdisco.errors import BadQuery
 from peerdisco.functions.readers import parquet_reader
 from peerdisco.messages import TableSnapshot
 from peerdisco.spec.table_changes import in_partitions, parsed
-from peerdisco.spec.written_output import is_tag
 
 COMMITS_MAX = 8
 """The maximum number of commit attempts while other writes are changing unrelated files."""
@@ -197,7 +196,7 @@ class _Merge:
 
     def _count_rows(self, paths: Sequence[str]) -> int | None:
         """Count the rows of a tag's parts. A folder has no history, so nothing is read there."""
-        if is_tag(self._request.target):
+        if self._request.target.is_tag:
             with suppress(BadJob):  # A restarted run may have removed the parts already.
                 return sum(int(footer.num_rows) for footer in self._table.footers(paths))
         return None
@@ -230,7 +229,7 @@ class _Merge:
         """Return a source that reads the given part files with the table's new schema."""
         partition_by = self._table.partition_by
         return Source(
-            self._request.target,
+            self._request.target.location,
             [self._table.files[path].job_input for path in paths],
             Read(decoding.tables, False, self._schema),
             partial(parquet_reader, text_partitions=partition_by, allow_missing_columns=True),

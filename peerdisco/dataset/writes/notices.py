@@ -20,25 +20,24 @@ from peerdisco.dataset.tables.evolution import missing_columns
 from peerdisco.dataset.writes.request import Request
 from peerdisco.errors import CommError
 from peerdisco.spec.table_changes import APPEND, REPLACE, parsed
-from peerdisco.spec.written_output import is_tag, shown
-from peerdisco_common.urls import tag_name
+from peerdisco.spec.write_target import WriteTarget
 
 
 def warn_if_temporary(request: Request, peer: Peer) -> None:
     """Warn if a write adds to a tag on the embedded node, which disappears at program exit."""
-    if request.mode != REPLACE and is_tag(request.target) and connect(peer).ends_with_us:
+    if request.mode != REPLACE and request.target.is_tag and connect(peer).ends_with_us:
         warn(
             f"no cluster was found, so {request.target} disappears when this program exits. To "
             "keep the table, start a node with `peerdisco start`, or write to a folder (file:///...)"
         )
 
 
-def warn_of_missing_columns(target: str, layout: Layout, rows: pa.Schema) -> None:
+def warn_of_missing_columns(target: WriteTarget, layout: Layout, rows: pa.Schema) -> None:
     """Warn if the new rows lack columns of the table."""
     missing = missing_columns(noted(layout.target)[0], rows) if layout.target else []
     if missing:
         warn(
-            f"the rows lack {', '.join(map(repr, missing))}, which {shown(target)} has. The "
+            f"the rows lack {', '.join(map(repr, missing))}, which {target} has. The "
             "missing values are written as nulls"
         )
 
@@ -54,7 +53,7 @@ def warn_if_later_parts_stay(
         warn(
             f"the query reads version {version} of {request.target}, so its write does not remove "
             "rows that were added later. To restore that version, run: "
-            f"peerdisco ddfs revert {tag_name(request.target)} {version}"
+            f"peerdisco ddfs revert {request.target.tag} {version}"
         )
 
 
@@ -68,19 +67,17 @@ def may_have_forgotten_mode(cluster: Cluster, request: Request) -> bool:
         return False
     if len({part.mark for part in parts}) > 1:
         return True
-    if not (is_tag(request.target) and parts and parts[0].write):
+    if not (request.target.is_tag and parts and parts[0].write):
         return False
-    history = cluster.tag_history(tag_name(request.target), token=default_token(write=False))
+    history = cluster.tag_history(request.target.tag, token=default_token(write=False))
     return any(event.what == APPEND and event.entries for event in history.events)
 
 
-def warn_of_replacement(cluster: Cluster, target: str, job: str) -> None:
+def warn_of_replacement(cluster: Cluster, target: WriteTarget, job: str) -> None:
     """Warn that a write has replaced a table built by appends, and explain how to undo it."""
-    undo = (
-        _how_to_undo(cluster, tag_name(target), job) if is_tag(target) else "Folders have no undo"
-    )
+    undo = _how_to_undo(cluster, target.tag, job) if target.is_tag else "Folders have no undo"
     warn(
-        f"{shown(target)} was built by appends, and this write has replaced its rows, because the "
+        f"{target} was built by appends, and this write has replaced its rows, because the "
         "default mode is 'replace'. Pass mode='append' to add rows, or mode='replace' to replace "
         f"them without this warning. {undo}"
     )

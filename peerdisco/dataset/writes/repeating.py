@@ -16,14 +16,16 @@ from peerdisco.dataset.plan.python_steps import Union
 from peerdisco.dataset.plan.sql_steps import Filter, Sort
 from peerdisco.dataset.sources.listing import Listing, table_id
 from peerdisco.spec import run_logs
-from peerdisco.spec.written_output import shown
+from peerdisco.spec.write_target import WriteTarget
 
 
-def is_repeatable(rows: Node, cluster: Cluster, target: str) -> bool:
+def is_repeatable(rows: Node, cluster: Cluster, target: WriteTarget) -> bool:
     """Return True if a scheduled run's append can skip the rows that its target already has."""
     if not _is_scheduled():  # Only a schedule needs the answer, which takes a listing.
         return False
-    return is_filtered_by(pin_listings(rows, cluster, target)[0], table_id(target))
+    return is_filtered_by(
+        pin_listings(rows, cluster, target.location)[0], table_id(target.location)
+    )
 
 
 def is_filtered_by(rows: Node, table: str) -> bool:
@@ -53,7 +55,7 @@ def note_filters(rows: Node, listings: Sequence[Listing]) -> Sequence[Listing]:
     ]
 
 
-def keeps_all_rows(rows: Node, target: str) -> bool:
+def keeps_all_rows(rows: Node, target: WriteTarget) -> bool:
     """Return True if a scheduled run replaces a table by `read(target).union(new_rows)`.
 
     The listings of `rows` must already be pinned.
@@ -62,11 +64,11 @@ def keeps_all_rows(rows: Node, target: str) -> bool:
         rows = rows.inputs[0]
     if not (_is_scheduled() and isinstance(rows.step, Union)):
         return False
-    readers = [branch for branch in rows.inputs if _reads(branch, table_id(target))]
+    readers = [branch for branch in rows.inputs if _reads(branch, table_id(target.location))]
     return len(readers) == 1 and readers[0].source is not None
 
 
-def warn_of_first_append(target: str) -> None:
+def warn_of_first_append(target: WriteTarget) -> None:
     """Warn if a schedule's first run appends all history to a table that already has rows."""
     attempt = current_attempt()
     if (
@@ -75,7 +77,7 @@ def warn_of_first_append(target: str) -> None:
         and Steps.current.has_marker(run_logs.INTERVAL_USED)
     ):
         warn(
-            f"this run's interval has no start, but {shown(target)} already has rows. If they "
+            f"this run's interval has no start, but {target} already has rows. If they "
             f"come from the same source, they are now doubled. To take over an existing table, "
             "add the schedule with --since"
         )

@@ -23,9 +23,9 @@ from peerdisco.spec.table_changes import (
     REPLACE_WHERE,
     UPSERT,
 )
-from peerdisco.spec.written_output import EXTENSIONS, FORMATS, PARQUET, is_tag
+from peerdisco.spec.write_target import WriteTarget
+from peerdisco.spec.written_output import EXTENSIONS, FORMATS, PARQUET
 from peerdisco_common.local_paths import is_windows
-from peerdisco_common.urls import has_scheme
 
 _FOLDER_NAME = re.compile(r"[^\W_][\w .-]*")
 """Valid partition column names. Other tools skip `_` and `.` folders, and escape differently."""
@@ -42,7 +42,7 @@ DEFAULT_MODE: Any = _Default(REPLACE)
 class Request:
     """The validated arguments of a write. If `condition` is set, `mode` is `REPLACE_WHERE`."""
 
-    target: str
+    target: WriteTarget
     format: str
     partition_by: tuple[str, ...]
     mode: str
@@ -59,7 +59,7 @@ class Request:
 
 
 def build_request(
-    target: str,
+    target: WriteTarget,
     file_format: str | None,
     partition_by: str | Sequence[str] | None,
     mode: str,
@@ -86,13 +86,14 @@ def build_request(
     return request
 
 
-def _choose_format(target: str, requested: str | None) -> str:
-    extensions = target.rstrip("/").rpartition("/")[2].lower().split(".")[:0:-1] or [PARQUET]
+def _choose_format(target: WriteTarget, requested: str | None) -> str:
+    name = target.location.rstrip("/").rpartition("/")[2]
+    extensions = name.lower().split(".")[:0:-1] or [PARQUET]
     file_format = str(requested or "") or next(
         (EXTENSIONS[extension] for extension in extensions if extension in EXTENSIONS),
         JSON if JSON in extensions else extensions[0],
     )
-    formats = list(FORMATS) if has_scheme(target) else [*FORMATS, JSON]
+    formats = [*FORMATS, JSON] if target.is_file else list(FORMATS)
     if file_format == JSON and file_format not in formats:
         raise BadJob(
             "a JSON array is one file, but a tag or a folder receives several parts: pass the "
@@ -152,13 +153,13 @@ def _check_target(request: Request) -> None:
     what = {REPLACE: "partition_by", REPLACE_WHERE: REPLACE_WHERE}.get(mode, f"mode={mode!r}")
     if mode == REPLACE_PARTITIONS and not request.partition_by:
         raise BadJob(f"{what} needs partition_by, the columns of the partitions")
-    if mode in MERGES and not is_tag(target):
+    if mode in MERGES and not target.is_tag:
         raise BadJob(
             f"{what} needs a tag: write to tag://name. In a folder, mode='replace_partitions' "
             "replaces whole partitions"
         )
-    if not has_scheme(target):
-        folder = "file:///folder" if is_windows() else Path(target).absolute().as_uri()
+    if target.is_file:
+        folder = "file:///folder" if is_windows() else Path(target.location).absolute().as_uri()
         raise BadJob(
             f"{what} needs a tag or a folder, and a path names one file: write to tag://name, or "
             f"to {folder} if all nodes see that folder"

@@ -23,7 +23,8 @@ from peerdisco.dataset.writes.request import Request
 from peerdisco.errors import BadQuery
 from peerdisco.messages import TableChange
 from peerdisco.spec.table_changes import kind_of, parsed
-from peerdisco.spec.written_output import PARQUET, shown, without_credentials
+from peerdisco.spec.write_target import WriteTarget
+from peerdisco.spec.written_output import PARQUET, without_credentials
 
 FOOTERS_AT_ONCE = 256
 """The maximum number of Parquet footers to hold in memory at once."""
@@ -40,7 +41,7 @@ class Table:
         note: The serialized schema and partition columns, as stored in the footers of new parts.
     """
 
-    def __init__(self, cluster: Cluster, target: str) -> None:
+    def __init__(self, cluster: Cluster, target: WriteTarget) -> None:
         self._cluster = cluster
         self._target = target
         places = parts_in(cluster, target)
@@ -48,9 +49,7 @@ class Table:
         self.files = {path: File(places[path], path, places[path]) for path in self.parts}
         other = next((path for path in self.parts if not path.endswith(PARQUET)), None)
         if other:
-            raise BadJob(
-                f"{shown(target)} has {other}, and only Parquet can be added to: replace it"
-            )
+            raise BadJob(f"{target} has {other}, and only Parquet can be added to: replace it")
         # Files with the same schema ID (`kind`) have the same schema, so read one footer per ID.
         samples = {part.kind: path for path, part in self.parts.items()}
         notes = map(_note_in, self.footers(samples.values()))
@@ -69,10 +68,11 @@ class Table:
         while batch := files[start : start + min(start + 1, FOOTERS_AT_ONCE)]:
             footers = inspect_files(self._cluster, batch, lambda content, _: metadata_of(content))
             if isinstance(footers, Exception):
-                reason = without_credentials(f"{type(footers).__name__}: {footers}", self._target)
+                reason = without_credentials(
+                    f"{type(footers).__name__}: {footers}", self._target.location
+                )
                 raise BadJob(
-                    f"cannot read the columns of {shown(self._target)}, which rows must fit: "
-                    f"{reason}"
+                    f"cannot read the columns of {self._target}, which rows must fit: {reason}"
                 )
             yield from footers
             start += len(batch)
@@ -82,7 +82,7 @@ class Table:
         if self.parts and list(map(str.lower, current)) != list(map(str.lower, partition_by)):
             has = f"is partitioned by {', '.join(current)}" if current else "has no partitions"
             raise BadJob(
-                f"{shown(self._target)} {has}: pass partition_by={list(current) or None}, or "
+                f"{self._target} {has}: pass partition_by={list(current) or None}, or "
                 "replace all of it"
             )
 
@@ -161,7 +161,7 @@ class Table:
 
     def _unite_notes(self) -> bytes:
         schemas, partitionings = zip(*map(noted, self._notes.values()), strict=True)
-        problem = f"the parts of {shown(self._target)} differ in their columns"
+        problem = f"the parts of {self._target} differ in their columns"
         if len(set(partitionings)) > 1:
             raise BadJob(f"{problem}: replace it")
         try:

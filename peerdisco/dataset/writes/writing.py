@@ -40,9 +40,9 @@ from peerdisco.dataset.writes.request import Request
 from peerdisco.dataset.writes.table import Table
 from peerdisco.messages import TableChange
 from peerdisco.spec.table_changes import APPEND, MERGES, REPLACE, kind_of
+from peerdisco.spec.write_target import WriteTarget
 from peerdisco.spec.written_output import PARQUET
 from peerdisco_common.local_paths import with_slashes
-from peerdisco_common.urls import has_scheme
 
 
 def write(rows: Node, peer: Peer, request: Request, options: Mapping[str, Any]) -> Job:
@@ -51,8 +51,8 @@ def write(rows: Node, peer: Peer, request: Request, options: Mapping[str, Any]) 
     Raises BadJob or BadQuery for an invalid request, or any exception from `Job.result`.
     """
     run = Run(peer, options)
-    if not has_scheme(request.target):
-        return _write_file(run, rows, request.target, request.format)
+    if request.target.is_file:
+        return _write_file(run, rows, request.target.location, request.format)
     check_target(run.cluster, request.target)
     notices.warn_if_temporary(request, options.get("peer") or peer)
     if request.mode != REPLACE and is_from_csv(rows):
@@ -60,7 +60,7 @@ def write(rows: Node, peer: Peer, request: Request, options: Mapping[str, Any]) 
         rows = keep_csv_strings(rows, Table(run.cluster, request.target))
     listings: Sequence[Listing] = ()
     if request.mode != APPEND:  # an append removes nothing, whatever it has read
-        rows, listings = pin_listings(rows, run.cluster, request.target)
+        rows, listings = pin_listings(rows, run.cluster, request.target.location)
         listings = [listing.after_own_writes() for listing in listings]
     if request.mode in MERGES:
         return merge(rows, peer, request, options, listings)
@@ -132,7 +132,7 @@ def _add(run: Run, rows: Node, request: Request, listings: Sequence[Listing]) ->
 
 def _replace(run: Run, rows: Node, request: Request, listings: Sequence[Listing]) -> Job:
     if request.is_plain and not listings:
-        return run.result(rows, output=request.target, output_format=request.format).job
+        return run.result(rows, output=request.target.location, output_format=request.format).job
     change = TableChange(
         REPLACE,
         snapshot=build_snapshot(request.target, listings),
@@ -149,7 +149,7 @@ def _replace(run: Run, rows: Node, request: Request, listings: Sequence[Listing]
     return commit(run, rows, request, layout, change).job
 
 
-def _equivalent_kinds(cluster: Cluster, target: str, note: bytes) -> tuple[str, ...]:
+def _equivalent_kinds(cluster: Cluster, target: WriteTarget, note: bytes) -> tuple[str, ...]:
     """Return the target table's schema ID if its columns match the write's, in any order.
 
     `note` is the write's serialized schema. The result is a tuple, which is empty without a match.
