@@ -105,13 +105,13 @@ def _check_tag(cluster: Cluster, target: WriteTarget) -> None:
         needs_token = True  # as far as can be known before the job's end
     if needs_token:
         raise BadJob(
-            f"the output {target.location} needs a write token, or would get that of {WRITE_TOKEN_VARIABLE}"
+            f"the output {target} needs a write token, or would get that of {WRITE_TOKEN_VARIABLE}"
             ", but a job cannot hold a token, since every user can read it. Without one, write to "
             "another tag, and move its blobs: DDFS().put(tag, DDFS().blobs(other))"
         )
     if not all(file and parsed(file.name) for file in files):
         raise BadJob(
-            f"the output {target.location} has data that is not the output of a job, which would be lost: "
+            f"the output {target} has data that is not the output of a job, which would be lost: "
             f"name another tag, or delete this one first (peerdisco ddfs rm {target.tag})"
         )
 

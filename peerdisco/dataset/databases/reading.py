@@ -25,7 +25,7 @@ from peerdisco.dataset.databases.jobs import OPTIONS, run_database_job, warn_of_
 from peerdisco.dataset.databases.lineage import list_read_tables
 from peerdisco.dataset.databases.passwords import contains_password
 from peerdisco.dataset.databases.statement import Parameters, Statement
-from peerdisco.dataset.execution.running import Result
+from peerdisco.dataset.execution.finished import Result
 from peerdisco.dataset.sources import decoding
 from peerdisco.dataset.sources.declared import Columns, arrow_type, types_of
 from peerdisco.dataset.sources.source import Source

@@ -11,17 +11,24 @@ from __future__ import annotations
 import sys
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import pyarrow as pa
 
 from peerdisco.client.cluster import Cluster
+from peerdisco.client.errors import NotFound
+from peerdisco.client.job import Job
+from peerdisco.client.jobs.planning import collect_arguments
 from peerdisco.client.local_jobs import LOCAL_JOBS
 from peerdisco.client.resolve import EMBEDDED, Peer, would_start_node
 from peerdisco.client.transport.forking import ModuleLock
 from peerdisco.client.warnings import deferred_warnings, warn
-from peerdisco.dataset.execution.planning import has_small_inputs
+from peerdisco.dataset.execution.finished import Result, build_result
+from peerdisco.dataset.execution.job_arguments import JobArguments, Label
+from peerdisco.dataset.execution.planning import Choices, has_small_inputs, plan_query
+from peerdisco.dataset.plan.binding import build_node
 from peerdisco.dataset.plan.nodes import Node, walk
 from peerdisco.dataset.plan.python_steps import Function
 from peerdisco.dataset.plan.shortcuts import may_multiply_rows
@@ -72,8 +79,35 @@ def _is_local(source: Source, cluster: Cluster) -> bool:
     return all(isinstance(place, Path) or place[0].startswith(FILE) for place in places)
 
 
-def run_here(name: str, arguments: dict[str, Any]) -> InlineJob | None:
+def compute_here(
+    name: str, arguments: dict[str, Any], plan: PhysicalPlan, label: Label
+) -> Result | None:
     """Run a query's job in this process. Returns None if the node must run the job instead."""
+    inline_job = _run_discreetly(name, arguments)
+    if inline_job is None:
+        return None
+    status = inline_job.job(name)
+    result = build_result(Job(name, EMBEDDED), inline_job.cluster, status, plan, "")
+    LOCAL_JOBS.add(status, partial(_publish, result, label))
+    return result
+
+
+def _publish(result: Result, label: Label) -> None:
+    """Copy rows that this process has computed to the embedded node, in a job of the same name."""
+    job = Job(result.job.name, EMBEDDED)
+    try:
+        job.status()  # An interrupted call may have submitted the job.
+    except NotFound:
+        source = result.source()
+        choices = Choices(may_use_one_task=True)
+        plan = plan_query(build_node(source.read, source=source), job.cluster, choices)
+        options = {"owner": result.status.owner, "partitions": "auto"}
+        arguments = JobArguments(options, job.cluster, {}, label).build(plan, "", None)
+        job._submit_as(job.name, collect_arguments(job, arguments))  # noqa: SLF001 - same name
+    job.wait(show=False)
+
+
+def _run_discreetly(name: str, arguments: dict[str, Any]) -> InlineJob | None:
     from peerdisco.client.jobs.inline import InlineJob  # This imports the worker's code.
 
     with _exclusive_use() as is_free, deferred_warnings() as warnings:

@@ -13,8 +13,9 @@ from msgspec.structs import replace
 from peerdisco.client.errors import BadInput, JobError, WriteConflict
 from peerdisco.client.job import Job
 from peerdisco.client.jobs.output import committed_parts, parts_in
+from peerdisco.dataset.execution.finished import Result
 from peerdisco.dataset.execution.folders import Layout
-from peerdisco.dataset.execution.running import Result, Run
+from peerdisco.dataset.execution.running import Run
 from peerdisco.dataset.plan.binding import build_node
 from peerdisco.dataset.plan.nodes import Node
 from peerdisco.dataset.plan.partitions import Partition

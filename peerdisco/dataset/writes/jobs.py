@@ -11,7 +11,8 @@ import pyarrow as pa
 from peerdisco.client.jobs.resumed_job import ended_job_spec
 from peerdisco.client.jobs.traits import recorded_query_times
 from peerdisco.client.resolve import Peer
-from peerdisco.dataset.execution.running import Result, Run
+from peerdisco.dataset.execution.finished import Result
+from peerdisco.dataset.execution.running import Run
 from peerdisco.dataset.plan.nodes import Node
 from peerdisco.dataset.plan.query_times import find_times, restore_times
 from peerdisco.errors import CommError

@@ -27,8 +27,8 @@ from peerdisco.client.job import Job
 from peerdisco.client.resolve import Peer
 from peerdisco.client.warnings import warn
 from peerdisco.dataflow.columns.folders import noted
+from peerdisco.dataset.execution.finished import Result
 from peerdisco.dataset.execution.folders import Layout
-from peerdisco.dataset.execution.running import Result
 from peerdisco.dataset.plan.binding import build_node
 from peerdisco.dataset.plan.nodes import Node, has_unsampled_column
 from peerdisco.dataset.plan.python_steps import Read, Union

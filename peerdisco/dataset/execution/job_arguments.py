@@ -1,0 +1,175 @@
+"""Converts the stages of a physical plan to the arguments of a pipeline job."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import dataclass, replace
+from typing import Any, NamedTuple
+
+from peerdisco.client.cluster import Cluster
+from peerdisco.client.submitting import stages as pipelines
+from peerdisco.dataset.execution.folders import Layout
+from peerdisco.dataset.execution.planning import (
+    find_sql_inputs,
+)
+from peerdisco.dataset.execution.session import Session
+from peerdisco.dataset.execution.tasks import Process
+from peerdisco.dataset.plan.describing import Description, shorten
+from peerdisco.dataset.plan.exchanges import Exchange, Sharing
+from peerdisco.dataset.plan.nodes import Node
+from peerdisco.dataset.plan.programs import NO_ROWS
+from peerdisco.dataset.plan.python_steps import Read, RowFunction
+from peerdisco.dataset.plan.query_root import list_query_texts
+from peerdisco.dataset.plan.sql_steps import Group
+from peerdisco.dataset.plan.stages import PhysicalPlan, Stage
+from peerdisco.dataset.sources import decoding
+from peerdisco.dataset.sources.source import Source
+from peerdisco.dataset.tables.schemas import lowercase_names
+from peerdisco.messages import StageInput
+from peerdisco.program.per_process import per_process
+from peerdisco.spec.call_limits import CallLimits
+from peerdisco.spec.stage_inputs import NO_INPUT
+from peerdisco.spec.written_output import shown
+
+GROUP_TASKS_PER_SLOT = 2
+"""The number of `map_groups` tasks per worker slot. Extra tasks balance uneven groups."""
+SUBJECT_CHARACTERS_MAX = 60
+
+
+class Label(NamedTuple):
+    """What listings and the job's page show about a query: a short subject, and any SQL."""
+
+    subject: str
+    sql: str
+
+
+def build_label(query: Node, plan: PhysicalPlan, target: str) -> Label:
+    """Return the label of a query, given its plan and the target that it writes, if any."""
+    return Label(_subject(plan, target), "\n\n".join(reversed(list_query_texts(query))))
+
+
+@dataclass(frozen=True)
+class JobArguments:
+    """Builds the arguments of one job.
+
+    Attributes:
+        options: The job options that the user has passed.
+        limits: The call limits of the query's functions, by the number of each function.
+    """
+
+    options: Mapping[str, Any]
+    cluster: Cluster
+    limits: Mapping[int, CallLimits]
+    label: Label
+
+    def build(self, plan: PhysicalPlan, target: str, layout: Layout | None) -> dict[str, Any]:
+        """Return the arguments of `Job.run` for a plan. `target` is empty if nothing is written."""
+        inputs = dict(self._inputs(plan))
+        arguments = {
+            **self.options,
+            "pipeline": list(self._pipeline(plan, inputs, target, layout)),
+            "inputs": {name: source.inputs for name, source in inputs.items()},
+            "encoding": {name: source.encoding or None for name, source in inputs.items()},
+            "sql_inputs": find_sql_inputs(plan),
+        }
+        arguments.pop("single_task", None)
+        if all(source.stored is None for source in inputs.values()):
+            arguments["split_size"] = None
+        return arguments
+
+    def _pipeline(
+        self, plan: PhysicalPlan, inputs: Mapping[str, Source], target: str, layout: Layout | None
+    ) -> Iterator[tuple[str, pipelines.Stage]]:
+        description = Description(plan)
+        session = per_process(Session)
+        read_options = tuple((key, source.options) for key, source in inputs.items())
+        for name, stage in zip(description.names, plan.stages, strict=True):
+            is_first = stage is plan.stages[0]
+            is_last = stage is plan.stages[-1]
+            spec = {
+                "inputs": tuple(_stage_inputs(stage, inputs)),
+                "decisions": tuple(description.decisions(stage)),
+                "prunings": tuple(stage.prunings),
+                "tasks_min": max(self._tasks_min(stage), stage.tasks_asked_for),
+                "beside": tuple(sorted(stage.beside)),
+                "divides": _may_divide(stage),
+                "subject": self.label.subject if is_first else "",
+                "plan": description.steps(self.label.sql) if is_first else (),
+                "calls": tuple(self.limits[number] for number in _limited_steps(stage)),
+            }
+            job_stage = pipelines.Stage(
+                name,
+                process=Process(
+                    stage.program,
+                    is_last,
+                    bool(target),
+                    session,
+                    layout if is_last else None,
+                    read_options if is_first else (),
+                ),
+                input_chain={key: source.reader for key, source in inputs.items()}
+                if is_first
+                else (),
+                combine=True,
+                description="\n".join(description.lines(stage)),
+                **(stage.resources or {}),
+                _spec=spec,
+            )
+            grouping = "split" if is_first or stage.is_shuffled is False else "group_label"
+            yield "group_all" if plan.is_single_task else grouping, job_stage
+
+    def _inputs(self, plan: PhysicalPlan) -> Iterator[tuple[str, Source]]:
+        """Yield the name and source of each job input, set to read only the required columns."""
+        nothing = Source("nothing", NO_INPUT, Read(decoding.as_read, True))
+        for name in dict.fromkeys(entry.name for stage in plan.stages for entry in stage.inputs):
+            node = plan.reads.get(name)
+            if node is None or node.source is None:
+                yield name, nothing
+                continue
+            source = node.source
+            wanted = node.wanted
+            if wanted is not None and self.options.get("max_bad_records"):
+                wanted = lowercase_names([*wanted, *source.read.declared])
+            if source.inputs:
+                yield name, replace(source, reader=source.reader_for(wanted))
+            if source.may_lack_tasks(self.cluster):
+                yield name + NO_ROWS, nothing
+
+    def _tasks_min(self, stage: Stage) -> int:
+        has_groups = any(isinstance(node.step, Group) and node.step.keys for node in stage.nodes)
+        if "runner" in self.options or self.options["partitions"] != "auto" or not has_groups:
+            return 0
+        return GROUP_TASKS_PER_SLOT * self.cluster.slots()
+
+
+def _subject(plan: PhysicalPlan, target: str) -> str:
+    """Return a short label for job listings that names the query's target or sources."""
+    names = (node.source.name for node in plan.reads.values() if node.source)
+    # The last part of a path, with its folder if that part is a pattern.
+    paths = (name.rstrip("/").split("/") for name in names)
+    short = dict.fromkeys("/".join(parts[-2 if "*" in parts[-1] else -1 :]) for parts in paths)
+    text = f"to {shown(target).partition('?')[0]}" if target else f"of {', '.join(short)}"
+    return shorten(text, SUBJECT_CHARACTERS_MAX)
+
+
+def _stage_inputs(stage: Stage, inputs: Mapping[str, Source]) -> Iterator[StageInput]:
+    for entry in stage.inputs:
+        for name in filter(inputs.__contains__, (entry.name, entry.name + NO_ROWS)):
+            yield StageInput(name, entry.within, entry.beyond, entry.pool, entry.team)
+
+
+def _limited_steps(stage: Stage) -> Iterable[int]:
+    steps = (node.step for node in stage.program.operators)
+    return dict.fromkeys(
+        step.number for step in steps if isinstance(step, RowFunction) and step.number
+    )
+
+
+def _may_divide(stage: Stage) -> bool:
+    """Return True if a skewed partition of this stage can be split among several tasks."""
+    steps = (node.step for node in stage.program.inputs.values())
+    return any(
+        isinstance(step, Exchange)
+        and (step.arrival, step.sharing) == (stage.program.number, Sharing.PART)
+        for step in steps
+    )
