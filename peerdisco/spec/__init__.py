@@ -1,1 +1,1 @@
-"""What a client, a coordinator and a worker agree on about a job: options, limits and formats."""
+"""The options, limits and formats of jobs, which clients, coordinators and workers share."""

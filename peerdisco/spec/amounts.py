@@ -1,4 +1,7 @@
-"""The checks of job options that are numbers or resources; see `Check` in `job_options.py`."""
+"""Validation of the job options that are numbers or resources.
+
+See `Check` in `option_checks.py` for the signature of these functions.
+"""
 
 from __future__ import annotations
 
@@ -12,7 +15,7 @@ from peerdisco_common.units import parse_size
 
 PRIORITY_MAX = 1000
 MEMORY_BYTES_MIN = 64 << 20
-"""Python and its libraries alone need about this much."""
+"""The smallest memory limit. Python and its libraries alone need about this much."""
 SPLIT_BYTES_MIN = 1 << 10
 COUNT_MAX = 1 << 64
 DAY_S = 86_400
@@ -57,7 +60,7 @@ def retention(name: str, value: Any) -> float:
 
 
 def share(name: str, value: Any) -> float:
-    """Check a share from 0 to below 1."""
+    """Check that a value is a fraction that is at least 0 and less than 1, and return it."""
     if not _is_number(value) or not 0 <= value < 1:
         raise BadOption(
             f"{name} must be a share from 0 to below 1, such as 0.01; got {value!r:.100}"
@@ -66,7 +69,10 @@ def share(name: str, value: Any) -> float:
 
 
 def count_or_share(name: str, value: Any) -> float:
-    """Check an integer, or a share below 1; 1.0 could mean one as well as all."""
+    """Check that a value is an integer count or a fraction less than 1, and return it.
+
+    The float 1.0 is rejected, because it could mean either one record or all records.
+    """
     if not _is_number(value) or not 0 <= value < (COUNT_MAX if is_integer(value) else 1):
         raise BadOption(
             f"{name} must be an integer such as 100, or a share below 1 such as 0.01; "
@@ -76,12 +82,15 @@ def count_or_share(name: str, value: Any) -> float:
 
 
 def number(text: str) -> float:
-    """Parse a flag's value as an integer if it is one. Raises ValueError."""
+    """Parse a command-line value as an int if it has only digits, and otherwise as a float.
+
+    Raises ValueError if the string is not a number.
+    """
     return int(text) if text.isdecimal() else float(text)
 
 
 def memory(name: str, value: Any) -> Any:
-    """Convert a number or a text such as `512M` to bytes; infinity becomes 0, for no limit."""
+    """Convert a number or a string such as `512M` to bytes. Infinity becomes 0 (no limit)."""
     size: Any = parse_size(value) if isinstance(value, str) else value
     if size == math.inf:
         return 0
@@ -94,7 +103,7 @@ def memory(name: str, value: Any) -> Any:
 
 
 def split_size(name: str, value: Any) -> Any:
-    """Convert a number or a text such as `64M` to bytes; 0 stands for whole files."""
+    """Convert a number or a string such as `64M` to bytes. 0 means that files are not split."""
     size: Any = parse_size(value) if isinstance(value, str) else value
     if not is_integer(size) or size < 0 or 0 < size < SPLIT_BYTES_MIN:
         raise BadOption(
@@ -110,24 +119,27 @@ def cpus(name: str, value: Any) -> Any:
 
 
 def gpus(name: str, value: Any) -> int:
-    """Convert GPUs to thousandths of a device, rounded down so that three thirds fit one."""
+    """Convert a number of GPUs to thousandths of a device.
+
+    Fractions are rounded down, so that three tasks that each request a third fit on one device.
+    """
     if _is_number(value) and 0 <= value <= GPUS_MAX:
         if value == int(value):
             return int(value) * GPU
         if 1 / GPU <= value < 1:
             return min(GPU - 1, int(round(value * GPU, 6)))
     raise BadOption(
-        f"{name} must be a whole number of devices up to {GPUS_MAX}, or a fraction of one from "
-        f"{1 / GPU} on, such as 0.25; got {value!r:.100}"
+        f"{name} must be a whole number of devices up to {GPUS_MAX}, or a fraction of one that "
+        f"is at least {1 / GPU}, such as 0.25; got {value!r:.100}"
     )
 
 
 def labels(name: str, value: Any) -> tuple[str, ...]:
-    """Convert a list, a mapping or a text with commas to sorted labels."""
-    if isinstance(value, Mapping) and all(isinstance(one, str) for one in value.values()):
-        value = [f"{key}={one}" for key, one in value.items()]
+    """Convert a list, a mapping or a comma-separated string to a sorted tuple of node labels."""
+    if isinstance(value, Mapping) and all(isinstance(item, str) for item in value.values()):
+        value = [f"{key}={item}" for key, item in value.items()]
     is_list = isinstance(value, list | tuple | set | frozenset) and all(
-        isinstance(one, str) for one in value
+        isinstance(item, str) for item in value
     )
     if not is_list and not isinstance(value, str):
         raise BadOption(
@@ -140,7 +152,7 @@ def labels(name: str, value: Any) -> tuple[str, ...]:
 
 
 def is_integer(value: object) -> bool:
-    """Whether a value is an int, and not a bool."""
+    """Return True if a value is an int and not a bool."""
     return isinstance(value, int) and not isinstance(value, bool)
 
 

@@ -1,4 +1,4 @@
-"""Tells from the outside whether a callable is an `async def`."""
+"""Detects whether a callable is an `async def` function, without calling it."""
 
 from __future__ import annotations
 
@@ -7,8 +7,12 @@ from inspect import getattr_static, isasyncgenfunction, iscoroutinefunction, isr
 from typing import Any
 
 
-def defined(function: Any) -> Any:
-    """The function that a call runs; None for a `per_process` whose object is not known yet."""
+def unwrap_callable(function: Any) -> Any:
+    """Return the underlying function that runs when a callable is called.
+
+    Partials and callable objects are unwrapped. The result is None for a `per_process` wrapper
+    whose object is not known yet.
+    """
     while isinstance(function, partial):
         function = function.func
     if isroutine(function) or isinstance(function, type):
@@ -19,12 +23,13 @@ def defined(function: Any) -> Any:
 
 
 def is_per_process(function: Any) -> bool:
-    """Whether it is a `per_process`, also within a `partial`."""
+    """Return True if a callable is a `per_process` wrapper, or a `partial` of such a wrapper."""
     while isinstance(function, partial):
         function = function.func
     return type(function).__module__ == "peerdisco.program.per_process"
 
 
 def is_async(function: Any) -> bool:
-    """Whether a call is known to return a coroutine or an asynchronous generator."""
-    return iscoroutinefunction(found := defined(function)) or isasyncgenfunction(found)
+    """Return True if a callable is known to return a coroutine or an asynchronous generator."""
+    unwrapped = unwrap_callable(function)
+    return iscoroutinefunction(unwrapped) or isasyncgenfunction(unwrapped)

@@ -1,6 +1,7 @@
-"""How many labels the maps of a job with `partitions="auto"` write. Pure.
+"""Chooses the number of output labels for the map tasks of a job with `partitions="auto"`. Pure.
 
-Clients need it too, to resume such a job. Next: `coordination/state/partitions.py`.
+Clients also need this number to resume such a job. `coordination/state/partitions.py` assigns the
+labels to reduce tasks.
 """
 
 from __future__ import annotations
@@ -15,6 +16,9 @@ LABELS_MAX = 32_768
 
 
 def label_count(inputs: int, groups: Iterable[FileGroups] = ()) -> int:
-    """How many labels each map may write. A group of small files counts as one input."""
+    """Return how many labels each map task may write.
+
+    A group of small files counts as one input.
+    """
     inputs -= sum(rule.files - rule.files // max(1, rule.length) for rule in groups)
     return max(AUTO_LABELS_MIN, min(LABELS_PER_INPUT * inputs, LABELS_MAX))

@@ -1,7 +1,8 @@
-"""The records that a job with `max_bad_records` has set aside, and when they are too many. Pure.
+"""Counts the records that a job skips, and checks the counts against `max_bad_records`. Pure.
 
-A task counts them in a counter, and lists the first in the blob of its side results. So both are
-replaced, cached and resumed with its outputs. Next: `worker/bad_records.py`.
+A task counts its bad records in a counter, and lists the first ones in its side results. The count
+and the list are therefore replaced, cached and resumed together with the task's outputs. The
+worker's side is in `worker/bad_records.py`.
 """
 
 from __future__ import annotations
@@ -18,11 +19,11 @@ from peerdisco_common.rest.bad_records import BadRecordView
 
 COUNTER = f"{INTERNAL}bad records"
 LISTED_MAX = 1000
-"""How many bad records are listed, of a task and of a job."""
+"""The maximum number of bad records that are listed for a task, and for a job."""
 TOO_MANY = "too many bad records"
 
 Tally = dict[str | None, tuple[int, int]]
-"""The bad and all records of a stage, by the name of the job's input; None for other records."""
+"""A stage's (bad records, total records) for each named input. The key None covers the rest."""
 
 
 class TooManyBadRecords(Exception):
@@ -44,21 +45,24 @@ class SetAside(Message, frozen=True, array_like=True):
 
 
 def bad_records_in(counters: Iterable[tuple[str, int]]) -> int:
-    """The number of bad records among the counters of tasks or stages."""
+    """Return the total number of bad records in the counters of some tasks or stages."""
     return sum(count for name, count in counters if name == COUNTER)
 
 
 def over_count(limit: float, bad: int) -> str:
-    """The error for a job with this many bad records so far; empty if it may go on."""
+    """Return an error message if `bad` exceeds a limit that is a count, or else an empty string."""
     if 0 < limit < 1 or bad <= limit:
         return ""
     return f"{TOO_MANY}: at least {bad:,}, and max_bad_records is {limit:,.0f}"
 
 
 def over_share(spec: JobSpec, complete: Sequence[Tally], wire: int = WIRE) -> str:
-    """The error for a job whose first stages are complete; empty if it may go on."""
+    """Return an error message if the fraction of bad records is too high, or else an empty string.
+
+    `complete` contains the record counts of each stage that has finished so far.
+    """
     limit = spec.options.max_bad_records
-    scopes = _scopes(spec.stages, complete)
+    scopes = _count_by_scope(spec.stages, complete)
     if supports(wire, Feature.SAFE_WRITES):  # older voters must reach the same verdict
         _add_other_branches(scopes, spec.stages, complete)
     for scope, (bad, read) in scopes.items():
@@ -71,26 +75,31 @@ def over_share(spec: JobSpec, complete: Sequence[Tally], wire: int = WIRE) -> st
     return ""
 
 
-def _scopes(stages: Sequence[StageSpec], complete: Sequence[Tally]) -> Tally:
-    """What has a share of its own: each stage, each pool, and the other inputs of all stages."""
-    scans = any(one.inputs for one in stages[1:])
-    is_all_read = not any(one.inputs for one in stages[len(complete) :])
+def _count_by_scope(stages: Sequence[StageSpec], complete: Sequence[Tally]) -> Tally:
+    """Return the (bad, total) record counts of each scope to which the limit applies separately.
+
+    Each stage is a scope, and so is each pool of inputs. All remaining inputs form one scope.
+    """
+    has_later_inputs = any(stage_input.inputs for stage_input in stages[1:])
+    is_all_read = not any(stage_input.inputs for stage_input in stages[len(complete) :])
     scopes: Tally = {}
     for stage, tally in zip(stages, complete, strict=False):
-        pools = {one.name: one.pool for one in stage.inputs if one.pool}
+        pools = {
+            stage_input.name: stage_input.pool for stage_input in stage.inputs if stage_input.pool
+        }
         for name, (bad, read) in tally.items():
-            is_input = scans and name is not None
+            is_input = has_later_inputs and name is not None
             add_to(scopes, f"in stage {stage.name}", 0 if is_input else bad, read)
             if is_input and is_all_read:
-                whose = f"small side {pools[name]}" if name in pools else "inputs"
-                add_to(scopes, f"of the {whose}", bad, read)
+                source = f"small side {pools[name]}" if name in pools else "inputs"
+                add_to(scopes, f"of the {source}", bad, read)
     return scopes
 
 
 def _add_other_branches(
     scopes: Tally, stages: Sequence[StageSpec], complete: Sequence[Tally]
 ) -> None:
-    """Judge a stage of a union by the records of all branches, once these have been read."""
+    """Add the records of a union's other branches to each branch's total, once all are read."""
     for stage in stages:
         if not stage.beside:
             continue
@@ -101,6 +110,6 @@ def _add_other_branches(
 
 
 def add_to(tally: Tally, name: str | None, bad: int, read: int) -> None:
-    """Count bad and all records under a name."""
-    before = tally.get(name, (0, 0))
-    tally[name] = before[0] + bad, before[1] + read
+    """Add `bad` bad records and `read` total records to the tally's entry for `name`."""
+    bad_before, read_before = tally.get(name, (0, 0))
+    tally[name] = bad_before + bad, read_before + read

@@ -42,14 +42,14 @@ class Bundle(Message, frozen=True, array_like=True, gc=False):
 
 
 class BundleContents(Message, frozen=True, array_like=True):
-    """The tasks in a bundle, and the first label of each task that reads it, both in order."""
+    """The tasks in a bundle, and the first label of each reading task, in order."""
 
     members: tuple[Member, ...]
     starts: tuple[int, ...]
 
 
 class Bundled(Message, frozen=True, array_like=True):
-    """The inputs of a task that are not listed one by one.
+    """The inputs of a task that are described by bundles instead of being listed individually.
 
     Attributes:
         bundles: An encoded tuple of Bundles, since it is the same for thousands of tasks.
@@ -73,9 +73,11 @@ class Sums(Message, frozen=True, array_like=True):
     def of(cls, totals: Mapping[int, Sequence[int]]) -> Sums:
         """Build the sums from a mapping of labels to (size, records)."""
         labels = tuple(sorted(totals))
-        return cls(labels, *(tuple([totals[label][n] for label in labels]) for n in (0, 1)))
+        sizes = tuple([totals[label][0] for label in labels])
+        records = tuple([totals[label][1] for label in labels])
+        return cls(labels, sizes, records)
 
     def between(self, first: int, last: int) -> tuple[int, int]:
-        """The size and records of a range of labels."""
+        """Return the total bytes and records of the labels from `first` to `last`, inclusive."""
         part = slice(bisect_left(self.labels, first), bisect_right(self.labels, last))
         return sum(self.sizes[part]), sum(self.records[part])

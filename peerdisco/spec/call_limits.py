@@ -1,8 +1,8 @@
-"""The limits on a function's calls, and the exchange by which tasks keep them. Pure.
+"""Job-wide limits on the calls of a function, and the messages that enforce them. Pure.
 
-A task that makes such calls asks its coordinator several times a second. Each request has the
-task's whole state, so a repeated one does no harm, and a new coordinator needs no earlier ones.
-The two sides are `worker/calls/` and `coordination/limits/`.
+A task that makes limited calls sends a request to its coordinator several times a second. Each
+request contains the task's whole state, so duplicates are harmless and a new coordinator needs no
+earlier requests. The two sides are in `worker/calls/` and `coordination/limits/`.
 """
 
 from __future__ import annotations
@@ -14,41 +14,41 @@ from peerdisco_common.codec import Message
 ASK_S = 0.25
 """The longest pause between two requests of a task."""
 HORIZON_S = 0.5
-"""How far ahead the moments of a rate are handed out."""
+"""How many seconds in advance the start times of rate-limited calls are assigned to tasks."""
 SLACK_S = 0.5
-"""A call begins at most this long after its moment, which bounds bursts."""
+"""A call starts at most this many seconds after its assigned time, which limits bursts."""
 LEASE_S = 1.5
-"""A task begins no call later than this after its last grant."""
+"""A task stops starting calls this many seconds after it received its last grant."""
 STORE_S = 1.0
 """How often results are stored."""
 UNSTORED_S_MAX = 2.0
-"""A task with an older result that is not stored yet begins no call."""
+"""A task stops starting calls while it has an unsaved result older than this many seconds."""
 
 PAUSED_TASKS_FACTOR = 4
 """While tasks wait for a paused host, a map may have this many for each call in flight."""
 SERVER_WARNING = "calls of "
-"""Begins a warning that quotes a server, which waiting clients show at once."""
+"""The prefix of warnings that quote a server. Waiting clients show these immediately."""
 
 CHANGED_FILES_MAX = 5
 """How many changed files a job names in warnings."""
 
 RESULT_BYTES_MAX = 32 << 20
 MESSAGE_BYTES_MAX = 8 << 20
-"""A message with this many bytes of results takes no further one."""
+"""No further result is added to a message that already has this many bytes of results."""
 
 
 class CallLimits(Message, frozen=True, array_like=True):
-    """What holds for the calls of one function in the whole job; 0 is no limit.
+    """The job-wide limits on the calls of one function. A limit of 0 means unlimited.
 
     Attributes:
-        step: Tells the functions of a job apart.
-        function: Its name, for display.
+        step: The number that identifies the function within its job.
+        function: The function's name, for display.
         concurrency: With 0, each task makes one call at a time.
         rate: Calls per second.
         spent: How much of `max_calls` the jobs that this one continues have used.
         remember: The tag with the results; empty if they are not remembered.
         code: A hash of the function, which the results in that tag must share.
-        accepts_old: Whether results of other code will do.
+        accepts_old: Whether results that were computed by different code may be reused.
         rows: About how many rows a dataset's function gets, for display; 0 if that is unknown.
         batch_size: The most items in one call; with 0 the function takes an item, not a list.
         max_failures: No call begins once this many items have failed.
@@ -77,15 +77,15 @@ class CallLimits(Message, frozen=True, array_like=True):
 
 
 class Tally(Message, frozen=True, array_like=True):
-    """Numbers that only grow.
+    """Cumulative counts of the calls of a function, and of the outcomes of its items.
 
     Attributes:
         made: Calls that have begun, retries included.
         returned: Items whose call has returned a value.
         remembered: Items that got their value without a call of their own.
         failed: Items that have ended with an exception.
-        refused: Items for which a server has said, at least once, that it gets too many calls.
-        equal: Those of `remembered` that are known to repeat another item of this job.
+        refused: Items that a server has throttled at least once.
+        equal: The `remembered` items that are known to be duplicates of another item of this job.
     """
 
     made: int = 0
@@ -106,13 +106,13 @@ class Tally(Message, frozen=True, array_like=True):
 
 
 class CallCounts(Message, frozen=True, array_like=True):
-    """What a job's log knows of the calls of one function.
+    """The call statistics of one function, as recorded in the job's log.
 
     Attributes:
-        spent: No more calls than this were granted; kept only with `max_calls`.
-        rate, finishing: Calls that began, and items that ended, in each of the last seconds.
-        slowed_to: The rate to which refusals have lowered the job's; else 0.
-        server_message: The status and the words of a recent refusal.
+        spent: An upper bound on the calls granted so far. It is tracked only with `max_calls`.
+        rate, finishing: The recent number of calls started, and of items finished, per second.
+        slowed_to: The rate to which throttling has slowed the job, or 0 if it has not.
+        server_message: The status and the message of a recent throttled response.
         paused_s: How much longer a server has paused all calls.
         has_paused_hosts: Whether a host of a crawl has paused the items that name it.
     """
@@ -130,7 +130,7 @@ class CallCounts(Message, frozen=True, array_like=True):
 
 
 class Result(Message, frozen=True, array_like=True, gc=False):
-    """A result to remember. Only workers decode `value` and `arguments`."""
+    """A memoized result of a call. Only workers decode `value` and `arguments`."""
 
     key: bytes
     value: bytes
@@ -138,25 +138,25 @@ class Result(Message, frozen=True, array_like=True, gc=False):
 
 
 class CallRequest(Message, frozen=True, array_like=True, tag="calls"):
-    """The state of one task's calls of one function.
+    """A task's report on its calls of one function, which also requests permission for more.
 
     Attributes:
-        number: Grows with each request.
-        share: How many calls the task may have in flight until it gets the response.
-        permits: How many more it may begin until then.
+        number: A sequence number that increases with each request.
+        share: How many calls the task may have in flight until it receives the response.
+        permits: How many more calls the task may start until it receives the response.
         waiting: The calls that have not begun. With `remember`, `keys` has one for each.
         call_s: How long a call has taken lately; 0 while that is unknown.
         pause_s: How much longer a server has asked for a pause.
         held: The keys that the task has called for, and whose results are not stored yet.
-        is_draining: Whether it only waits for calls in flight, so that its slot is of no use to it.
-        is_stuck: Whether it can do nothing without further calls, which `max_calls` forbids.
-        is_last: Whether it has ended.
-        host_pauses: Like `pause_s`, for the hosts that items name.
-        server_message: The status and the words of a recent refusal.
-        warning: Why the user should see that message at once.
+        is_draining: Whether the task only waits for calls in flight, and so does not need its slot.
+        is_stuck: Whether the task needs further calls to proceed, but `max_calls` forbids them.
+        is_last: Whether the task has ended.
+        host_pauses: The remaining pause in seconds for each host that the items refer to.
+        server_message: The status and the message of a recent throttled response.
+        warning: The reason why the user should see `server_message` immediately.
         success_age_s, working_hosts, suspects: See `worker/calls/suspects.py`.
-        versions: Those of Python and of the libraries on which its keys may depend.
-        changed_files: Files that items name, and that differ from when their results were stored.
+        versions: The versions of Python and of the libraries on which the keys may depend.
+        changed_files: Files that items name, and that have changed since their results were stored.
     """
 
     step: int
@@ -185,7 +185,7 @@ class CallRequest(Message, frozen=True, array_like=True, tag="calls"):
 
 
 class Claim(enum.IntEnum):
-    """What a task shall do about a key."""
+    """The coordinator's answer for a memoization key: wait, call, or use a known result."""
 
     WAIT = 0
     CALL = 1
@@ -193,16 +193,18 @@ class Claim(enum.IntEnum):
 
 
 class CallGrant(Message, frozen=True, array_like=True):
-    """The response to a CallRequest, whose results are stored now. Times count from its making.
+    """The coordinator's response to a `CallRequest`, sent after storing the request's results.
+
+    All times are relative to the creation of the grant.
 
     Attributes:
         share: How many calls the task may have in flight.
         permits: How many further calls it may begin: from `first_s` on, one every `interval_s`.
-        is_paused: Whether the permits that it has are void.
+        is_paused: Whether the task's existing permits are revoked.
         is_spent: Whether `max_calls` or `max_failures` is reached.
         is_lost: Whether the job has given the attempt up.
         claims: A `Claim` for each of the request's `keys`.
-        values: One for each that is KNOWN.
+        values: The stored value for each key whose claim is KNOWN.
         store_in_s: When all tasks send their next results, which then share a write.
         age_s: How long the coordinator has had the request.
         host_pauses: How much longer each host has asked any task for a pause.
@@ -235,6 +237,6 @@ class CallGrant(Message, frozen=True, array_like=True):
 
 
 class CallResponse(Message, frozen=True, array_like=True):
-    """What a coordinator sends; without a grant the task is to ask again."""
+    """The coordinator's reply to a `CallRequest`. If `grant` is None, the task must ask again."""
 
     grant: CallGrant | None = None

@@ -25,7 +25,7 @@ MAP_OPTIONS = ("batch_size", "max_failures")
 """Further options of `peerdisco.map`, which not every kind of function takes."""
 BATCH_SIZE_MAX = 100_000
 CONCURRENCY = 100
-"""That of an `async def`, unless the job says otherwise."""
+"""The default concurrency of an `async def` function."""
 CONCURRENCY_MAX = 100_000
 
 _UNITS_S = {
@@ -39,23 +39,25 @@ _NAME = re.compile(r"[A-Za-z0-9_\-@:]{1,255}")
 
 
 def checked_limits(given: Mapping[str, Any]) -> dict[str, Any]:
-    """Those of the options that are set, as fields of `CallLimits`. Raises BadOption."""
+    """Validate the call options that are set, and return them as fields of `CallLimits`.
+
+    Raises BadOption if a value is invalid.
+    """
     fields: dict[str, Any] = {}
-    for name, most in (
+    for name, maximum in (
         ("concurrency", CONCURRENCY_MAX),
         ("max_calls", amounts.COUNT_MAX >> 1),
         ("batch_size", BATCH_SIZE_MAX),
         ("max_failures", amounts.COUNT_MAX >> 1),
     ):
         if (value := given.get(name)) is not None:
-            fields[name] = int(amounts.integer(name, value, 1, most))
+            fields[name] = int(amounts.integer(name, value, 1, maximum))
     if (rate := given.get("rate")) is not None:
-        fields["rate"] = _per_second(rate)
+        fields["rate"] = _parse_rate(rate)
     if (tag := given.get("remember")) is not None:
-        fields["remember"] = _tag(tag)
-    if (accepts := given.get("accept_remembered")) is not None and boolean(
-        "accept_remembered", accepts
-    ):
+        fields["remember"] = _parse_tag_name(tag)
+    accepts = given.get("accept_remembered")
+    if accepts is not None and boolean("accept_remembered", accepts):
         if tag is None:
             raise BadOption("accept_remembered is for the results of remember=NAME: pass that too")
         fields["accepts_old"] = True
@@ -67,9 +69,9 @@ def checked_limits(given: Mapping[str, Any]) -> dict[str, Any]:
     return fields
 
 
-def _per_second(rate: Any) -> float:
-    if isinstance(rate, str) and (found := _RATE.fullmatch(rate.strip().lower())):
-        calls, count, unit = found.groups()
+def _parse_rate(rate: Any) -> float:
+    if isinstance(rate, str) and (match := _RATE.fullmatch(rate.strip().lower())):
+        calls, count, unit = match.groups()
         unit = unit.removesuffix("s") if len(unit) > len("ms") else unit
         with suppress(KeyError, ValueError, ZeroDivisionError):
             if 0 < (per_second := float(calls) / (float(count or 1) * _UNITS_S[unit])) < math.inf:
@@ -80,7 +82,7 @@ def _per_second(rate: Any) -> float:
     )
 
 
-def _tag(name: Any) -> str:
+def _parse_tag_name(name: Any) -> str:
     if not (isinstance(name, str) and _NAME.fullmatch(name.removeprefix(TAG))):
         raise BadOption(
             "remember must be the name of a tag, of 1-255 characters from A-Z a-z 0-9 _ - @ : "

@@ -1,4 +1,4 @@
-"""A warning of a call, as the text of a job's event. Pure.
+"""Encodes a Python warning from a user's function as the text of a job event. Pure.
 
 `worker/call_warnings.py` makes these texts, and `client/items/echo.py` shows them in the program.
 """
@@ -19,7 +19,10 @@ _EVENT = re.compile(
 
 
 class CallWarning(NamedTuple):
-    """Python's facts about a warning. `category` is a dotted name, unless it is builtin."""
+    """The details of a Python warning.
+
+    `category` is a dotted class name, unless it is a builtin.
+    """
 
     category: str
     message: str
@@ -28,7 +31,7 @@ class CallWarning(NamedTuple):
     module: str
 
     def text(self) -> str:
-        """The warning as a task reports it."""
+        """Return the text with which a task reports this warning."""
         more = "..." if len(self.message) > MESSAGE_CHARACTERS_MAX else ""
         return (
             f"{CALL_WARNS}{self.category}: {self.message[:MESSAGE_CHARACTERS_MAX]}{more} "
@@ -37,6 +40,6 @@ class CallWarning(NamedTuple):
 
     @classmethod
     def of_event(cls, text: str) -> CallWarning | None:
-        """The warning in an event; None for any other event."""
-        found = _EVENT.fullmatch(text)
-        return found and cls(found[1], found[2], found[3], int(found[4]), found[5])
+        """Parse the warning in an event's text. Return None if the event is not such a warning."""
+        match = _EVENT.fullmatch(text)
+        return match and cls(match[1], match[2], match[3], int(match[4]), match[5])

@@ -1,7 +1,7 @@
-"""Notices that the tasks of a job wrote the columns of its results in different orders. Pure.
+"""Detects that the tasks of a job have written their result columns in different orders. Pure.
 
-A reader of all results matches columns by name (`ColumnOrder`). But each task of a next job reads
-only a part, so the fields of its pairs would be in the order of that part.
+A client that reads all results matches columns by name (`ColumnOrder`). A task of a following job
+reads only one part, so the fields of its pairs would follow the column order of that part.
 """
 
 from __future__ import annotations
@@ -14,11 +14,11 @@ ORDERS_MAX = 16
 NAMES_LENGTH_MAX = 100
 
 Order = tuple[str, int]
-"""What identifies a table, and a checksum of the order of its values."""
+"""A string that identifies a table, and a checksum of the order of its value columns."""
 
 
 def order_of(name: str, keys: Sequence[str], columns: Sequence[str]) -> Order:
-    """The order of the fields in the pairs of a table."""
+    """Return an identifier of a table, and a checksum of the order of its non-key columns."""
     values = [column for column in columns if column not in keys]
     names = ", ".join(sorted(values))
     if len(names) > NAMES_LENGTH_MAX:

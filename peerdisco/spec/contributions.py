@@ -1,8 +1,8 @@
-"""*Contributions*: a size and some data from each task, under a name, for all later stages. Pure.
+"""Contributions: a size and some data that each task publishes under a name for later stages. Pure.
 
-They are part of a task's side results, whose rules they follow. The coordinator knows the sizes,
-and decides by their totals (`stage_inputs.py`). Tasks use `peerdisco/functions/contributions.py`;
-the coordinator's side is `coordination/state/contributions.py`.
+Contributions are part of a task's side results. The coordinator knows their sizes, and bases
+decisions on the totals (`stage_inputs.py`). Tasks use `peerdisco/functions/contributions.py`, and
+the coordinator uses `coordination/state/contributions.py`.
 """
 
 from __future__ import annotations
@@ -14,15 +14,15 @@ from typing import NamedTuple
 from peerdisco_common.codec import Message
 
 MARK = "+"
-"""Precedes the name in the key of a contribution. No key that a user puts has it."""
+"""The prefix of a contribution's key. The keys of users' side results never have it."""
 VERSION_BYTES = 16
 
 
 class Contributed(Message, frozen=True, array_like=True):
-    """What a task is told of the contributions under a name.
+    """The summary that a task receives of the contributions published under one name.
 
     Attributes:
-        total: The sum of their sizes, with those of its own stage so far.
+        total: The sum of the contributions' sizes, including those of the task's own stage so far.
         count: How many tasks of earlier stages have contributed.
         version: Identifies the data of these tasks, and their order; empty if there are none.
     """
@@ -34,7 +34,7 @@ class Contributed(Message, frozen=True, array_like=True):
 
 
 class Wanted(NamedTuple):
-    """A task's request for the side results with one contribution, which travels as a key."""
+    """A task's request for the side results that contain one contribution, encoded as a key."""
 
     name: str
     version: str
@@ -46,7 +46,7 @@ class Wanted(NamedTuple):
 
     @classmethod
     def of(cls, key: str) -> Wanted:
-        """Raises ValueError."""
+        """Parse a request from its key. Raises ValueError if the key is malformed."""
         name, version, place = key.removeprefix(MARK).split()
         return cls(name, version, int(place))
 
@@ -66,11 +66,11 @@ class Gathered(NamedTuple):
 
 
 def version_of(urls: Iterable[str]) -> str:
-    """The version of contributions. Their blobs are named by their contents."""
+    """Return a hash that identifies some contributions, given their content-addressed URLs."""
     return blake2b(" ".join(urls).encode(), digest_size=VERSION_BYTES).hexdigest()
 
 
-def gathered(
+def group_contributions(
     contributions: Iterable[tuple[str, int, str]],
     marks: Mapping[tuple[str, str], bytes] | None = None,
 ) -> dict[str, Gathered]:
@@ -84,8 +84,13 @@ def gathered(
         totals[name] = totals.get(name, 0) + size
         urls.setdefault(name, []).append(url)
     return {
-        name: Gathered(totals[name], some, version_of(some), _unite_marks(name, some, marks or {}))
-        for name, some in urls.items()
+        name: Gathered(
+            totals[name],
+            task_urls,
+            version_of(task_urls),
+            _unite_marks(name, task_urls, marks or {}),
+        )
+        for name, task_urls in urls.items()
     }
 
 
@@ -100,11 +105,17 @@ def _unite_marks(
     return united
 
 
-def told(earlier: Mapping[str, Gathered], own: Mapping[str, int]) -> tuple[Contributed, ...]:
-    """What a task is told, given the totals of its own stage so far."""
-    known = [
-        Contributed(name, one.total + own.get(name, 0), len(one.urls), one.version)
-        for name, one in earlier.items()
+def summarize_contributions(
+    earlier: Mapping[str, Gathered], own: Mapping[str, int]
+) -> tuple[Contributed, ...]:
+    """Return the summaries of contributions that are sent to a task, sorted by name.
+
+    `earlier` contains the contributions of earlier stages, and `own` the total sizes that the
+    task's own stage has contributed so far.
+    """
+    summaries = [
+        Contributed(name, summary.total + own.get(name, 0), len(summary.urls), summary.version)
+        for name, summary in earlier.items()
     ]
-    known += (Contributed(name, total) for name, total in own.items() if name not in earlier)
-    return tuple(sorted(known, key=lambda one: one.name))
+    summaries += (Contributed(name, total) for name, total in own.items() if name not in earlier)
+    return tuple(sorted(summaries, key=lambda summary: summary.name))

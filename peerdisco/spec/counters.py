@@ -16,14 +16,14 @@ NAMES_MAX = 100
 """The most counters of one task, and of one stage."""
 NAME_CHARACTERS_MAX = 100
 OTHERS = "(other counters)"
-"""Sums up the counters for whose names a stage has no room."""
+"""The name of the counter that collects all counts beyond a stage's limit on names."""
 INTERNAL = "\0"
-"""Begins the names of peerdisco's own counters, which users neither see nor can write."""
+"""The prefix of peerdisco's internal counters, which users can neither see nor change."""
 STEP = f"{INTERNAL}step "
-"""Begins the counters of a query's operators. The operator's number and a fact follow."""
+"""The prefix of a query operator's counters. The operator's number and a statistic follow."""
 ROWS = "rows"
 BROADCAST, SHUFFLE, ONE_TASK = JOIN_METHODS = "broadcast", "shuffle", "one task"
-"""The facts: an operator's output rows, and the tasks that have run a join in each way."""
+"""The join methods. An operator counts how many tasks have used each method."""
 SPREAD = f"{INTERNAL}spread"
 """Counts the tasks of a query that have spread their calls over other slots."""
 
@@ -33,43 +33,48 @@ def step_counts(counters: Iterable[tuple[str, int]]) -> dict[str, int]:
     return {name.removeprefix(STEP): count for name, count in counters if name.startswith(STEP)}
 
 
-def summed(counters: Iterable[tuple[str, int]]) -> dict[str, int]:
-    """The sum for each name, sorted by name."""
+def sum_counters(counters: Iterable[tuple[str, int]]) -> dict[str, int]:
+    """Return the total count for each counter name, sorted by name."""
     sums: dict[str, int] = {}
     for name, count in sorted(counters):
         sums[name] = sums.get(name, 0) + count
     return sums
 
 
-def visible(counters: Iterable[tuple[str, int]]) -> dict[str, int]:
-    """The sums that users see."""
-    return summed(one for one in counters if not one[0].startswith(INTERNAL))
+def sum_user_counters(counters: Iterable[tuple[str, int]]) -> dict[str, int]:
+    """Return the total for each counter name, excluding peerdisco's internal counters."""
+    return sum_counters(counter for counter in counters if not counter[0].startswith(INTERNAL))
 
 
 def has_room(names: Sequence[str]) -> bool:
-    """Whether a user's counter can be added to those with these names."""
-    return len(names) < NAMES_MAX or sum(not one.startswith(INTERNAL) for one in names) < NAMES_MAX
+    """Return True if another user counter can be added without exceeding `NAMES_MAX`."""
+    return (
+        len(names) < NAMES_MAX or sum(not name.startswith(INTERNAL) for name in names) < NAMES_MAX
+    )
 
 
-def packed(names: tuple[str, ...], counters: Counters) -> tuple[tuple[str, ...], bytes]:
-    """Return a stage's names with the new ones, and a task's counters by their places among them.
+def pack_counters(names: tuple[str, ...], counters: Counters) -> tuple[tuple[str, ...], bytes]:
+    """Encode a task's counters compactly, using indexes into its stage's list of counter names.
+
+    Return the list, extended by any new names, and the encoded counters.
 
     A stage may have 100,000 tasks, so it stores each name once.
     """
     counts: dict[int, int] = {}
     for given, count in counters:
         name = given if given in names or given.startswith(INTERNAL) or has_room(names) else OTHERS
-        names += () if name in names else (name,)
+        if name not in names:
+            names += (name,)
         place = names.index(name)
         counts[place] = counts.get(place, 0) + count
     return names, encode(counts) if counts else b""
 
 
-def unpacked(data: bytes) -> dict[int, int]:
-    """A task's counts by the places of their names."""
+def unpack_counters(data: bytes) -> dict[int, int]:
+    """Decode a task's packed counters into a mapping from name indexes to counts."""
     return decode(data, dict[int, int]) if data else {}
 
 
-def named(names: Sequence[str], counts: dict[int, int]) -> Counters:
-    """Give counts the names that a stage has at their places."""
+def name_counters(names: Sequence[str], counts: dict[int, int]) -> Counters:
+    """Convert counts that are keyed by indexes into `names` to (name, count) pairs."""
     return tuple((names[place], count) for place, count in sorted(counts.items()))

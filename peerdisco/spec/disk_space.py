@@ -29,22 +29,22 @@ NO_SPACE = (errno.ENOSPC, errno.EDQUOT)
 
 
 def says_no_space(message: str) -> bool:
-    """Whether a message quotes the error of a full disk or an exhausted quota."""
+    """Return True if a message contains the error text for a full disk or an exhausted quota."""
     return any(os.strerror(number) in message for number in NO_SPACE)
 
 
 def margin_of(total_bytes: int) -> int:
-    """The bytes that bulk data leaves free on a file system of this size."""
+    """Return how many bytes bulk data must leave free on a file system of this size."""
     return min(MARGIN_BYTES_MAX, total_bytes // MARGIN_PART)
 
 
 def reserve_of(total_bytes: int) -> int:
-    """The bytes that a node reserves on a file system of this size."""
+    """Return the size of the node's reserve file on a file system of this size."""
     return min(RESERVE_BYTES_MAX, total_bytes // RESERVE_PART)
 
 
 def check_space(descriptor: int, size_bytes: int) -> None:
-    """Raises OSError with ENOSPC if writing `size_bytes` more would use up part of the margin."""
+    """Raise OSError (ENOSPC) if writing `size_bytes` more would leave too little free space."""
     if not hasattr(os, "fstatvfs"):
         return  # an inline job on Windows, where no node needs the margin
     system = os.fstatvfs(descriptor)

@@ -15,7 +15,7 @@ Jobs before 0.7.0 have none.
 
 
 def is_earlier_query(spec: JobSpec) -> bool:
-    """Whether a program with 0.4.0 has made this job of a dataset."""
+    """Return True if the job is a dataset query that was submitted by release 0.4.0."""
     return _is_query(spec) and spec.wire < Feature.STAGE_INPUTS.since
 
 

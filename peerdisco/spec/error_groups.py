@@ -1,7 +1,8 @@
-"""Errors grouped by their tracebacks, in limited space. Pure.
+"""Groups similar errors by their tracebacks, using a bounded amount of space. Pure.
 
-Workers group the errors of a batch of items, and a job's history those of all attempts. Errors
-belong together if one type was raised at one place, whatever value their message names.
+Workers group the errors of a batch of items, and a job's history groups the errors of all attempts.
+Errors are in the same group if they have the same type and were raised at the same place, even if
+their messages differ.
 """
 
 from __future__ import annotations
@@ -31,7 +32,7 @@ _NUMBER = re.compile(r"\d+")
 
 
 class Failing(enum.StrEnum):
-    """What went wrong: an attempt failed, it was lost, or an item has no value."""
+    """The kind of a failure: a failed attempt, a lost attempt, or an item that has no value."""
 
     ATTEMPT = "attempt"
     LOST = "lost"
@@ -56,7 +57,7 @@ class Example(Message, frozen=True, array_like=True):
 
 
 class ErrorGroup(Message, frozen=True, array_like=True):
-    """Errors that belong together.
+    """A group of errors that have the same type and were raised at the same place.
 
     Attributes:
         traceback: The end of the first error's traceback.
@@ -76,22 +77,23 @@ class ErrorGroup(Message, frozen=True, array_like=True):
     last_at: float = 0.0
 
 
-def single(failing: Failing, example: Example, traceback: str = "") -> ErrorGroup:
-    """Make a group of a single error."""
-    message, read = (text[:MESSAGE_CHARACTERS_MAX] for text in (example.message, example.input))
+def create_group(failing: Failing, example: Example, traceback: str = "") -> ErrorGroup:
+    """Create an error group that contains a single error."""
+    message = example.message[:MESSAGE_CHARACTERS_MAX]
+    input_name = example.input[:MESSAGE_CHARACTERS_MAX]
     frames = _FRAME.findall(traceback)[-FRAMES_COMPARED:]
     kind = message.partition(":")[0] if frames else _NUMBER.sub("", message)
     if len(traceback) > TRACEBACK_CHARACTERS_MAX:
         traceback = f"...\n{traceback[-TRACEBACK_CHARACTERS_MAX:]}"
     signature = "\n".join((kind, *frames))[:TRACEBACK_CHARACTERS_MAX] or "?"
     return ErrorGroup(
-        failing, signature, traceback, (replace(example, message=message, input=read),)
+        failing, signature, traceback, (replace(example, message=message, input=input_name),)
     )
 
 
-def placed(group: ErrorGroup, stage: str, node: str, at: float) -> ErrorGroup:
+def locate_group(group: ErrorGroup, stage: str, node: str, at: float) -> ErrorGroup:
     """Add the stage, node and time of an attempt to a group of its errors."""
-    examples = tuple(replace(one, node=node) for one in group.examples)
+    examples = tuple(replace(example, node=node) for example in group.examples)
     nodes = ((node, group.count),)
     return replace(group, examples=examples, stage=stage, nodes=nodes, first_at=at, last_at=at)
 
@@ -99,30 +101,36 @@ def placed(group: ErrorGroup, stage: str, node: str, at: float) -> ErrorGroup:
 def with_group(
     groups: Sequence[ErrorGroup], new: ErrorGroup, most: int = GROUPS_MAX
 ) -> tuple[ErrorGroup, ...]:
-    """Merge `new` into the groups. Beyond `most`, one catch-all per `Failing` takes the rest."""
+    """Return the groups with `new` merged into a matching group, or appended.
+
+    Once there are `most` groups, unmatched errors go to one catch-all group per kind of failure.
+    """
     if len(groups) >= most and all(_key(group) != _key(new) for group in groups):
         new = replace(new, signature="", traceback="", stage="")
     for place, group in enumerate(groups):
         if _key(group) == _key(new):
-            return (*groups[:place], _joined(group, new), *groups[place + 1 :])
+            return (*groups[:place], _merge_groups(group, new), *groups[place + 1 :])
     return (*groups, new)
 
 
 def commands_failed(groups: Sequence[ErrorGroup]) -> int:
-    """How many items are shell commands that have failed. They have a value all the same."""
+    """Return how many items are failed shell commands. Such items still have a value."""
     signature = _NUMBER.sub("", FAILED_COMMAND)
-    return sum(one.count for one in groups if one.signature == signature)
+    return sum(group.count for group in groups if group.signature == signature)
 
 
 def _key(group: ErrorGroup) -> tuple[Failing, str, str]:
     return group.failing, group.signature and group.stage, group.signature
 
 
-def _joined(first: ErrorGroup, second: ErrorGroup) -> ErrorGroup:
+def _merge_groups(first: ErrorGroup, second: ErrorGroup) -> ErrorGroup:
     nodes = Counter(dict(first.nodes))
     nodes.update(dict(second.nodes))
-    known = [one.number for one in first.examples]
-    examples = (*first.examples, *(one for one in second.examples if one.number not in known))
+    listed_numbers = [example.number for example in first.examples]
+    examples = (
+        *first.examples,
+        *(example for example in second.examples if example.number not in listed_numbers),
+    )
     return replace(
         first,
         examples=examples[:EXAMPLES_MAX],

@@ -1,8 +1,9 @@
-"""What a node and its exporter send each other, in length-framed messages. Pure.
+"""The length-prefixed messages that a node and its exporter process exchange. Pure.
 
-An *exporter* is a short-lived process that makes a preview or a download of some *sources*: blobs
-or kept outputs. The node sends `Export`, and then only answers `Open` and `Read`. So the exporter
-needs no token and no address, and reads nothing else. Next: `api/exporting.py` and `exporter/`.
+An exporter is a short-lived process that creates a preview or a download from some sources, which
+are blobs or task outputs. The node sends `Export`, and then only answers `Open` and `Read`
+requests. The exporter therefore needs no token or address, and can read nothing else. See
+`api/exporting.py` and `exporter/` for the two sides.
 """
 
 from __future__ import annotations
@@ -51,7 +52,7 @@ class Export(Message, frozen=True, array_like=True):
 
     @property
     def is_converted(self) -> bool:
-        """Whether even a single file cannot be sent as stored; it lacks its partition columns."""
+        """Whether even a single file must be converted, for example to add partition columns."""
         return bool(self.form or self.columns or (self.parts and "/" in self.parts[0]))
 
 
@@ -62,14 +63,17 @@ class Open(Message, frozen=True, array_like=True, tag=True):
 
 
 class Opened(Message, frozen=True, array_like=True):
-    """The size of an opened source; or in `lost` the number and error of a crashed item."""
+    """The node's response to `Open`, with the size of the source.
+
+    If the source is the result of an item that crashed, `lost` is the item's number and error.
+    """
 
     size: int
     lost: tuple[int, str] | None = None
 
 
 class Read(Message, frozen=True, array_like=True, tag=True):
-    """Asks for a frame with exactly these bytes of a source."""
+    """Asks the node to send exactly `size` bytes of a source, starting at `offset`."""
 
     source: int
     offset: int
@@ -90,7 +94,7 @@ class ExportPiece(Message, frozen=True, array_like=True, tag="Piece"):
 
 
 class Refusal(Message, frozen=True, array_like=True, tag=True):
-    """Why the export ends. `trace` is for the node's log, if the reason is unexpected."""
+    """Reports why an export has failed. For unexpected errors, `trace` goes to the node's log."""
 
     message: str
     trace: str = ""
@@ -100,5 +104,8 @@ FromExporter = Open | Read | ExportPiece | Refusal
 
 
 def image_type(head: bytes) -> str:
-    """The media type of a raster image, by its first bytes; empty for all else, such as SVG."""
+    """Return the media type of a raster image, detected from its first bytes.
+
+    Return an empty string for any other content, including SVG.
+    """
     return next((kind for kind, start in _IMAGES.items() if re.match(start, head, re.DOTALL)), "")

@@ -55,7 +55,7 @@ def group_files(
 
 
 def add_teams(rules: Iterable[FileGroups], stages: Sequence[StageSpec]) -> tuple[FileGroups, ...]:
-    """Add a rule for each member of a team, unless that input has so many files that it has one."""
+    """Add a grouping rule for each input that shares a task with others and has no rule yet."""
     by_name = {rule.name: rule for rule in rules}
     for entry in (entry for stage in stages for entry in stage.inputs if entry.team):
         by_name.setdefault(entry.name, FileGroups(entry.name, 1, team=entry.team))

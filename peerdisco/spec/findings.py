@@ -1,8 +1,8 @@
-"""*Findings*: what tasks discover in the job's inputs, and all should have known. Pure.
+"""Findings: facts about a job's inputs that one task discovers and all tasks need to know. Pure.
 
-If a task reports one, its stage runs a second round with the findings of all, and nothing of the
-first round counts. Tasks report with `peerdisco/functions/findings.py`; the coordinator's side is
-`coordination/state/repetition.py`.
+If any task reports a finding, such as a schema update, its whole stage runs again with the findings
+of all tasks, and the first round's outputs are discarded. Tasks report findings through
+`peerdisco/functions/findings.py`, and `coordination/state/repetition.py` repeats the stage.
 """
 
 from __future__ import annotations
@@ -20,16 +20,22 @@ TOO_LARGE = (
 )
 
 
-def data_under(found: Findings, key: str, *, is_repeated: bool) -> tuple[bytes, ...] | None:
-    """The data of the findings with a key; None if there are none, and some may still come."""
-    return tuple(data for one, data in found if one == key) or (() if is_repeated else None)
+def data_under(findings: Findings, key: str, *, is_repeated: bool) -> tuple[bytes, ...] | None:
+    """Return the data of all findings that have this key.
+
+    If there are none, return an empty tuple if the stage was already repeated, and otherwise None,
+    because findings may still be reported.
+    """
+    return tuple(data for finding_key, data in findings if finding_key == key) or (
+        () if is_repeated else None
+    )
 
 
-def joined(found: Iterable[Iterable[tuple[str, bytes]]]) -> Findings:
-    """The findings of several tasks or stages together."""
-    return tuple(sorted({one for some in found for one in some}))
+def merge_findings(reports: Iterable[Iterable[tuple[str, bytes]]]) -> Findings:
+    """Merge the findings of several tasks or stages, sorted and without duplicates."""
+    return tuple(sorted({finding for findings in reports for finding in findings}))
 
 
 def size_of(found: Iterable[tuple[str, bytes]]) -> int:
-    """The size that BYTES_MAX limits."""
+    """Return the total size of the findings' keys and data, which `BYTES_MAX` limits."""
     return sum(len(key) + len(data) for key, data in found)

@@ -1,4 +1,4 @@
-"""`HostPauses`: the hosts of a crawl that have sent `Retry-After`. Pure."""
+"""Tracks the web hosts that have asked a crawl to pause by sending `Retry-After`. Pure."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ HOSTS_MAX = 256
 
 
 class HostPauses:
-    """When each pause ends. Messages carry the seconds that remain, since clocks differ."""
+    """The end time of each host's pause. Messages carry remaining seconds, as clocks differ."""
 
     def __init__(self) -> None:
         self._ends: dict[str, float] = {}
@@ -28,5 +28,8 @@ class HostPauses:
         return tuple((host, end - now) for host, end in self._ends.items() if end > now)
 
     def end_for(self, hosts: Iterable[str], now: float) -> float:
-        """When none of these hosts is paused any more; at most `now` if none is."""
+        """Return the time at which the pauses of all these hosts end.
+
+        It is at most `now` if none is paused.
+        """
         return max((self._ends.get(host, now) for host in hosts), default=now)

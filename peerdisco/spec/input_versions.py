@@ -1,15 +1,18 @@
-"""Has this input changed? Three parts of a job ask, and each has its own answer.
+"""Detects whether an input has changed. Three parts of a job check this in different ways.
 
-- A *reader* must not get parts of two versions of a local file (`unchanged`). A file that has only
-  grown, as logs do, still contains its earlier version; checksums of what was read show that.
-- The *splits* of a file must all read the same version: the one with the `checksum` that the client
-  saw, and with its *validator*, which is the server's name for that version.
-- *Stored outputs* count only for the versions that were read (`InputVersions`). Such a version is a
-  text that is equal only if the bytes are; an empty one is unknown, and equals none. A time counts
-  only once the source's clock has moved on: until then the next change may get the same time.
+- A reader must not mix two versions of a local file (`unchanged`). A file that has only grown, such
+  as a log, is accepted if checksums show that the bytes already read are the same.
 
-Specs and caches of earlier releases hold checksums, validators and versions, so their texts are
-fixed. Next: `runner/stamps.py`.
+- All splits of a file must read the version that the client saw. That version is identified by its
+  `checksum` and its validator, which is an identifier from the server, such as an ETag.
+
+- Stored outputs are valid only for the input versions that were read (`InputVersions`). A version
+  is a string that is equal only if the bytes are equal. An empty string means unknown, and matches
+  nothing. A modification time is used only once the source's clock has advanced, because until then
+  another change could receive the same time.
+
+The specs and caches of earlier releases contain checksums, validators and versions, so their
+formats must not change. `runner/stamps.py` uses the versions.
 """
 
 from __future__ import annotations
@@ -42,11 +45,11 @@ RANGES_MAX = 100_000
 FOOTER_BYTES_MAX = 16 << 20
 """Only this much of a footer is in a file's checksum."""
 TICK_S, COARSE_TICK_S = 0.05, 2.0
-"""How long a file system may give changes the same time; the latter if its times are whole."""
+"""The resolution of file modification times. The coarse one applies to whole seconds."""
 
 ID_KEYS = ("ETag", "etag", "generation", "version")
 TIME_KEYS = ("mtime", "modify")
-"""What the file systems of fsspec call the metadata that identify a version, best first."""
+"""The keys of fsspec's metadata that identify a file's version, in order of preference."""
 _SIGNED = re.compile(r"[?&]([\w-]+-)?sig(nature)?=", re.IGNORECASE)
 
 CHANGED = (
@@ -68,9 +71,9 @@ class FileChanged(OSError):
 
 
 class Checksums:
-    """The checksums of the ranges of a file that one reader has read.
+    """The checksums of the byte ranges that one reader has read from a file.
 
-    Those that are not kept match no file.
+    If `is_kept` is false, or there are too many ranges, `match` always returns False.
     """
 
     def __init__(self, *, is_kept: bool = True) -> None:
@@ -85,7 +88,7 @@ class Checksums:
             self._ranges.append((first, start + len(data), crc32(data, checksum)))
 
     def match(self, descriptor: int) -> bool:
-        """Whether an open file still has these bytes."""
+        """Return True if an open file still contains the same bytes in all recorded ranges."""
         return len(self._ranges) <= self._ranges_max and all(
             checksum == _checksum(descriptor, start, stop) for start, stop, checksum in self._ranges
         )
@@ -93,7 +96,7 @@ class Checksums:
 
 @dataclass(frozen=True, slots=True)
 class FileVersion:
-    """What a regular local file contained at one time."""
+    """The identity, size, modification time and sampled checksum of a local file at one time."""
 
     inode: tuple[int, int]
     size: int
@@ -102,31 +105,34 @@ class FileVersion:
 
     @classmethod
     def of(cls, descriptor: int) -> FileVersion:
-        """The current version of an open file. Raises OSError."""
-        now = os.fstat(descriptor)
-        samples = _sampled(descriptor, now.st_size)
-        return cls((now.st_dev, now.st_ino), now.st_size, now.st_mtime_ns, samples)
+        """Return the current version of an open file. Raises OSError."""
+        status = os.fstat(descriptor)
+        samples = _checksum_samples(descriptor, status.st_size)
+        return cls((status.st_dev, status.st_ino), status.st_size, status.st_mtime_ns, samples)
 
     def check(self, descriptor: int, name: str, read: Iterable[Checksums] = ()) -> None:
-        """Raises FileChanged unless an open file has this version, or has only grown."""
-        now = os.fstat(descriptor)
-        if (now.st_dev, now.st_ino) != self.inode:
+        """Raise FileChanged unless an open file still has this version, or has only grown."""
+        status = os.fstat(descriptor)
+        if (status.st_dev, status.st_ino) != self.inode:
             raise FileChanged(name, "replaced")
-        if now.st_size < self.size:
+        if status.st_size < self.size:
             raise FileChanged(name, "truncated")
-        is_overwritten = now.st_size == self.size and now.st_mtime_ns != self.modified_ns
-        if is_overwritten or _sampled(descriptor, self.size) != self.samples:
+        is_overwritten = status.st_size == self.size and status.st_mtime_ns != self.modified_ns
+        if is_overwritten or _checksum_samples(descriptor, self.size) != self.samples:
             raise FileChanged(name, "rewritten")
-        if now.st_size > self.size and not all(one.match(descriptor) for one in read):
+        if status.st_size > self.size and not all(
+            checksums.match(descriptor) for checksums in read
+        ):
             raise FileChanged(name, "rewritten")
 
 
 @contextmanager
 def unchanged(file: BinaryIO, name: str, *, may_grow: bool = True) -> Iterator[BinaryIO]:
-    """Yield a reader for a newly opened file; the block may close the reader.
+    """Yield a reader for a newly opened file, and check afterwards that the file is unchanged.
 
-    Raises FileChanged after the block if a local file has changed. One that may not grow, such as
-    Parquet, which ends with its footer, needs no checksums of all that is read.
+    The block may close the reader. Raises FileChanged after the block if a local file has changed.
+    Pass `may_grow=False` for formats that cannot be appended to, such as Parquet, to avoid
+    computing checksums of everything that is read.
     """
     is_stored = False
     with suppress(io.UnsupportedOperation):  # it has no descriptor
@@ -142,7 +148,7 @@ def unchanged(file: BinaryIO, name: str, *, may_grow: bool = True) -> Iterator[B
 
 
 class _Checksummed(io.FileIO):
-    """Reads an open file, which it does not close."""
+    """Reads an open file and records checksums of the bytes read. It does not close the file."""
 
     def __init__(self, file: BinaryIO, *, is_summed: bool) -> None:
         super().__init__(file.fileno(), closefd=False)
@@ -150,18 +156,20 @@ class _Checksummed(io.FileIO):
         self.checksums = Checksums(is_kept=is_summed)
 
     def readinto(self, buffer: WriteableBuffer, /) -> int:
-        start, count = self.tell(), super().readinto(buffer) or 0
+        start = self.tell()
+        count = super().readinto(buffer) or 0
         self.checksums.add(start, memoryview(buffer).cast("B")[:count])
         return count
 
     def readall(self) -> bytes:
-        start, data = self.tell(), super().readall()
+        start = self.tell()
+        data = super().readall()
         self.checksums.add(start, data)
         return data
 
 
-def _sampled(descriptor: int, size: int) -> int:
-    """A checksum of evenly spread parts of the first `size` bytes."""
+def _checksum_samples(descriptor: int, size: int) -> int:
+    """Return a checksum of evenly spaced samples of a file's first `size` bytes."""
     last = max(0, size - SAMPLE_BYTES)
     checksum = 0
     for start in sorted({last * number // (SAMPLES - 1) for number in range(SAMPLES)}):
@@ -188,21 +196,21 @@ def _read_at(descriptor: int, size: int, offset: int) -> bytes:
 
 
 def _is_stored(status: os.stat_result) -> bool:
-    """Whether a file has blocks: pipes and the files of /proc are made while they are read."""
+    """Return True for a regular file with data on disk, unlike a pipe or a file in /proc."""
     return stat.S_ISREG(status.st_mode) and getattr(status, "st_blocks", status.st_size) > 0
 
 
 def info_differs(before: Mapping[str, Any], now: Mapping[str, Any]) -> bool:
-    """Whether two looks at the metadata of fsspec show that a file was written in between."""
+    """Return True if two readings of fsspec's metadata show that a file changed between them."""
     keys = ("size", "created", *ID_KEYS, *TIME_KEYS)
     return bool(before and now) and any(before.get(key) != now.get(key) for key in keys)
 
 
 def checksum(read_at: ReadAt, size: int, validator: str) -> str:
-    """A hash of a Parquet file's size and footer, and of samples if it has no validator.
+    """Return a hash of a Parquet file's size and footer, plus samples if it has no validator.
 
-    The time of a `file://` is no validator, since each node may have a copy. So a rewrite goes
-    unnoticed if it keeps the samples and every size and statistic of the footer.
+    The modification time of a `file://` URL is not a validator, because each node may have its own
+    copy. A rewrite therefore goes unnoticed if it preserves the samples and the whole footer.
     """
     footer = min(footer_size(read_at, size), FOOTER_BYTES_MAX)
     digest = hashlib.sha256(read_at(size - footer, footer))
@@ -212,20 +220,24 @@ def checksum(read_at: ReadAt, size: int, validator: str) -> str:
 
 
 def validator_of_info(info: Mapping[str, Any], keys: Iterable[str] = ID_KEYS + TIME_KEYS) -> str:
-    """The validator in the metadata of fsspec; empty if there is none."""
+    """Return a version identifier, such as an ETag, from fsspec's metadata, or an empty string."""
     return next((str(info[key]).strip('"') for key in keys if info.get(key)), "")
 
 
 def validator_of_headers(header: Headers) -> str:
-    """A strong ETag, or else any Last-Modified, which may show a change but never disproves one."""
+    """Return a response's strong ETag, or else its Last-Modified header, or an empty string.
+
+    A different Last-Modified reveals a change, but an equal one does not rule out a change.
+    """
     return _strong_etag(header) or header("Last-Modified") or ""
 
 
 def version_of_document(url: str, header: Headers, size: int | None) -> str:
-    """A strong ETag, or else a strong Last-Modified (RFC 9110, 8.8.2.2) with the size.
+    """Return the version of a web document, or an empty string if it cannot be determined.
 
-    Either holds only for `url`, at which the redirects end. The query of a signed URL varies with
-    each request and is left out; any other query may say which document is meant.
+    The version is based on a strong ETag, or else on a strong Last-Modified (RFC 9110, 8.8.2.2) and
+    the size. It includes `url`, the final URL after redirects. With an ETag, the query of a signed
+    URL is omitted, because it varies with each request.
     """
     if etag := _strong_etag(header):
         return f"{url.partition('?')[0] if _SIGNED.search(url) else url} {etag}"
@@ -242,7 +254,10 @@ def _strong_etag(header: Headers) -> str:
 
 
 class InputVersions:
-    """The versions that one attempt has read; `began_at` is a wall time before it opened any."""
+    """Records the version of each input that a task attempt reads.
+
+    `began_at` is a wall-clock time before the attempt opened its first input.
+    """
 
     def __init__(self, began_at: float = 0.0) -> None:
         self._began_at = began_at
@@ -266,18 +281,20 @@ class InputVersions:
 
         For a chained URL the version is unknown: the metadata may be a cache's or an archive's.
         """
-        found = validator_of_info(info, ID_KEYS)
-        if not found and (changed := _seconds(info.get("mtime") or info.get("modify"))):
+        version = validator_of_info(info, ID_KEYS)
+        if not version and (changed := _seconds(info.get("mtime") or info.get("modify"))):
             created = _seconds(info.get("created"))  # for a local file, this is its ctime
-            found = f"{changed} {created}" if self._is_past(max(changed, created)) else ""
-        self.note(url, f"{info.get('size')} {found}" if found and not split_chain(url)[1] else "")
+            version = f"{changed} {created}" if self._is_past(max(changed, created)) else ""
+        self.note(
+            url, f"{info.get('size')} {version}" if version and not split_chain(url)[1] else ""
+        )
 
     def _is_past(self, changed_at: float) -> bool:
         return changed_at + (TICK_S if changed_at % 1 else COARSE_TICK_S) < self._began_at
 
 
 def _seconds(time: object) -> float:
-    """Convert a time of fsspec, even FTP's text, to seconds since the epoch; 0 if invalid."""
+    """Convert a time from fsspec, or an FTP time string, to epoch seconds (0 if invalid)."""
     if isinstance(time, str):
         with suppress(ValueError):
             time = datetime.strptime(time[:14], "%Y%m%d%H%M%S").replace(tzinfo=UTC)

@@ -10,5 +10,8 @@ PREFIX_CHARACTERS_MAX = 100
 
 
 def job_name(prefix: str, now: float, entropy: Callable[[int], bytes]) -> str:
-    """`<prefix>@<hex>:<hex>:<hex>`: the time of submission, as in Disco, then random digits."""
+    """Return a new job name of the form `<prefix>@<hex>:<hex>:<hex>`.
+
+    As in Disco, the digits encode the submission time. Random digits follow.
+    """
     return f"{prefix}@{stamp(now).replace('-', ':')}{entropy(4).hex()}"

@@ -34,7 +34,7 @@ DISCO_PACK = "disco_pack"
 
 
 class Destination(enum.Enum):
-    """Where the code that obeys an option finds its checked value."""
+    """The place where an option's validated value is stored for the code that uses it."""
 
     CLIENT = enum.auto()
     """The value stays on the client, in `Plan.values`."""
@@ -61,11 +61,11 @@ class Source(enum.Flag):
 
 
 class Flag(NamedTuple):
-    """An option's flag of `peerdisco job submit`, which is named after the option.
+    """The command-line flag of a job option in `peerdisco job submit`.
 
     Attributes:
-        kind: Converts the text. An option that takes a function gets the one that the text names.
-        alone: The value of the flag when it is given without one; empty if it needs one.
+        kind: Converts the flag's string. For a function option, the string names the function.
+        alone: The value to use if the flag is given without one. Empty if a value is required.
     """
 
     help: str
@@ -80,7 +80,7 @@ def _any(_name: str, value: Any) -> Any:
 
 
 class Option(NamedTuple):
-    """One row of the table.
+    """The definition of one job option, including its help text, validation and default.
 
     Attributes:
         help: Markdown, for the reference and for `help(Job.run)`.
@@ -115,7 +115,7 @@ RUN_OPTIONS = (
 
 
 def checked(arguments: Mapping[str, Any]) -> dict[str, Any]:
-    """The canonical values of the options that are set, in the table's order. Raises BadOption."""
+    """Validate the options that are set, and return their canonical values. Raises BadOption."""
     values = {
         option.name: option.check(option.name, value)
         for option in _TABLE
@@ -125,7 +125,7 @@ def checked(arguments: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def sent_to(destination: Destination, values: Mapping[str, Any]) -> dict[str, Any]:
-    """The checked values that go to a destination, by their names there."""
+    """Return the validated values for a destination, keyed by their field names there."""
     return {
         option.field or option.name: values[option.name]
         for option in _TABLE
@@ -134,18 +134,22 @@ def sent_to(destination: Destination, values: Mapping[str, Any]) -> dict[str, An
 
 
 def wire_version(values: Mapping[str, Any]) -> int:
-    """The lowest wire version whose nodes obey all these checked values."""
-    later = (option for option in _TABLE if option.wire > 1 and option.name in values)
-    return max((one.wire for one in later if values[one.name] != one.default), default=1)
+    """Return the lowest wire version that supports all of these validated option values."""
+    versions = (
+        option.wire
+        for option in _TABLE
+        if option.wire > 1 and option.name in values and values[option.name] != option.default
+    )
+    return max(versions, default=1)
 
 
 def is_total(sort: Any) -> bool:
-    """Whether a value of the option `sort` asks for a total order."""
+    """Return True if this value of the `sort` option requests a total order of all results."""
     return isinstance(sort, str) and sort == TOTAL
 
 
 def of_stage(*stages: str) -> tuple[str, ...]:
-    """The names of the options that belong to these stages of a classic job."""
+    """Return the names of the options that belong to these stages of a map-reduce job."""
     return tuple(option.name for option in _TABLE if option.stage in stages)
 
 

@@ -34,9 +34,9 @@ Difference = tuple[str, str, str]
 """A library's name, the client's version, and the version on some nodes."""
 
 
-def described(libraries: Iterable[Library]) -> str:
-    """The names of libraries for `import`, with their names for installers where those differ."""
-    modules = {one.name or one.module: one.module for one in libraries}
+def describe_libraries(libraries: Iterable[Library]) -> str:
+    """Format the import names of libraries for a message, adding package names that differ."""
+    modules = {library.name or library.module: library.module for library in libraries}
     return listed(
         [
             module
@@ -48,8 +48,12 @@ def described(libraries: Iterable[Library]) -> str:
 
 
 def remedy(libraries: Iterable[Library], installers: Iterable[str]) -> str:
-    """What to do about nodes that lack these libraries and have these installers."""
-    wanted = {f"{one.name}=={one.version}": None for one in libraries if one.name and one.version}
+    """Return advice on installing missing libraries, given the nodes' install commands."""
+    wanted = {
+        f"{library.name}=={library.version}": None
+        for library in libraries
+        if library.name and library.version
+    }
     commands = _commands(installers, list(wanted) or ["PACKAGE"])
     if not wanted:
         return f"Install it there ({commands}), or name its package in the job's packages=[...]"
@@ -60,13 +64,17 @@ def remedy(libraries: Iterable[Library], installers: Iterable[str]) -> str:
 
 
 def _commands(installers: Iterable[str], packages: Sequence[str]) -> str:
-    """One command for all deployed nodes, and one for each other installer that nodes name."""
-    known = sorted(dict.fromkeys(one or "pip install" for one in installers))
-    commands = [" ".join((one, *packages)) for one in known if not one.startswith(DEPLOY)]
-    if hosts := "".join(one.removeprefix(DEPLOY) for one in known if one.startswith(DEPLOY)):
+    """Format one install command for all deployed nodes, and one for each other installer."""
+    distinct = sorted(dict.fromkeys(command or "pip install" for command in installers))
+    commands = [
+        " ".join((command, *packages)) for command in distinct if not command.startswith(DEPLOY)
+    ]
+    if hosts := "".join(
+        command.removeprefix(DEPLOY) for command in distinct if command.startswith(DEPLOY)
+    ):
         commands.insert(0, " --with ".join((DEPLOY + hosts, *packages)))
     shown = "; ".join(commands[:NAMES_SHOWN_MAX])
-    has_pip = known and all(one.endswith(" -m pip install") for one in known)
+    has_pip = distinct and all(command.endswith(" -m pip install") for command in distinct)
     return f"pip install {' '.join(packages)}, with its Python: {shown}" if has_pip else shown
 
 
@@ -77,9 +85,9 @@ def import_note(
     environment: Environment | None,
     installer: str = "",
 ) -> str:
-    """The note for a task or an item that has failed to import a module."""
-    known = [one for one in libraries if f"{one.module}.".startswith(f"{module}.")]
-    name = described(known) or module
+    """Return the advice to show when a task or an item has failed to import a module."""
+    matching = [library for library in libraries if f"{library.module}.".startswith(f"{module}.")]
+    name = describe_libraries(matching) or module
     if environment is not None and environment.instead_of:
         note = (
             f"The job was submitted with Python {environment.python} and the nodes run "
@@ -89,8 +97,8 @@ def import_note(
     elif environment is not None:
         note = f"The job's environment has no {name}: add it to the job's packages=[...]."
     else:
-        note = f"Node {node} cannot import {name}. {remedy(known, [installer])}."
-    if any(one.name for one in known):
+        note = f"Node {node} cannot import {name}. {remedy(matching, [installer])}."
+    if any(library.name for library in matching):
         return note
     return (
         f"{note} A module of your own is sent if the submitting program can import it; name it in "
@@ -99,7 +107,7 @@ def import_note(
 
 
 def listed(names: Sequence[str]) -> str:
-    """The first names, and how many more there are."""
+    """Join the first few names with commas, and append how many more there are."""
     more = len(names) - NAMES_SHOWN_MAX
     return ", ".join(names[:NAMES_SHOWN_MAX]) + (f" and {more} more" if more > 0 else "")
 
@@ -107,20 +115,23 @@ def listed(names: Sequence[str]) -> str:
 def versions_warning(
     differences: Mapping[Difference, Sequence[str]], *, has_environment: bool
 ) -> str:
-    """The warning, with a row for each difference and the names of its nodes."""
+    """Return a warning with a table of the libraries whose versions differ from the client's."""
     rows = [("library", "client", "job" if has_environment else "nodes")]
-    for (name, ours, theirs), nodes in sorted(differences.items())[:ROWS_MAX]:
+    for (name, client_version, node_version), nodes in sorted(differences.items())[:ROWS_MAX]:
         where = "" if has_environment else f" on {listed(sorted(nodes))}"
-        rows.append((name, ours, theirs + where))
-    first, second = (max(len(row[column]) for row in rows) for column in (0, 1))
-    lines = [f"  {name:{first}}  {ours:{second}}  {theirs}" for name, ours, theirs in rows]
+        rows.append((name, client_version, node_version + where))
+    name_width, version_width = (max(len(row[column]) for row in rows) for column in (0, 1))
+    lines = [
+        f"  {name:{name_width}}  {client_version:{version_width}}  {node_version}"
+        for name, client_version, node_version in rows
+    ]
     if has_environment:
         return "\n".join([f"{OTHER_PACKAGES}. Its tasks use these:", *lines])
     return "\n".join([f'{OTHER_VERSIONS}. packages="same" brings those of the client.', *lines])
 
 
 def differences_in(warning: str) -> list[tuple[str, ...]]:
-    """The differences in a `versions_warning` among a job's events; none for any other text."""
+    """Parse the rows of a `versions_warning` event. Return an empty list for any other text."""
     if not warning.startswith(VERSIONS_WARNINGS):
         return []
     return [tuple(line.split()[:3]) for line in warning.splitlines()[2:]]

@@ -27,7 +27,10 @@ _SINCE = " (a limit since 0.3.0)"
 
 
 class OverLimit(ValueError):
-    """A job asks for more than any job may. The message says what to change."""
+    """A job exceeds a fixed limit, such as the number of stages.
+
+    The message says what to change.
+    """
 
 
 def check_stages(names: Sequence[str]) -> None:

@@ -67,9 +67,9 @@ class Mask:
         masked = bytearray(data)
         backwards = data[::-1]
         for form in self._forms:
-            for start, length in _beginnings(form, data):
+            for start, length in _find_prefixes(form, data):
                 masked[start : start + length] = b"*" * length
-            for distance, length in _beginnings(form[::-1], backwards):
+            for distance, length in _find_prefixes(form[::-1], backwards):
                 end = len(data) - distance
                 masked[end - length : end] = b"*" * length
         return bytes(masked)
@@ -86,8 +86,8 @@ def _forms(value: str) -> Iterator[str]:
         yield from (password, unquote(password))
 
 
-def _beginnings(form: bytes, data: bytes) -> Iterator[tuple[int, int]]:
-    """Yield the position and the length of each place where the data begins like the form."""
+def _find_prefixes(form: bytes, data: bytes) -> Iterator[tuple[int, int]]:
+    """Yield the position and length of each long enough prefix of `form` within `data`."""
     start = 0
     while (start := data.find(form[:FRAGMENT_BYTES_MIN], start)) >= 0:
         pairs = zip(form, data[start : start + len(form)], strict=False)

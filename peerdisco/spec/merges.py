@@ -1,6 +1,7 @@
-"""What a merged file contains, whether a mover writes it or its daemon. Pure.
+"""The layout of a file that merges many small task outputs for the shuffle. Pure.
 
-For each reader it has a table and then the bytes of the outputs, as they are sent. Its use is in
+For each reading task, the file contains a table of contents followed by the outputs' bytes, exactly
+as they are sent. Either the daemon or a data transfer process writes the file. See
 `peerdisco/node/runner/shuffle/merging.py`.
 """
 
@@ -28,10 +29,10 @@ PLACE = struct.Struct(">qIII")
 
 
 class Merge:
-    """The merge of some tasks' outputs, for readers whose labels begin at `starts`.
+    """Merges the outputs of several tasks into one file that is grouped by reading task.
 
-    First `cut` each task's index. Then, for each of the `passes`, read its `ranges` and write its
-    `steps`.
+    `starts` contains the first label of each reader. First call `cut` with each task's index. Then,
+    for each result of `passes`, read the byte `ranges` and write the pieces that `steps` yields.
 
     Attributes:
         places: The `PLACE` of each reader.
@@ -52,7 +53,8 @@ class Merge:
 
     def cut(self, index: bytes) -> None:
         """Note which entries of the next task's index each reader gets."""
-        number, last = len(self._indexes), -1
+        number = len(self._indexes)
+        last = -1
         self._indexes.append(index)
         for position, (key, _, size, _, _, _) in enumerate(ENTRY.iter_unpack(index)):
             reader = bisect_right(self._keys, key) - 1
@@ -70,7 +72,8 @@ class Merge:
         for reader, size in enumerate(self._sizes):
             if total + size > PASS_BYTES:
                 yield range(start, reader)
-                start, total = reader, 0
+                start = reader
+                total = 0
             if size > PASS_BYTES:
                 start = reader + 1
             else:
@@ -78,7 +81,7 @@ class Merge:
         yield range(start, len(self._sizes))
 
     def ranges(self, readers: range) -> dict[int, FileRange]:
-        """What these readers get of each task, by its number."""
+        """Return the file range that these readers need from each task, by task number."""
         starts: dict[int, int] = {}
         stops: dict[int, int] = {}
         for reader in readers:
@@ -99,7 +102,8 @@ class Merge:
         pieces: list[bytes] = []
         count = 0
         for reader in readers:
-            sections, outputs = [], []
+            sections = []
+            outputs = []
             for number, start, stop in _triples(self._blocks[reader]):
                 index, (base, data) = self._indexes[number], read[number]
                 entries = index[start * ENTRY.size : stop * ENTRY.size]
@@ -108,7 +112,8 @@ class Merge:
                 )
                 begin, end = span_of(index, start, stop)
                 outputs.append(data[begin - base : end - base])
-            table, data = b"".join(sections), b"".join(outputs)
+            table = b"".join(sections)
+            data = b"".join(outputs)
             place = self._written, len(table), len(data), zlib.crc32(table)
             PLACE.pack_into(self.places, reader * PLACE.size, *place)
             self._written += len(table) + len(data)
@@ -116,7 +121,8 @@ class Merge:
             count += len(sections) + 1
             if count >= STEP_BLOCKS:
                 yield pieces
-                pieces, count = [], 0
+                pieces = []
+                count = 0
         yield pieces
 
 

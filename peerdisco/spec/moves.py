@@ -1,6 +1,6 @@
-"""What real and simulated movers agree on: their settings, and which files peers may read. Pure.
+"""The settings of data transfer processes (movers), and the files that peers may read. Pure.
 
-`Movers` in `peerdisco/machine.py` says what a mover is.
+Real and simulated movers share this module. See `Movers` in `peerdisco/machine.py`.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The checks of the options in `job_options.py`; those of numbers are in `amounts.py`."""
+"""Validation of the options in `job_options.py`. Numeric options are in `amounts.py`."""
 
 from __future__ import annotations
 
@@ -79,7 +79,7 @@ def one_function(name: str, value: Any) -> Any:
 
 
 def check_not_async(name: str, function: Any) -> None:
-    """Raises BadOption for an `async def`."""
+    """Raise BadOption if the function is an `async def`."""
     if is_async(function):
         raise BadOption(f"{name} {NOT_ASYNC}")
 
@@ -101,11 +101,11 @@ def named_inputs(name: str, inputs: Any) -> dict[str, Any]:
             f"{name} must map names to inputs, as in {{'orders': 'orders.csv'}}; got "
             f"{inputs!r:.100}. For inputs without names, use input"
         )
-    for one in inputs:
-        is_text = isinstance(one, str) and one.isprintable()
-        if not is_text or not 0 < len(one) <= INPUT_NAME_CHARACTERS_MAX:
+    for input_name in inputs:
+        is_text = isinstance(input_name, str) and input_name.isprintable()
+        if not is_text or not 0 < len(input_name) <= INPUT_NAME_CHARACTERS_MAX:
             raise BadOption(
-                f"invalid name of an input, {one!r:.100}: use 1-{INPUT_NAME_CHARACTERS_MAX} "
+                f"invalid name of an input, {input_name!r:.100}: use 1-{INPUT_NAME_CHARACTERS_MAX} "
                 "printable characters"
             )
     return dict(inputs)
@@ -124,7 +124,7 @@ def sort_kind(text: str) -> bool | str:
     """Parse the value of `--sort`. Raises ValueError."""
     kinds: dict[str, bool | str] = {"true": True, "false": False, TOTAL: TOTAL}
     if text.lower() not in kinds:
-        raise ValueError(f"{text!r} is none of {', '.join(kinds)}")
+        raise ValueError(f"{text!r} is not one of {', '.join(kinds)}")
     return kinds[text.lower()]
 
 
@@ -133,7 +133,7 @@ def number_or_auto(text: str) -> int | str:
     if text.lower() == AUTO:
         return AUTO
     if not text.isdecimal():
-        raise ValueError(f"{text!r} is neither a number from 0 on nor {AUTO}")
+        raise ValueError(f"{text!r} is neither a non-negative integer nor {AUTO}")
     return int(text)
 
 
@@ -157,7 +157,7 @@ def string(name: str, value: Any) -> str:
 
 
 def cache(name: str, value: Any) -> bool | str | None:
-    """Check that a value is a bool, or a word that is compared in place of the code."""
+    """Check that a value is a bool, or a version string that the cache compares instead of code."""
     if not isinstance(value, bool) and not (isinstance(value, str) and value.strip()):
         raise BadOption(f"{name} must be True, False or a word such as 'v3'; got {value!r:.100}")
     switches = ("true", "false", "yes", "no", "on", "off", "1", "0", "none")
@@ -170,7 +170,7 @@ def cache(name: str, value: Any) -> bool | str | None:
 
 
 def cache_word(text: str) -> bool | str:
-    """Parse the value of `--cache`, refusing a swallowed next argument. Raises ValueError."""
+    """Parse the value of `--cache`. Raises ValueError if it looks like a file argument instead."""
     if text.lower() in ("true", "false"):
         return truth(text)
     if not re.fullmatch(r"\w[\w.+-]*(?<!\.py)", text) or os.path.isfile(text):
@@ -206,16 +206,16 @@ def required_files(name: str, files: Any) -> dict[str, bytes]:
         return {with_slashes(path): content for path, content in files.items()}
     try:
         paths = list(map(Path, [files] if isinstance(files, str | os.PathLike) else files))
-        found = {f"{FILES_DIRECTORY}/{path.name}": path.read_bytes() for path in paths}
+        contents = {f"{FILES_DIRECTORY}/{path.name}": path.read_bytes() for path in paths}
     except TypeError:
         raise BadOption(
             f"{name} must be a list of files or a mapping; got {files!r:.100}"
         ) from None
     except OSError as error:
         raise BadOption(f"cannot read {error.filename}, one of {name}: {error.strerror}") from None
-    if len(found) < len(set(paths)):
+    if len(contents) < len(set(paths)):
         raise BadOption(f"two of {name} have the same name: map paths to contents instead")
-    return found
+    return contents
 
 
 def required_modules(name: str, modules: Any) -> tuple[str, ...]:
@@ -267,10 +267,10 @@ def output_format(name: str, value: Any) -> Any:
 
 
 def columns(name: str, value: Any) -> list[str]:
-    """Convert a list, or a text with commas, to unique names of columns."""
-    names = [one.strip() for one in value.split(",")] if isinstance(value, str) else value
+    """Convert a list or a comma-separated string to a list of unique column names."""
+    names = [column.strip() for column in value.split(",")] if isinstance(value, str) else value
     names = list(names) if isinstance(names, Iterable) else []
-    if not names or not all(one and isinstance(one, str) for one in names):
+    if not names or not all(column and isinstance(column, str) for column in names):
         raise BadOption(f"{name} must be a list of names; got {value!r:.100}")
     if len(set(names)) < len(names):
         raise BadOption(f"{name} must be unique names; got {value!r:.100}")
@@ -287,13 +287,16 @@ def entry_count(name: str, value: Any) -> Any:
 def exception_classes(name: str, value: Any) -> tuple[type[Exception], ...]:
     """Convert one exception class or several to a tuple."""
     classes = tuple(value) if isinstance(value, Iterable) else (value,)
-    if not all(isinstance(one, type) and issubclass(one, Exception) for one in classes):
+    if not all(isinstance(item, type) and issubclass(item, Exception) for item in classes):
         raise BadOption(f"{name} must be a list of exception classes; got {value!r:.100}")
     return classes
 
 
 def packages(name: str, value: Any) -> str | tuple[str, ...]:
-    """Convert to a keyword, a file's absolute path, or requirements. Errors hide credentials."""
+    """Convert the `packages` option to a keyword, an absolute path or a tuple of requirements.
+
+    Error messages never repeat URLs, which may contain credentials.
+    """
     if isinstance(value, str) and value in (SAME, SCRIPT):
         return value
     if isinstance(value, str | os.PathLike):
@@ -303,8 +306,8 @@ def packages(name: str, value: Any) -> str | tuple[str, ...]:
         which = "such file" if "://" in str(value) else f"file {str(value)!r:.200}"
         problem = f"there is no {which}"
     elif isinstance(value, list | tuple | set | frozenset):
-        lines = [os.path.abspath(one) if isinstance(one, os.PathLike) else one for one in value]
-        if all(isinstance(one, str) and one.strip() and one.isprintable() for one in lines):
+        lines = [os.path.abspath(line) if isinstance(line, os.PathLike) else line for line in value]
+        if all(isinstance(line, str) and line.strip() and line.isprintable() for line in lines):
             _refuse_misplaced(name, lines)
             return tuple(sorted(lines) if isinstance(value, set | frozenset) else lines)
         problem = "each item must be one line of text, or a path"
@@ -317,7 +320,10 @@ def packages(name: str, value: Any) -> str | tuple[str, ...]:
 
 
 def _refuse_misplaced(name: str, lines: list[str]) -> None:
-    """Refuse keywords and files: building a stranger's project of that name would run its code."""
+    """Raise BadOption if a list of requirements contains a keyword such as `same`, or a file.
+
+    The installer would look for a project of that name, and building it would run untrusted code.
+    """
     for line in map(str.strip, lines):
         is_file = line.endswith(_PACKAGE_FILES) or (line.endswith(".py") and os.path.isfile(line))
         if line.lower() in (SAME, SCRIPT):
@@ -338,7 +344,7 @@ def packages_flag(text: str) -> str | list[str]:
     if text in (SAME, SCRIPT) or looks_like_file or os.path.isfile(text):
         return text
     # Do not split at the commas in `a>=1,<3` and `a[b,c]`.
-    return [one.strip() for one in re.split(r",(?!\s*[<>=!~]|[^\[]*\])", text) if one.strip()]
+    return [part.strip() for part in re.split(r",(?!\s*[<>=!~]|[^\[]*\])", text) if part.strip()]
 
 
 def wheels(name: str, value: Any) -> bool | str:

@@ -1,12 +1,12 @@
-"""The two files of an attempt's kept outputs, and the digest that names that version of them.
+"""The data and index files that store the outputs of a task attempt.
 
-`data` has all outputs one after the other, in label order. `index` has an entry of fixed size for
-each, so the outputs of a range of labels are one range of both files. The job's log holds only the
-index's digest. A node checks the index against the digest, and a task each output against its
-entry. Nothing is synced: what a power cut damages is recomputed.
+`data` contains all outputs, concatenated in label order. `index` has a fixed-size entry for each
+output, so a range of labels is a contiguous range of both files. The job's log stores only a digest
+of the index. A node verifies the index against the digest, and a task verifies each output against
+its entry. Nothing is synced, because outputs damaged by a power cut are recomputed.
 
-A *table* tells a task which outputs follow one another in a stream: it has a *section* for each
-task that made some, with a part of its index.
+A table tells a reading task which outputs follow one another in a stream. It has one section for
+each producing task, which contains a part of that task's index.
 """
 
 from __future__ import annotations
@@ -57,14 +57,14 @@ class Checksum:
         return self._hash.digest(CHECKSUM_BYTES)
 
     def take(self) -> bytes:
-        """Return the value and start anew, which is cheaper than a new object."""
+        """Return the checksum and reset this object, which is cheaper than creating a new one."""
         value = self._hash.digest(CHECKSUM_BYTES)
         self._hash.reset()
         return value
 
 
 def checksum_of(data: bytes) -> bytes:
-    """The checksum of an output."""
+    """Return the checksum of an output's bytes."""
     return blake3(data).digest(CHECKSUM_BYTES)
 
 
@@ -74,7 +74,7 @@ def key_of(label: int) -> bytes:
 
 
 def label_of(key: bytes) -> int:
-    """The inverse of `key_of`."""
+    """Decode the key of an index entry into its label."""
     return int.from_bytes(key, "big") - _KEY_OF_0
 
 
@@ -96,12 +96,12 @@ NO_OUTPUTS = digest_of(b"")
 
 
 def count_of(index: bytes) -> int:
-    """The number of entries in an index."""
+    """Return the number of entries in an encoded index."""
     return len(index) // ENTRY.size
 
 
 def entry_at(index: bytes, position: int) -> IndexEntry:
-    """The entry at a position of an index."""
+    """Decode the entry at a position of an encoded index."""
     key, *rest = ENTRY.unpack_from(index, position * ENTRY.size)
     return IndexEntry(label_of(key), *rest)
 
@@ -132,19 +132,19 @@ class IndexPart(NamedTuple):
         )
 
     def between(self, first_label: int, last_label: int) -> IndexPart:
-        """The entries of a range of labels, found by a search that does not parse the others."""
+        """Return the entries in an inclusive range of labels, using binary search."""
 
         def key(position: int) -> bytes:
             return self.entries[position * ENTRY.size : position * ENTRY.size + KEY_BYTES]
 
-        every = range(count_of(self.entries))
-        start = bisect_left(every, key_of(first_label), key=key)
-        stop = bisect_right(every, key_of(last_label), start, key=key)
+        positions = range(count_of(self.entries))
+        start = bisect_left(positions, key_of(first_label), key=key)
+        stop = bisect_right(positions, key_of(last_label), start, key=key)
         return IndexPart(self.start + start, self.entries[start * ENTRY.size : stop * ENTRY.size])
 
 
 class Pages:
-    """The first keys and checksums of an index's pages, to read and check only some of them."""
+    """The first key and the checksum of each page of an index, for verified partial reads."""
 
     def __init__(self, index: bytes) -> None:
         starts = range(0, len(index), PAGE_BYTES)
@@ -152,20 +152,22 @@ class Pages:
         self._checksums = b"".join(checksum_of(index[at : at + PAGE_BYTES]) for at in starts)
 
     def covering(self, first_label: int, last_label: int) -> range:
-        """The pages that may have entries of a range of labels."""
+        """Return the numbers of the pages that may contain entries in a range of labels."""
         start = max(0, bisect_left(self._keys, key_of(first_label)) - 1)
         return range(start, max(start, bisect_right(self._keys, key_of(last_label))))
 
     def checked(self, pages: range, data: bytes) -> IndexPart | None:
         """Check the data of some pages, and return their entries; None if they are damaged."""
         starts = range(0, len(pages) * PAGE_BYTES, PAGE_BYTES)
-        found = b"".join(checksum_of(data[at : at + PAGE_BYTES]) for at in starts)
-        known = self._checksums[pages.start * CHECKSUM_BYTES : pages.stop * CHECKSUM_BYTES]
-        return IndexPart(pages.start * PAGE_BYTES // ENTRY.size, data) if found == known else None
+        actual = b"".join(checksum_of(data[at : at + PAGE_BYTES]) for at in starts)
+        expected = self._checksums[pages.start * CHECKSUM_BYTES : pages.stop * CHECKSUM_BYTES]
+        return (
+            IndexPart(pages.start * PAGE_BYTES // ENTRY.size, data) if actual == expected else None
+        )
 
 
 def span_of(index: bytes, start: int, stop: int) -> tuple[int, int]:
-    """The range of the data file that has the outputs at the positions `start` to `stop - 1`."""
+    """Return the start and end offsets in the data file of the outputs `start` to `stop - 1`."""
     _, offset, size, _, _, _ = ENTRY.unpack_from(index, start * ENTRY.size)
     if stop == start + 1:
         return offset, offset + size
@@ -179,13 +181,13 @@ def section(place: int, attempt: bytes, start: int, entries: bytes) -> bytes:
 
 
 def outputs_in(table: bytes) -> Iterator[tuple[int, str, int, int, int, int, bytes]]:
-    """Place, attempt, position, label, records, size and checksum of each output of a table."""
-    at = 0
-    while at < len(table):
-        place, start, count, length = _SECTION.unpack_from(table, at)
-        at += _SECTION.size + length
-        attempt = table[at - length : at].decode()
+    """Yield (place, attempt, position, label, records, size, checksum) for a table's outputs."""
+    offset = 0
+    while offset < len(table):
+        place, start, count, length = _SECTION.unpack_from(table, offset)
+        offset += _SECTION.size + length
+        attempt = table[offset - length : offset].decode()
         for position in range(start, start + count):
-            key, _, size, records, checksum, _ = ENTRY.unpack_from(table, at)
-            at += ENTRY.size
+            key, _, size, records, checksum, _ = ENTRY.unpack_from(table, offset)
+            offset += ENTRY.size
             yield place, attempt, position, label_of(key), records, size, checksum

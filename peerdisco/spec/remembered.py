@@ -1,4 +1,4 @@
-"""How remembered results are stored: as *runs*, each a blob of one tag.
+"""The file format of memoized results. Results are stored in runs, and each run is one blob.
 
     head     MAGIC, and the number of results
     index    for each result its key, and the sizes of its value and of its arguments
@@ -25,7 +25,7 @@ KEY_BYTES = 16
 HEAD = struct.Struct(f"<{len(MAGIC)}sI")
 ENTRY = struct.Struct(f"<{KEY_BYTES}sII")
 EXTENSION = "remembered"
-"""That of a run's file name, by which `peerdisco.read` knows it."""
+"""The file extension of a run, by which `peerdisco.read` recognizes memoized results."""
 CODE = "remembered:code"
 """The tag's attribute with the hash of the function that has made its results."""
 FUNCTION_NOTE = "remembered:function"
@@ -40,7 +40,7 @@ CHANGES_SHOWN_MAX = 6
 
 
 class Listing(NamedTuple):
-    """What is stored under a name. A name without runs is free for any function."""
+    """The stored state of one `remember` name. Any function may use a name that has no runs."""
 
     runs: tuple[str, ...] = ()
     code: str = ""
@@ -49,16 +49,16 @@ class Listing(NamedTuple):
 
 
 class MemoStore(Protocol):
-    """Holds the runs of one name. Methods raise StorageError and OSError."""
+    """Storage for the memoized results of one name. Methods raise StorageError and OSError."""
 
     def try_lock(self, job: str, locks: ExitStack) -> str:
         """Exclude other clusters until `locks` closes. If one has the lock, describe its job."""
 
     async def list(self, known: Listing) -> Listing:
-        """What is there now; `known` itself if that is still true."""
+        """Return the current listing of stored results, or `known` if nothing has changed."""
 
     async def mark(self, code: str) -> None:
-        """Note the function whose results the runs are."""
+        """Record the hash of the function that computes the stored results."""
 
     async def note(self, key: str, text: str) -> None:
         """Set one of the NOTES, after `mark`."""
@@ -67,14 +67,17 @@ class MemoStore(Protocol):
         """Store a run, and return its name for `add`."""
 
     async def add(self, known: Listing, run: str, instead_of: Collection[str]) -> Listing | None:
-        """List a run; None if others must be listed first, since `known` is outdated."""
+        """Add a run to the listing, replacing the runs in `instead_of`, and return the new listing.
+
+        Return None if `known` is outdated, in which case the caller must call `list` first.
+        """
 
     async def read(self, run: str, offset: int, size: int) -> bytes:
         """Read a part of a run, up to its end. Raises LookupError if it is lost."""
 
 
 def objection(found: Listing, limits: CallLimits) -> str:
-    """Say why a function must not use what is stored; empty if it may."""
+    """Return the reason why a function must not reuse the stored results, or an empty string."""
     name = limits.remember
     if found.runs and not found.code:
         return f"the tag {name!r} has other data than remembered results: choose another name"
@@ -108,7 +111,7 @@ def encode_note(entries: Mapping[str, str]) -> str:
 
 
 def decode_note(text: str | None) -> dict[str, str]:
-    """Return no entries for a note that is missing or damaged."""
+    """Decode a JSON note into a dictionary, which is empty if the note is missing or corrupt."""
     try:
         return msgspec.json.decode(text or "{}", type=dict[str, str])
     except msgspec.DecodeError:
@@ -117,13 +120,13 @@ def decode_note(text: str | None) -> dict[str, str]:
 
 def run_of(results: Collection[Result]) -> bytes:
     """Encode results as a run."""
-    index = (ENTRY.pack(one.key, len(one.value), len(one.arguments)) for one in results)
-    records = (part for one in results for part in (one.value, one.arguments))
+    index = (ENTRY.pack(result.key, len(result.value), len(result.arguments)) for result in results)
+    records = (part for result in results for part in (result.value, result.arguments))
     return b"".join([HEAD.pack(MAGIC, len(results)), *index, *records])
 
 
 def records_offset(head: bytes) -> int:
-    """Where the index of a run ends. Raises ValueError if these are not a run's first bytes."""
+    """Return the offset at which a run's records start. Raises ValueError for an invalid header."""
     if len(head) < HEAD.size or not head.startswith(MAGIC):
         raise ValueError("it does not hold remembered results")
     count: int = HEAD.unpack_from(head)[1]
@@ -134,14 +137,16 @@ def results_in(run: bytes) -> Iterator[Result]:
     """Decode a run. Raises ValueError."""
     end = records_offset(run)
     for key, value_bytes, argument_bytes in ENTRY.iter_unpack(run[HEAD.size : end]):
-        start, middle = end, end + value_bytes
+        start = end
+        middle = end + value_bytes
         end = middle + argument_bytes
         yield Result(key, run[start:middle], run[middle:end])
 
 
-def merged(runs: Sequence[bytes]) -> bytes:
-    """Make one run of several."""
-    parts = [(run[HEAD.size : (end := records_offset(run))], run[end:]) for run in runs]
+def merge_runs(runs: Sequence[bytes]) -> bytes:
+    """Merge several encoded runs of memoized results into one run."""
+    offsets = [records_offset(run) for run in runs]
+    parts = [(run[HEAD.size : end], run[end:]) for run, end in zip(runs, offsets, strict=True)]
     index = b"".join(index for index, _ in parts)
     head = HEAD.pack(MAGIC, len(index) // ENTRY.size)
     return b"".join([head, index, *(records for _, records in parts)])

@@ -42,7 +42,10 @@ _LABEL = re.compile(r"[\w./-]+(=[\w./:+-]+)?", re.ASCII)
 
 
 class Reserved(NamedTuple):
-    """What the running tasks of a node have; `gpus` are the thousandths of each device."""
+    """The resources reserved by a node's running tasks.
+
+    `gpus` has the thousandths of each device.
+    """
 
     slots: int
     memory_bytes: int
@@ -50,7 +53,11 @@ class Reserved(NamedTuple):
 
 
 def reserved(need: Resources, capacity: Capacity) -> Resources:
-    """What a node sets aside for a task: everything, if it asks for more memory than there is."""
+    """Return the resources that a node reserves for a task.
+
+    A task that requests more memory than the node has is given all of the node's memory, and
+    normally all of its slots.
+    """
     if need.memory_bytes <= capacity.memory_bytes:
         return need
     if need.is_run:
@@ -60,7 +67,7 @@ def reserved(need: Resources, capacity: Capacity) -> Resources:
 
 
 def tasks_at_once(need: Resources, capacity: Capacity) -> int:
-    """How many such tasks an idle node can run side by side."""
+    """Return how many tasks with these requirements an idle node can run concurrently."""
     if missing_labels(need.labels, capacity.labels):
         return 0
     need = reserved(need, capacity)
@@ -73,23 +80,29 @@ def tasks_at_once(need: Resources, capacity: Capacity) -> int:
 
 
 def taken_by(tasks: Iterable[tuple[Resources, Sequence[int]]], capacity: Capacity) -> Reserved:
-    """The sum of these tasks' resources; each comes with the numbers of its devices."""
-    slots, memory_bytes, gpus = 0, 0, [0] * capacity.gpus
+    """Return the total resources reserved by tasks, given as (resources, GPU numbers) pairs."""
+    slots = 0
+    memory_bytes = 0
+    gpus = [0] * capacity.gpus
     for asked, devices in tasks:
-        has = reserved(asked, capacity)
-        slots, memory_bytes = slots + has.slots, memory_bytes + has.memory_bytes
+        granted = reserved(asked, capacity)
+        slots = slots + granted.slots
+        memory_bytes = memory_bytes + granted.memory_bytes
         for device in devices:
             gpus[device] += min(asked.gpus, GPU)
     return Reserved(slots, memory_bytes, tuple(gpus))
 
 
 def resources_of(spec: JobSpec, stage: int) -> Resources:
-    """What each task of a stage asks for: the stage's own values, else those of the job.
+    """Return the resources that each task of a stage requests.
+
+    The stage's values override the job's.
 
     The cluster's default for memory is only a limit, and reserves nothing. A job that a task has
     submitted reserves no memory either, or it could wait forever for that task's memory.
     """
-    own, job = spec.stages[stage], spec.options
+    own = spec.stages[stage]
+    job = spec.options
     is_only_limit = job.is_nested or (job.has_default_memory and own.memory_bytes is None)
     return Resources(
         cpus=job.cpus if own.cpus is None else own.cpus,
@@ -101,27 +114,31 @@ def resources_of(spec: JobSpec, stage: int) -> Resources:
 
 
 def memory_limit(spec: JobSpec, stage: int) -> int:
-    """The memory limit of the processes of a stage's tasks; 0 for none."""
+    """Return the memory limit in bytes for the task processes of a stage, or 0 if there is none."""
     own = spec.stages[stage].memory_bytes
     return (spec.options.memory_bytes or 0) if own is None else own
 
 
 def has_own_memory(spec: JobSpec, stage: int) -> bool:
-    """Whether the tasks of a stage have a memory limit that is not the cluster's default."""
+    """Return True if a stage's tasks have a memory limit other than the cluster's default."""
     is_default = spec.options.has_default_memory and spec.stages[stage].memory_bytes is None
     return memory_limit(spec, stage) > 0 and not is_default
 
 
 def task_variables(asked: Resources, devices: Sequence[str]) -> Variables:
-    """The environment variables of a task with these GPUs, only for what it asks for."""
+    """Return the environment variables that limit a task to its requested threads and GPUs."""
     threads = [(name, str(asked.cpus)) for name in THREAD_VARIABLES if asked.cpus]
     return (*threads, (GPU_VARIABLE, ",".join(devices))) if asked.gpus else tuple(threads)
 
 
 def wire_of_stages(stages: Iterable[StageSpec]) -> int:
-    """The lowest wire version whose nodes give these stages their own resources."""
-    own = (value for one in stages for value in (one.cpus, one.memory_bytes, one.gpus, one.labels))
-    return Feature.RESOURCES.since if any(value is not None for value in own) else 1
+    """Return the lowest wire version that supports the per-stage resources of these stages."""
+    overrides = (
+        value
+        for stage in stages
+        for value in (stage.cpus, stage.memory_bytes, stage.gpus, stage.labels)
+    )
+    return Feature.RESOURCES.since if any(value is not None for value in overrides) else 1
 
 
 def check_resources(asked: Resources) -> None:
@@ -135,9 +152,12 @@ def check_resources(asked: Resources) -> None:
 
 
 def checked_labels(labels: str | Iterable[str]) -> tuple[str, ...]:
-    """Labels without repeats, from a list or a text with commas. Raises ValueError."""
+    """Validate a list or a comma-separated string of labels, and remove duplicates.
+
+    Raises ValueError.
+    """
     if isinstance(labels, str):
-        labels = filter(None, (one.strip() for one in labels.split(",")))
+        labels = filter(None, (part.strip() for part in labels.split(",")))
     unique = tuple(dict.fromkeys(labels))
     for label in unique:
         if not _LABEL.fullmatch(label):
@@ -150,6 +170,9 @@ def checked_labels(labels: str | Iterable[str]) -> tuple[str, ...]:
 
 
 def missing_labels(wanted: Iterable[str], declared: Sequence[str]) -> list[str]:
-    """The wanted labels that a node lacks. A bare name is matched by any value of that name."""
+    """Return the required labels that a node lacks.
+
+    A bare name matches `name=value` for any value.
+    """
     names = [label.partition("=")[0] for label in declared]
     return [label for label in wanted if label not in declared and label not in names]

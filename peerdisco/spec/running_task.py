@@ -1,4 +1,4 @@
-"""`RUNNING`: the task that runs in this process now, for code that is not handed it.
+"""`RUNNING` gives code anywhere in a process access to the task that is currently running.
 
 Workers set it (`worker/context.py`). A job's functions see it as `Task` (`functions/task.py`).
 """
@@ -18,14 +18,14 @@ from peerdisco.spec.findings import Findings
 T = TypeVar("T")
 
 CALL_COUNTS: ContextVar[dict[str, int] | None] = ContextVar("call_counts", default=None)
-"""The counters of a call that runs beside others; its task adds them up."""
+"""The counters of one concurrent call. The task adds them to its own counters."""
 
 
 class RowWatcher(Protocol):
-    """A running task, as its readers see it."""
+    """The interface through which input readers report line numbers and bad records to a task."""
 
     unread: int
-    """How many records it has read besides its entries."""
+    """The number of records that the task has read in addition to its input entries."""
 
     @property
     def skips(self) -> bool:
@@ -41,21 +41,21 @@ class RowWatcher(Protocol):
         line: int = 0,
         row: int = 0,
     ) -> None:
-        """See `peerdisco/functions/bad_records.py`."""
+        """Report a bad record that is being skipped. See `peerdisco/functions/bad_records.py`."""
 
     def follow(self, name: str, line: Callable[[], int] | None) -> None:
-        """Learn how to get the line of the last entry of an input; None if that is over."""
+        """Register a function that returns an input's current line, or pass None to remove it."""
 
 
 class PhaseCounter(Protocol):
-    """The `Stopwatch` of `timing.py`."""
+    """The interface of `timing.Stopwatch`, which measures the phases of a task."""
 
     def enter(self, phase: Any) -> None: ...
     def leave(self, phase: Any) -> None: ...
 
 
 class Signal(Protocol):
-    """What a task's thread waits for, as for a `threading.Event`."""
+    """An event that a task's thread can wait for, with the interface of `threading.Event`."""
 
     def set(self) -> None: ...
     def clear(self) -> None: ...
@@ -66,16 +66,16 @@ class CallHost(Protocol):
     """The event loop of a task's process, for calls with limits (`worker/calls/`)."""
 
     def start(self, work: Coroutine[Any, Any, None]) -> None:
-        """Run a coroutine on the loop; from any thread."""
+        """Run a coroutine on the event loop. This may be called from any thread."""
 
     def soon(self, callback: Callable[[], None]) -> None:
-        """Call a function on the loop; from any thread."""
+        """Schedule a callback on the event loop. This may be called from any thread."""
 
     def event(self) -> Signal: ...
     def wall_time(self) -> float: ...
 
     async def exchange(self, request: CallRequest) -> CallGrant | None:
-        """Ask the job's coordinator; None if that has failed."""
+        """Send a request to the job's coordinator, and return its grant, or None on failure."""
 
     async def in_thread(self, work: Callable[[], T]) -> T: ...
 
@@ -180,23 +180,31 @@ class CurrentTask:
 
     @property
     def watcher(self) -> RowWatcher | None:
-        """What a reader reports its lines and bad rows to; None outside a `step`."""
+        """The object to which readers report lines and bad rows, or None outside a `step`."""
         facts = self._stepping.get()
         return facts.watcher if facts else None
 
     @property
     def warn(self) -> Callable[[str], None] | None:
-        """Makes a warning the job's; None outside a `step`, and for calls, which warn as usual."""
+        """The function that reports a warning as a job event.
+
+        It is None outside a `step`, and in jobs over items, which use ordinary Python warnings.
+        """
         facts = self._stepping.get()
         return facts.warn if facts and not facts.has_items else None
 
     def enter(self, facts: TaskFacts | None) -> None:
         """Make this the running task."""
-        self.facts, self.counts, self.is_forked = facts, facts.counts if facts else {}, False
+        self.facts = facts
+        self.counts = facts.counts if facts else {}
+        self.is_forked = False
 
     @contextmanager
     def step(self, facts: TaskFacts) -> Iterator[None]:
-        """Run a step of a task. What other threads read meanwhile is not the task's input."""
+        """Make a task current while it runs one step.
+
+        Reads by other threads are not attributed to it.
+        """
         self.enter(facts)  # in the simulator, other tasks ran since its last step
         outer = self._stepping.set(facts)
         try:

@@ -1,9 +1,9 @@
-"""How a job with `sort="total"` gets the ranges of keys that are its partitions. Pure.
+"""Chooses the samples from which a job with `sort="total"` computes its key ranges. Pure.
 
-Such a job runs its two stages twice. First the map has tasks for only some of the inputs, which
-write samples of their keys, and one reduce makes the ranges of these, as a side result. These are
-ordinary tasks, with retries and backups. Then `RangesFixed` names that blob, all tasks are
-forgotten, and the job begins in earnest. Next: `peerdisco/worker/sampling.py`.
+Such a job runs its two stages twice. In the first round, map tasks sample the keys of some inputs,
+and one reduce task computes the ranges as a side result. These are ordinary tasks, with retries and
+speculative execution. `RangesFixed` then records that result, all tasks are discarded, and the real
+job starts. The workers' side is in `peerdisco/worker/sampling.py`.
 """
 
 from __future__ import annotations
@@ -29,13 +29,13 @@ TASK_KEYS_MIN, TASK_KEYS_MAX = 256, 1 << 14
 KEYS_MAX = INPUTS_MAX * TASK_KEYS_MIN
 
 
-def sampled(inputs: Sequence[T]) -> list[T]:
-    """The inputs that are sampled: the middle ones of equally long stretches."""
+def choose_sample_inputs(inputs: Sequence[T]) -> list[T]:
+    """Return an evenly spaced selection of the inputs, whose keys will be sampled."""
     count = min(len(inputs), max(INPUTS_MIN, len(inputs) // INPUTS_STEP), INPUTS_MAX)
     return [inputs[(2 * number + 1) * len(inputs) // (2 * count)] for number in range(count)]
 
 
 def keys_per_task(partitions: int, tasks: int) -> int:
-    """How many keys each of the sampling tasks may write."""
+    """Return how many keys each sampling task may write."""
     total = min(max(KEYS_MIN, KEYS_PER_PARTITION * partitions), KEYS_MAX)
     return min(max(TASK_KEYS_MIN, total // max(1, tasks)), TASK_KEYS_MAX)

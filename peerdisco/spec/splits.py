@@ -22,18 +22,18 @@ TRAILER_BYTES = 8
 
 
 def split_inputs(inputs: Iterable[Input], spec: JobSpec) -> Iterator[Input]:
-    """A job's inputs, tags expanded, with the splits of each large file in its place."""
+    """Yield a job's inputs, replacing each large Parquet file with one input per split."""
     splits = {(name, url): split for name, url, split in spec.splits}
-    for one in inputs:
-        if one.urls and (split := splits.get((one.name, one.urls[0]))):
+    for job_input in inputs:
+        if job_input.urls and (split := splits.get((job_input.name, job_input.urls[0]))):
             for number in range(split.count):
-                yield replace(one, split=replace(split, number=number))
+                yield replace(job_input, split=replace(split, number=number))
         else:
-            yield one
+            yield job_input
 
 
 def footer_size(read_at: ReadAt, size: int) -> int:
-    """The size of a file's footer with its trailer; 0 if the file is not Parquet."""
+    """Return the size of a Parquet file's footer and trailer, or 0 if the file is not Parquet."""
     trailer = read_at(max(0, size - TRAILER_BYTES), TRAILER_BYTES)
     length = int.from_bytes(trailer[:4], "little") + TRAILER_BYTES
     return length if trailer[4:] == MAGIC and length < size else 0

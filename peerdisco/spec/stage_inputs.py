@@ -1,8 +1,9 @@
-"""Which stage reads which of a job's named inputs, and the decisions that this depends on. Pure.
+"""Determines which stage reads each named input of a job. Pure.
 
-The first stage reads all that no stage lists. A later stage has a *scan task* for each part of the
-inputs that it lists with conditions that hold, after the tasks of its grouping. Whoever writes the
-conditions must see to it that they hold in one stage at most. `pruning.py` may leave out parts.
+The first stage reads every input that no stage lists. A later stage lists inputs with conditions.
+It has a scan task for each part of an input whose conditions hold, after the tasks of its grouping.
+The planner must ensure that an input's conditions hold in at most one stage. `pruning.py` may omit
+parts.
 """
 
 from __future__ import annotations
@@ -26,16 +27,16 @@ Contributions = Callable[[int], Mapping[str, Gathered]]
 
 
 def read_later(stages: Sequence[StageSpec]) -> frozenset[str]:
-    """The names of the inputs that the first stage leaves to others."""
-    later = frozenset(one.name for stage in stages[1:] for one in stage.inputs)
-    return later.difference(one.name for stage in stages[:1] for one in stage.inputs)
+    """Return the names of the inputs that are read by later stages and not by the first stage."""
+    later = frozenset(entry.name for stage in stages[1:] for entry in stage.inputs)
+    return later.difference(entry.name for stage in stages[:1] for entry in stage.inputs)
 
 
 def may_read(stages: Sequence[StageSpec], stage: int, name: str) -> bool:
-    """Whether a stage reads a named input, at least after some decisions."""
+    """Return True if a stage reads a named input, or might after runtime decisions."""
     if not stage:
         return name not in read_later(stages)
-    return any(one.name == name for one in stages[stage].inputs)
+    return any(entry.name == name for entry in stages[stage].inputs)
 
 
 def scanned_by(
@@ -46,30 +47,35 @@ def scanned_by(
     *,
     may_prune: bool = True,
 ) -> list[int]:
-    """The numbers of the inputs for which a stage after the first has scan tasks."""
+    """Return the numbers of the inputs that a stage scans.
+
+    The list is empty for the first stage.
+    """
     if not stage or not stages[stage].inputs:
         return []
     is_within = {
-        one.name: _total(one, before(number + 1)) <= one.limit
+        decision.name: _total(decision, before(number + 1)) <= decision.limit
         for number, earlier in enumerate(stages[:stage])
-        for one in earlier.decisions
+        for decision in earlier.decisions
     }
     names = {
-        one.name
-        for one in stages[stage].inputs
-        if all(map(is_within.get, one.within)) and not any(map(is_within.get, one.beyond))
+        entry.name
+        for entry in stages[stage].inputs
+        if all(map(is_within.get, entry.within)) and not any(map(is_within.get, entry.beyond))
     }
-    numbers = [number for number, one in enumerate(inputs if names else ()) if one.name in names]
+    numbers = []
+    if names:
+        numbers = [number for number, part in enumerate(inputs) if part.name in names]
     prunings = [pruning for earlier in stages[:stage] for pruning in earlier.prunings]
     return prune(numbers, inputs, prunings, before(stage)) if may_prune and prunings else numbers
 
 
 def decided(stages: Sequence[StageSpec], stage: int, before: Contributions) -> tuple[str, ...]:
-    """The texts of a complete stage's decisions."""
+    """Return messages that describe the outcomes of a finished stage's runtime decisions."""
     texts = []
-    for one in stages[stage].decisions:
-        total = _total(one, before(stage + 1))
-        text = one.if_within if total <= one.limit else one.if_beyond
+    for decision in stages[stage].decisions:
+        total = _total(decision, before(stage + 1))
+        text = decision.if_within if total <= decision.limit else decision.if_beyond
         texts.append(text.replace(SIZE, format_size(total)))
     return tuple(filter(None, texts))
 
@@ -79,15 +85,15 @@ def _total(decision: Decision, known: Mapping[str, Gathered]) -> int:
 
 
 def wire_of_plan(stages: Sequence[StageSpec]) -> int:
-    """The lowest wire version whose coordinators make the tasks that these stages ask for."""
+    """Return the lowest wire version that supports all features that these stages use."""
     used = {
-        Feature.STAGE_INPUTS: any(one.inputs for one in stages),
-        Feature.CONTRIBUTIONS: any(one.decisions for one in stages),
-        Feature.SHARES: any(one.tasks_min or one.divides for one in stages),
+        Feature.STAGE_INPUTS: any(stage.inputs for stage in stages),
+        Feature.CONTRIBUTIONS: any(stage.decisions for stage in stages),
+        Feature.SHARES: any(stage.tasks_min or stage.divides for stage in stages),
         Feature.FEWER_TASKS: any(
             stage.inputs and stage.grouping is Grouping.GROUP_ALL for stage in stages[:1]
         ),
-        Feature.CALL_LIMITS: any(one.calls for one in stages),
+        Feature.CALL_LIMITS: any(stage.calls for stage in stages),
         Feature.CALL_BATCHES: any(
             limits.batch_size or limits.max_failures for stage in stages for limits in stage.calls
         ),
@@ -96,23 +102,23 @@ def wire_of_plan(stages: Sequence[StageSpec]) -> int:
 
 
 def problems(spec: JobSpec) -> Iterator[str]:
-    """Yield what is wrong with the inputs and decisions of a job's stages."""
+    """Yield a message for each error in the inputs and decisions of a job's stages."""
     if spec.wire < (wire := wire_of_plan(spec.stages)):
         yield f"the job's stages need wire version {wire}"
-    if not any(one.inputs or one.decisions for one in spec.stages):
+    if not any(stage.inputs or stage.decisions for stage in spec.stages):
         return
-    if spec.by_ranges or spec.blocks is not None or any(one.concurrent for one in spec.stages):
+    if spec.by_ranges or spec.blocks is not None or any(stage.concurrent for stage in spec.stages):
         yield "stages with inputs or decisions need a pipeline without concurrent stages"
-    made: set[str] = set()
+    decision_names: set[str] = set()
     for number, stage in enumerate(spec.stages):
         if number and stage.inputs and stage.grouping not in (Grouping.SPLIT, Grouping.GROUP_LABEL):
             yield f"stage {stage.name!r} has inputs, so its grouping must be split or group_label"
-        if len({one.name for one in stage.inputs}) < len(stage.inputs):
+        if len({entry.name for entry in stage.inputs}) < len(stage.inputs):
             yield f"stage {stage.name!r} lists an input twice"
-        for name in (name for one in stage.inputs for name in (*one.within, *one.beyond)):
-            if name not in made:
+        for name in (name for entry in stage.inputs for name in (*entry.within, *entry.beyond)):
+            if name not in decision_names:
                 yield f"stage {stage.name!r} depends on {name!r}, which no earlier stage decides"
         for decision in stage.decisions:
-            if decision.name in made:
+            if decision.name in decision_names:
                 yield f"two decisions are named {decision.name!r}"
-            made.add(decision.name)
+            decision_names.add(decision.name)

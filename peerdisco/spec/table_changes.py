@@ -12,7 +12,7 @@ A write that has read its target brings a *snapshot*, and removes only parts tha
 If a rewrite has listed A and B and finds A, B and C, then C stays. If it finds only B, another
 write has replaced A, and the rewrite is refused, since it would bring back the old rows of A.
 
-Next: `coordination/leader/output_tag.py` for tags, and `stores/ledger.py` for folders.
+See also `coordination/leader/output_tag.py` for tags, and `stores/ledger.py` for folders.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ _TRAILING_ZEROS = re.compile(r"(\.\d*[1-9])0+(?=Z?$)|\.0+(?=Z?$)")
 
 
 class Misfit(ValueError):
-    """Another write has changed the target, so that this one would lose or mix up rows."""
+    """A concurrent write has changed the table, so this write would lose or mix up rows."""
 
     def __init__(self, difference: str) -> None:
         super().__init__(
@@ -56,7 +56,7 @@ class Misfit(ValueError):
 
 
 class PartName(NamedTuple):
-    """What the path of a part says; `folder` is empty or ends with a slash."""
+    """The fields encoded in the path of a table's part file. `folder` is empty or ends with `/`."""
 
     folder: str
     number: int
@@ -70,20 +70,20 @@ class PartName(NamedTuple):
         return bool(self.write) and not self.number
 
 
-def parsed(path: str) -> PartName | None:
-    """Read a path within a table, or the name in a tag; None unless it is that of a part."""
+def parse_part_path(path: str) -> PartName | None:
+    """Parse the path of a part file in a table or a tag. Return None if it is not a part."""
     *folders, name = path.removeprefix("./").split("/")
     if not is_part(name) or not all(map(is_partition, folders)):
         return None
-    _, number, mark, *more = name.partition(".")[0].split("-")
-    if folders and not more:  # the output of another job, which lies within the folder
+    _, number, mark, *suffixes = name.partition(".")[0].split("-")
+    if folders and not suffixes:  # the output of another job, which lies within the folder
         return None
-    write, kind = more or ("", mark)
-    return PartName("".join(f"{one}/" for one in folders), int(number), mark, write, kind)
+    write, kind = suffixes or ("", mark)
+    return PartName("".join(f"{folder}/" for folder in folders), int(number), mark, write, kind)
 
 
 def kind_of(columns: bytes) -> str:
-    """The short hash of what all parts of a table have in common."""
+    """Return a short hash of a table's encoded columns, for use in the names of its part files."""
     return blake2b(columns, digest_size=4).hexdigest()
 
 
@@ -138,7 +138,10 @@ class Write(NamedTuple):
 
     @property
     def id(self) -> str:
-        """It is longer than a mark, since an append with a known id is left out."""
+        """The ID that this write shares with the jobs that resume it.
+
+        It is longer than a job's mark, because a collision would cause an append to be skipped.
+        """
         digits = blake2b(self.first_job.encode(), digest_size=8).hexdigest()
         if self.change.mode == APPEND or not supports(self.change.wire, Feature.SAFE_WRITES):
             return digits
@@ -151,23 +154,27 @@ class Write(NamedTuple):
 
     @property
     def replaces_all(self) -> bool:
-        """Whether it removes whatever the table contains when it commits."""
+        """Whether the write removes everything that the table contains at commit time."""
         return self.change.mode == REPLACE and self.change.snapshot is None
 
     def is_done_by(self, mark: str, write: str) -> bool:
-        """Whether a commit of that job leaves this one nothing to do."""
+        """Return True if the commit with this job mark and write ID has applied this write."""
         return write == self.id and (mark == self.mark or self.applies_once)
 
     def paths(self, form: str, kind: str, folders: Sequence[str], *, has_rows: bool) -> list[str]:
-        """The paths of its parts, given the folder of each."""
+        """Return the paths of this write's part files, given the folder of each part."""
         digits = max(DIGITS_MIN, len(str(len(folders))))
         end = f"{self.mark}-{self.id}-{kind}.{FORMATS[form]}"
         numbered = enumerate(folders, int(has_rows))
         return [f"{folder}part-{number:0{digits}}-{end}" for number, folder in numbered]
 
     def replaced(self, folders: Iterable[str], own: Collection[str]) -> set[str]:
-        """Return the folders in which it may replace rows, given the folders of its own parts."""
-        mode, snapshot = self.change.mode, self.change.snapshot
+        """Return the folders in which this write may replace rows.
+
+        `own` lists the folders it writes.
+        """
+        mode = self.change.mode
+        snapshot = self.change.snapshot
         if mode in MERGES and snapshot is not None:
             return in_partitions(folders, ["/".join(snapshot.within)])
         if mode == REPLACE_PARTITIONS:
@@ -175,7 +182,10 @@ class Write(NamedTuple):
         return set(folders if mode == REPLACE else ())
 
     def applied(self, present: Sequence[str], new: Sequence[str]) -> tuple[set[str], list[str]]:
-        """Which of a table's paths go, and which of the new ones come. Raises Misfit."""
+        """Return the existing paths to remove and the new paths to add.
+
+        Raises Misfit on a conflict.
+        """
         if self.replaces_all:
             return set(present), list(new)
         own = list(_parts(new).values())
@@ -236,8 +246,14 @@ class Write(NamedTuple):
         return {kind, *self.change.fitting} if kind == self.change.kind else {kind}
 
     def in_tag(self, present: Sequence[str], new: Sequence[str]) -> tuple[set[str], list[str]]:
-        """Like `applied`, for the names in a tag, and changing nothing if the write is there."""
-        if any(one and self.is_done_by(one.mark, one.write) for one in map(parsed, present)):
+        """Return the names to remove from and add to a tag.
+
+        Both are empty if the write is already applied.
+        """
+        if any(
+            part and self.is_done_by(part.mark, part.write)
+            for part in map(parse_part_path, present)
+        ):
             return set(), []
         removed, added = self.applied(present, new)
         return removed, list(map(name_in_table, added))
@@ -258,7 +274,7 @@ def _check_new_partitions(added: set[str], listed: set[str], own_folders: Collec
 def _parts(paths: Iterable[str]) -> dict[str, PartName]:
     parts = {}
     for path in paths:
-        if (part := parsed(path)) is None:
+        if (part := parse_part_path(path)) is None:
             raise Misfit(f"it contains {path or 'a blob'}, which no job has written")
         parts[path] = part
     return parts

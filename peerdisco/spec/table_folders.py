@@ -1,13 +1,13 @@
-"""Tables that are folders of files, as Spark, Hive and pandas write them. Pure: names only.
+"""Parses the file names of Hive-style partitioned tables, as Spark and pandas write them. Pure.
 
     sales/_SUCCESS
     sales/year=2026/city=Oslo/part-0.parquet
     sales/year=2026/city=Oslo/.part-0.parquet.crc
 
 `year` and `city` are *partition columns*: the files below these folders do not contain them.
-A file has them only if it was found in a folder, not if it was given by itself. Its name tells a
-task so by a `.` before them: `sales/./year=2026/city=Oslo/part-0.parquet`.
-Next: `client/storage/folders.py`, which lists folders, and `parquet_reader`.
+A file has these columns only if it was found by listing a folder, not if it was named directly.
+A `.` in its name marks this for tasks: `sales/./year=2026/city=Oslo/part-0.parquet`.
+`client/storage/folders.py` lists the folders, and `parquet_reader` adds the columns.
 """
 
 from __future__ import annotations
@@ -28,17 +28,17 @@ _INTEGER = re.compile(r"-?[0-9]{1,18}")
 
 
 def is_marker(name: str) -> bool:
-    """Whether a file is one of those that writers leave beside the data."""
+    """Return True for a metadata file that writers leave beside the data, such as `_SUCCESS`."""
     return _MARKER.fullmatch(_path(name).rpartition("/")[2]) is not None
 
 
 def is_partition(folder: str) -> bool:
-    """Whether the name of a folder gives the value of a column."""
+    """Return True if a folder's name has the form `column=value`."""
     return _PARTITION.fullmatch(folder) is not None
 
 
 def partition_folders(name: str) -> list[str]:
-    """The folders directly above a file that give the values of columns, outermost first."""
+    """Return the `column=value` folders directly above a file, outermost first."""
     return list(takewhile(is_partition, reversed(_path(name).split("/")[:-1])))[::-1]
 
 
@@ -52,7 +52,10 @@ def name_in_table(name: str) -> str:
 
 
 def partition_values(name: str, texts: Iterable[str] = ()) -> dict[str, int | str | None]:
-    """The partition columns of a `name_in_table`. Digits are an integer, except in `texts`."""
+    """Return the partition values in a file name that `name_in_table` has marked.
+
+    Values that consist of digits become integers, except in the columns listed in `texts`.
+    """
     values: dict[str, int | str | None] = {}
     folders = partition_folders(name)
     if _path(name).split("/")[: -1 - len(folders)][-1:] != ["."]:

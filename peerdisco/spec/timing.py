@@ -1,4 +1,4 @@
-"""Where the time of attempts went, and the stopwatch that measures it. Pure."""
+"""Measures how much time task attempts spend in each phase, such as fetching or sorting. Pure."""
 
 from __future__ import annotations
 
@@ -74,14 +74,14 @@ class Phase(enum.IntEnum):
 
 
 class Stopwatch:
-    """Divides time among phases. It goes to the one that was entered last, by any thread."""
+    """Attributes elapsed time to phases. The phase that any thread entered last is charged."""
 
     def __init__(self, clock: Callable[[], float], first: Phase) -> None:
         self._clock = clock
         self._spent_s = [0.0] * len(Phase)
         self._first = first
         self._entered: list[Phase] = []
-        """The latest comes first."""
+        """The active phases, with the most recently entered first."""
         self._counted_at = clock()
 
     @property
@@ -100,19 +100,29 @@ class Stopwatch:
             return
 
     def timing(self, cpu_s: float = 0.0, peak_bytes: int = 0, *, is_final: bool = False) -> Timing:
-        """The time so far. `is_final` says that the task writes results."""
+        """Return the time spent in each phase so far.
+
+        Pass `is_final` if the task writes job results.
+        """
         self._count()
         *spent_s, writing_s = self._spent_s
         spent_s[Phase.STORING if is_final else Phase.SORTING] += writing_s
-        fields = [*(max(0, int(one * MICROSECONDS)) for one in (*spent_s, cpu_s)), peak_bytes]
+        fields = [
+            *(max(0, int(seconds * MICROSECONDS)) for seconds in (*spent_s, cpu_s)),
+            peak_bytes,
+        ]
         return Timing(*fields)
 
     def _count(self) -> None:
         now = self._clock()
-        passed_s, self._counted_at = now - self._counted_at, now
+        passed_s = now - self._counted_at
+        self._counted_at = now
         self._spent_s[self.phase] += passed_s
 
 
 def with_node(worker: Timing, node: Timing) -> Timing:
-    """Add what a node has done before its worker, all of whose time it has counted as loading."""
+    """Add the time that a node spent preparing an attempt to the worker's timing.
+
+    The node counts the worker's whole run as loading, so the worker's total is subtracted.
+    """
     return worker.plus(Timing(max(0, node.loading - worker.total), node.fetching))

@@ -1,7 +1,7 @@
 """The options `env` and `secrets`, which set the environment variables of a job's tasks.
 
-A job stores the values of `env`, but only the names of its secrets. Next: `access/secret_store.py`
-and `runner/job_variables.py`.
+A job stores the values of `env`, but only the names of its secrets. `access/secret_store.py` stores
+the secrets, and `runner/job_variables.py` passes them to tasks.
 """
 
 from __future__ import annotations

@@ -24,7 +24,7 @@ from collections.abc import Iterable, Mapping
 
 
 class Feature(enum.Enum):
-    """What nodes and jobs can do from a wire version on; `since` is that version."""
+    """A capability of nodes and jobs. `since` is the wire version that introduced it."""
 
     VERSIONED_GROUPS = 2, "Job records and groups name a version; new voters vote as they join."
     EQUAL_KEYS = 2, "Equal keys go to the same partition, whatever their type and time zone."
@@ -93,7 +93,7 @@ class Feature(enum.Enum):
 
 
 def supports(wire: int, feature: Feature) -> bool:
-    """Whether nodes and jobs of a wire version have a feature."""
+    """Return True if nodes and jobs of a wire version support a feature."""
     return wire >= feature.since
 
 
@@ -102,7 +102,10 @@ OUTPUTS_WIRE = 4
 
 
 def outputs_wire(needed: int, wire: int) -> int:
-    """The version of a job's outputs, by what it needs and has. Only equal ones are reused."""
+    """Return the format version of a job's outputs. Outputs are reused only between equal versions.
+
+    `needed` is the lowest wire version that the job requires, and `wire` the version that it uses.
+    """
     return max(needed, min(wire, OUTPUTS_WIRE))
 
 
@@ -111,21 +114,21 @@ Wires = Mapping[str, tuple[int, int]]
 
 
 def common_wire(wires: Wires) -> int:
-    """The highest version that all nodes support."""
+    """Return the highest wire version that all nodes support."""
     return min((highest for _, highest in wires.values()), default=1)
 
 
 def wire_of_new_job(wires: Wires, needed: int) -> int:
-    """The version of the oldest release that understands a job which needs this version."""
+    """Return the wire version of the oldest running release that supports version `needed`."""
     return min((highest for _, highest in wires.values() if highest >= needed), default=needed)
 
 
 def nodes_of_release(nodes: Iterable[str], wires: Wires, wire: int) -> list[str]:
-    """The nodes whose highest version is this one."""
+    """Return the nodes whose highest supported wire version is `wire`."""
     return [node for node in nodes if wires.get(node, (1, 1))[1] == wire]
 
 
 def supporting_nodes(nodes: Iterable[str], wires: Wires, wire: int) -> list[str]:
-    """The nodes that are known to support a version."""
+    """Return the nodes that are known to support a wire version."""
     ranges = ((node, wires.get(node, (1, 1))) for node in nodes)
     return [node for node, (lowest, highest) in ranges if lowest <= wire <= highest]

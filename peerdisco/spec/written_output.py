@@ -5,7 +5,7 @@ folder. Each task also writes a *manifest*, which names its parts and their colu
 `COMMIT`, has a single task that reads the manifests and gives all parts one schema. It moves them
 into the folder; a tag is replaced by the coordinator, when the job has ended.
 
-Next: `worker/output/`, `coordination/state/parts/commit.py` and
+The implementation is in `worker/output/`, `coordination/state/parts/commit.py` and
 `coordination/leader/output_tag.py`.
 """
 
@@ -51,51 +51,51 @@ _QUERY = re.compile(r"\?.*?(?=::|$)")
 
 
 def is_commit(spec: JobSpec, stage: int) -> bool:
-    """Whether a stage is the one that commits a job's output."""
+    """Return True if this stage commits the job's output."""
     return bool(spec.output) and stage == len(spec.stages) - 1
 
 
 def is_writing(spec: JobSpec, stage: int) -> bool:
-    """Whether the tasks of a stage write a job's output."""
+    """Return True if the tasks of this stage write the job's output files."""
     return is_commit(spec, stage + 1)
 
 
 def commit_inputs(written: Sequence[Input]) -> list[Input]:
     """Select the commit's inputs: the manifests, and the parts only if their columns differ."""
-    kinds = {one.label for one in written} - {MANIFEST}
-    return [one for one in written if one.label == MANIFEST or len(kinds) > 1]
+    kinds = {output.label for output in written} - {MANIFEST}
+    return [output for output in written if output.label == MANIFEST or len(kinds) > 1]
 
 
 def final_parts(written: Sequence[Input], committed: Sequence[Input]) -> list[Input]:
-    """The parts for a tag: those that the commit has made instead, or else those of the tasks."""
-    replaced = [one for one in committed if one.label not in (MANIFEST, PATHS)]
-    return replaced or [one for one in written if one.label != MANIFEST]
+    """Return the parts to store in a tag: the commit's rewritten parts, or else the originals."""
+    replaced = [output for output in committed if output.label not in (MANIFEST, PATHS)]
+    return replaced or [output for output in written if output.label != MANIFEST]
 
 
 def part_names(job: str, form: str, count: int) -> list[str]:
-    """Names that sort in the order of the parts, and differ from those of other jobs."""
+    """Return file names for a job's parts. They sort in order, and are unique to the job."""
     digits = max(DIGITS_MIN, len(str(count - 1)))
     end = f"{mark_of(job)}.{FORMATS[form]}"
     return [f"part-{number:0{digits}}-{end}" for number in range(count)]
 
 
 def mark_of(job: str) -> str:
-    """The short hash of a job's name that is in the names of all its files."""
+    """Return the short hash of a job's name that appears in the names of all its output files."""
     return blake2b(job.encode(), digest_size=4).hexdigest()
 
 
 def is_mark(name: str) -> bool:
-    """Whether a name in `TEMPORARY` is a job's mark; Spark puts its own folders there."""
+    """Return True if a name in the `_temporary` folder is a job's hash, rather than Spark's."""
     return _MARK.fullmatch(name) is not None
 
 
 def is_part(name: str) -> bool:
-    """Whether a file's name is that of a part that some job has written."""
+    """Return True if a file name has the format of a part file written by a job."""
     return _PART.fullmatch(name) is not None
 
 
 def is_later_part(name: str) -> bool:
-    """Whether a file's name or path is that of a part after a job's first one."""
+    """Return True if a name or path refers to a part file whose number is greater than 0."""
     name = name.rpartition("/")[2]
     return is_part(name) and int(name.split("-")[1]) > 0
 
@@ -111,7 +111,7 @@ def is_folder(output: str) -> bool:
 
 
 def resumed_writers(spec: JobSpec) -> tuple[str, ...]:
-    """The jobs whose parts a resuming job may take over in its output folder."""
+    """Return the earlier jobs whose part files a resumed job may reuse in its output folder."""
     reuse = spec.reuse
     if reuse is None or not is_folder(spec.output) or reuse.resumed_stages < len(spec.stages) - 1:
         return ()
@@ -129,7 +129,7 @@ def without_tag_tokens(sql: str) -> str:
 
 
 def without_credentials(text: str, url: str) -> str:
-    """A message without the credentials of a URL, which a library may have put into it."""
+    """Remove a URL's credentials from a message, such as an error from a storage library."""
     logins = (login.removesuffix("@").split(":", 1)[-1] for login in _LOGIN.findall(url))
     pairs = (pair for query in _QUERY.findall(url) for pair in query[1:].split("&"))
     text = text.replace(url, shown(url))
