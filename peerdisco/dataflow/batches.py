@@ -1,6 +1,6 @@
 """Reads a record stream as batches of pairs or as tables, whichever of the two was written. Pure.
 
-pyarrow is imported only when a table is read or requested. Next: `formats.py`.
+pyarrow is imported only when a table is read or requested.
 """
 
 from __future__ import annotations
@@ -24,25 +24,25 @@ if TYPE_CHECKING:
 def read_batches(
     file: BinaryIO, *, trusted: bool, placeholders: bool = False, order: ColumnOrder | None = None
 ) -> Iterator[Batch]:
-    """The batches of a record stream; the rows of tables become pairs.
+    """Yield the batches of a record stream, converting the rows of tables to pairs.
 
-    With `trusted`, objects of any class are unpickled, as suits a worker that runs the user's code
-    anyway; without it, only plain data is. Streams that are read together share an `order`.
-    Raises CorruptRecords and UnsafeRecord.
+    With `trusted`, objects of any class are unpickled, which suits a worker that runs the user's
+    code anyway. Otherwise only plain data is loaded. Streams that are read together should share an
+    `order`. Raises CorruptRecords and UnsafeRecord.
     """
     order = order or ColumnOrder()
     decode = batch_decoder(trusted=trusted, placeholders=placeholders)
     for frame in read_frames(file):
         if frame.kind == TABLE:
             with arrow_needed():
-                from peerdisco.dataflow.columns.stored import decoded
-            yield from batches_in(decoded(frame, trusted=trusted), order)
+                from peerdisco.dataflow.columns.stored import decode_table
+            yield from batches_in(decode_table(frame, trusted=trusted), order)
         else:
             yield decode(frame)
 
 
 def batches_in(stored: Batch | Columns, order: ColumnOrder) -> Iterator[Batch]:
-    """A batch as it is, or the rows of a table as pairs."""
+    """Iterate over stored data as batches of pairs, converting it if it is a table."""
     if isinstance(stored, Batch):
         return iter((stored,))
     from peerdisco.dataflow.columns.tables import rows
@@ -51,23 +51,24 @@ def batches_in(stored: Batch | Columns, order: ColumnOrder) -> Iterator[Batch]:
 
 
 def read_tables(file: BinaryIO, *, trusted: bool) -> Iterator[Columns]:
-    """The tables of a record stream; pairs become tables with the columns `key` and `value`."""
+    """Iterate over a record stream as tables. Pairs become the columns `key` and `value`."""
     with arrow_needed():
-        from peerdisco.dataflow.columns.stored import decoded
+        from peerdisco.dataflow.columns.stored import decode_table
     decode = batch_decoder(trusted=trusted)
     return (
-        decoded(frame, trusted=trusted) if frame.kind == TABLE else table_of(decode(frame))
+        decode_table(frame, trusted=trusted) if frame.kind == TABLE else table_of(decode(frame))
         for frame in read_frames(file)
     )
 
 
 def tables_of(entries: Iterator[Any]) -> Iterator[Columns]:
-    """What a reader yields, as tables: its tables, its rows that are dictionaries, or its pairs.
+    """Convert a reader's entries, which may be tables, dictionaries or pairs, to tables.
 
     A reader without entries may return a `Header` or an empty table. Raises BadRecord.
     """
     with arrow_needed():
-        from peerdisco.dataflow.columns.arrays import pa
+        import pyarrow as pa
+
         from peerdisco.dataflow.columns.columns import Columns
     try:
         entries = chain([next(entries)], entries)
@@ -84,16 +85,18 @@ def tables_of(entries: Iterator[Any]) -> Iterator[Columns]:
         elif is_table(first):
             yield Columns(first)
         elif isinstance(first, Mapping):
-            yield Columns(_rows_table(islice(rest, CHUNK_RECORDS)))
+            yield Columns(_build_table(islice(rest, CHUNK_RECORDS)))
         else:
             yield table_of(Batch(*keys_and_values(take_chunk(rest, CHUNK_RECORDS)), None))
 
 
-def _rows_table(given: Iterator[Any]) -> Any:
-    """Dictionaries as a table with a column for each of their keys."""
-    from peerdisco.dataflow.columns.arrays import array_of, pa
+def _build_table(given: Iterator[Any]) -> Any:
+    """Build a table from dictionaries, with one column for each distinct key."""
+    import pyarrow as pa
 
-    rows = [_copied(row) for row in given]
+    from peerdisco.dataflow.columns.arrays import array_of
+
+    rows = [_copy_row(row) for row in given]
     arrays = {}
     for name in dict.fromkeys(chain.from_iterable(rows)):
         try:
@@ -103,26 +106,26 @@ def _rows_table(given: Iterator[Any]) -> Any:
     return pa.table(arrays)
 
 
-def _copied(row: Any) -> Any:
+def _copy_row(row: Any) -> Any:
     if not isinstance(row, Mapping):
         raise BadRecord(f"the rows of a table must all be dictionaries; got {shown(row)}")
     return snapshot((row, None))[0]  # a reader may change and yield it again
 
 
 def read_stored(file: BinaryIO) -> Iterator[Batch | Columns]:
-    """The batches or tables of a trusted record stream, as they were written."""
+    """Yield the batches and tables of a trusted record stream, without converting them."""
     decode = batch_decoder(trusted=True)
     for frame in read_frames(file):
         if frame.kind == TABLE:
             with arrow_needed():
-                from peerdisco.dataflow.columns.stored import decoded
-            yield decoded(frame, trusted=True)
+                from peerdisco.dataflow.columns.stored import decode_table
+            yield decode_table(frame, trusted=True)
         else:
             yield decode(frame)
 
 
 def table_of(batch: Batch) -> Columns:
-    """Pairs as a table with the columns `key` and `value`. Raises BadRecord."""
+    """Convert a batch of pairs to a table with the columns `key` and `value`. Raises BadRecord."""
     with arrow_needed():
         from peerdisco.dataflow.columns.columns import Columns
         from peerdisco.dataflow.columns.tables import pairs_table

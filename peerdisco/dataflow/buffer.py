@@ -1,7 +1,7 @@
 """A task's buffer of records, which can attribute an error to one of them. Pure.
 
 Records are stored long after their function yielded them, so an error names the record's number,
-key and value. Next: `collect.py`.
+key and value. `collect.py` uses this buffer.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ class RecordBuffer:
         self._checked_types = {} if checked is None else checked
 
     def emptied(self) -> RecordBuffer:
-        """An empty buffer that remembers which types were checked."""
+        """Return a new, empty buffer that shares this buffer's set of checked types."""
         return RecordBuffer(self._checked_types)
 
     def add(self, keys: list[Any], values: list[Any], number: int) -> None:
@@ -52,7 +52,7 @@ class RecordBuffer:
                 _round_trip(part)
 
     def with_record(self, error: BadRecord) -> BadRecord:
-        """The error, extended by the offending record if that is in this buffer."""
+        """Return the error with the offending record added, if that record is in this buffer."""
         for index, (key, value) in enumerate(zip(self.keys, self.values, strict=True)):
             if error.part is key or error.part is value:
                 chunk = bisect_right(self._starts, index) - 1

@@ -1,9 +1,11 @@
-"""The map side: from the records a function yields to one segment per label. Pure.
+"""The map side of a job: collects the records that a function yields into one segment per label.
 
-A collector takes chunks of records (never one record at a time), keeps them run-length encoded
-or partitioned and pickled until its memory limit, and then spills and finally merges them.
-It knows nothing of jobs. `combine.py` has the collectors for combiners; the reading side
-is `records.py` and `ordering.py`.
+Pure.
+
+A label is a partition number. A collector receives records in chunks, and buffers them either
+run-length encoded or partitioned and pickled. At its memory limit it spills them to disk, and at
+the end it merges the spills. `combine.py` contains the collectors for combiners. The reading side
+is in `records.py` and `ordering.py`.
 """
 
 from __future__ import annotations
@@ -47,27 +49,27 @@ _first, _second = itemgetter(0), itemgetter(1)
 T = TypeVar("T")
 Pairs = Sequence[tuple[Any, Any]]
 Labels = Callable[[Sequence[Any]], Sequence[int]]
-"""The labels of a column of keys."""
+"""A function that returns the label (partition number) of each key in a sequence."""
 
 
 class Collector(Protocol):
-    """Takes a task's records and writes segments."""
+    """Receives a task's records in chunks, and writes them as one segment per label."""
 
     def add(self, pairs: Pairs) -> int:
-        """Take a chunk of records; returns the estimated memory per record.
+        """Add a chunk of records, and return the estimated memory per record in bytes.
 
         Raises BadRecord, OSError, and what user functions raise.
         """
 
     def finish(self) -> list[Segment]:
-        """Write everything; returns the segments in label order."""
+        """Write all remaining records, and return the segments in label order."""
 
 
 class RunCollector:
-    """The collector of jobs without a combiner.
+    """Collects the records of a task that has no combiner.
 
-    With `ordered`, the records of a label keep the order in which they came; without, equal
-    records are gathered and counted. `partitions` is how many labels to expect.
+    With `ordered`, each label's records stay in arrival order. Otherwise, equal records are
+    run-length encoded. `partitions` is the expected number of labels.
     """
 
     def __init__(
@@ -105,7 +107,8 @@ class RunCollector:
 
     def _add(self, pairs: Pairs) -> int:
         keys, values = columns(pairs)
-        before, segments = self._runs.entries, self._segments
+        before = self._runs.entries
+        segments = self._segments
         is_counted = self._runs.is_worthwhile and self._runs.add(keys, values)
         if not is_counted:
             self._kept.add(keys, values, self._count + 1)
@@ -127,27 +130,28 @@ class RunCollector:
         return self._drain_kept(batches)
 
     def _drain_kept(self, counted: dict[int, list[Batch]]) -> dict[int, Iterable[Batch]]:
-        kept, self._kept, self._kept_bytes = self._kept, self._kept.emptied(), 0
+        kept = self._kept
+        self._kept = self._kept.emptied()
+        self._kept_bytes = 0
         batches: dict[int, Iterable[Batch]] = dict(counted)
         if kept.keys:
-            for label, some in split_lazily(
-                kept.keys, kept.values, self._labels(kept.keys)
-            ).items():
-                batches[label] = chain(batches.get(label, ()), some)
+            by_label = split_lazily(kept.keys, kept.values, self._labels(kept.keys))
+            for label, label_batches in by_label.items():
+                batches[label] = chain(batches.get(label, ()), label_batches)
         return batches
 
 
 class BareCollector:
-    """The collector of records that need not be pairs. All have one label, and keep their order."""
+    """Collects records that need not be key-value pairs, in order and under a single label."""
 
     def __init__(self, segments: SegmentWriter, label: int, memory_bytes_max: int) -> None:
         self._segments = segments
-        self._label = label
+        self._as_label = label
         self._memory_bytes_max = memory_bytes_max
 
     def add(self, pairs: Pairs) -> int:
         batch = bare(list(pairs))
-        self._segments.hold({self._label: [batch]})
+        self._segments.hold({self._as_label: [batch]})
         if self._segments.held_bytes > self._memory_bytes_max:
             self._segments.spill({})
         return entry_bytes(batch.keys, batch.values)
@@ -170,8 +174,8 @@ def columns(pairs: Pairs) -> tuple[list[Any], list[Any]]:
             return keys, values
     except (TypeError, IndexError, KeyError):
         pass
-    odd = next(pair for pair in pairs if not _is_pair(pair))
-    raise BadRecord(f"a record must be a pair (key, value); got {odd!r:.100}")
+    invalid = next(pair for pair in pairs if not _is_pair(pair))
+    raise BadRecord(f"a record must be a pair (key, value); got {invalid!r:.100}")
 
 
 def _is_pair(pair: Any) -> bool:
@@ -182,7 +186,7 @@ def _is_pair(pair: Any) -> bool:
 
 
 def entry_bytes(keys: Sequence[Any], values: Sequence[Any]) -> int:
-    """Roughly how much memory one of these records takes, from a sample of them."""
+    """Estimate the average memory per record in bytes, from a sample of the records."""
     step = max(1, len(keys) // _SAMPLE)
     sample = Batch(keys[::step], values[::step], None)
     try:
@@ -194,10 +198,11 @@ def entry_bytes(keys: Sequence[Any], values: Sequence[Any]) -> int:
 
 def _pickled_bytes(parts: list[Any]) -> int:
     """Estimate the pickled size; long containers are sampled, as pickling them is costly."""
-    short, size = [], 0
+    short = []
+    size = 0
     for part in {id(part): part for part in parts}.values():  # what is shared takes memory once
         if is_long(part):
-            items = _some_items(part)
+            items = _sample_items(part)
             size += len(pickle.dumps(items, 5)) * len(part) // len(items)
         else:
             short.append(part)
@@ -205,11 +210,11 @@ def _pickled_bytes(parts: list[Any]) -> int:
 
 
 def is_long(part: Any) -> bool:
-    """Whether a key or value is a container with many items."""
+    """Return True if a key or value is a built-in container with at least 1,024 items."""
     return type(part) in _CONTAINERS and len(part) >= _LONG
 
 
-def _some_items(container: Any) -> Sequence[Any]:
+def _sample_items(container: Any) -> Sequence[Any]:
     if isinstance(container, list | tuple):
         return container[:: len(container) // _LONG_SAMPLE]
     items = container.items() if isinstance(container, dict) else container
@@ -227,7 +232,7 @@ def labeller(
                 chosen = [partition(key, partitions, params) for key in keys]
             if native.types_of(chosen) <= {int}:
                 return chosen
-            return list(map(_label, chosen, keys))
+            return list(map(_as_label, chosen, keys))
 
         return labels
     if partitions > 1:
@@ -235,7 +240,7 @@ def labeller(
     return lambda keys: [0] * len(keys)
 
 
-def _label(chosen: Any, key: Any) -> int:
+def _as_label(chosen: Any, key: Any) -> int:
     try:
         return int(chosen)
     except (TypeError, ValueError):
@@ -246,7 +251,10 @@ def _label(chosen: Any, key: Any) -> int:
 
 
 def split(batch: Batch, labels: Sequence[int], into: dict[int, list[Batch]]) -> None:
-    """Cut a batch by the labels of its keys, keeping its order within each label."""
+    """Split a batch by `labels`, and append each part to its label's list in `into`.
+
+    Order is kept.
+    """
     if labels.count(labels[0]) == len(labels):
         into.setdefault(labels[0], []).append(batch)
         return
@@ -265,7 +273,7 @@ def split(batch: Batch, labels: Sequence[int], into: dict[int, list[Batch]]) -> 
 def split_lazily(
     keys: list[Any], values: list[Any], labels: Sequence[int]
 ) -> Mapping[int, Iterable[Batch]]:
-    """Like `split`, but the records of a label are picked only when they are about to be encoded.
+    """Group records into batches by label, building each batch only when it is iterated.
 
     With many labels, all records together do not fit into the processor's cache.
     """
@@ -278,7 +286,9 @@ def split_lazily(
     def picked(start: int, end: int) -> Iterator[Batch]:
         yield Batch(*loops.pick((keys, values, None), order[4 * start : 4 * end]))
 
-    positions, start, lazy = memoryview(order).cast("I"), 0, {}
+    positions = memoryview(order).cast("I")
+    start = 0
+    lazy = {}
     while start < len(keys):
         label = labels[positions[start]]
         end = bisect_right(positions, label, start, key=labels.__getitem__)
@@ -306,13 +316,17 @@ class LabelledRecords:
         self._bytes = 0
 
     def add(self, label: int, records: list[tuple[Any, Any]]) -> None:
-        """Take records; call `account` before many have accumulated."""
+        """Add records under a label.
+
+        Call `account` regularly to keep memory use within the limit.
+        """
         self._records.setdefault(label, []).extend(records)
         self._new[label] = self._new.get(label, 0) + len(records)
 
     def account(self, record_bytes: int) -> None:
         """Account for the memory of the new records, and spill if necessary. Raises BadRecord."""
-        new, self._new = self._new, {}
+        new = self._new
+        self._new = {}
         for label, count in new.items():
             self._label_bytes[label] = self._label_bytes.get(label, 0) + count * record_bytes
             self._bytes += count * record_bytes
@@ -334,7 +348,7 @@ class LabelledRecords:
         self._bytes -= sum(self._label_bytes.pop(label, 0) for label in labels)
         try:
             return write(
-                {label: [Batch(*columns(some), None)] for label, some in records.items() if some}
+                {label: [Batch(*columns(pairs), None)] for label, pairs in records.items() if pairs}
             )
         except BadRecord as error:
             raise self.with_record(error, chain.from_iterable(records.values())) from error

@@ -33,10 +33,10 @@ Combiner = Callable[[Any, Any, dict[Any, Any], bool, Any], Iterable[tuple[Any, A
 
 
 class CombiningCollector:
-    """The collector of jobs with a combiner.
+    """Collects the records of a task that has a combiner.
 
-    With `relabels`, each record that the combiner returns goes to the label of its own key.
-    `check` gets each chunk's last record and its buffer. `watch` wraps what the combiner returns.
+    With `relabels`, each record that the combiner returns is partitioned by its own key. `check` is
+    called with each chunk's last record and its buffer. `watch` wraps the combiner's results.
     """
 
     def __init__(
@@ -79,15 +79,15 @@ class CombiningCollector:
         return self._combined.finish()
 
     def _store(self, label: int, records: Iterable[tuple[Any, Any]]) -> None:
-        kept = list(map(snapshot, self._watch(records)))
+        copies = list(map(snapshot, self._watch(records)))
         if not self._relabels:
-            self._combined.add(label, kept)
-        elif kept:
-            keys, values = columns(kept)
+            self._combined.add(label, copies)
+        elif copies:
+            keys, values = columns(copies)
             batches: dict[int, list[Batch]] = {}
             split(Batch(keys, values, None), self._labels(keys), batches)
-            for own, (batch,) in batches.items():
-                self._combined.add(own, list(expand(batch)))
+            for key_label, (batch,) in batches.items():
+                self._combined.add(key_label, list(expand(batch)))
 
 
 def _combine(
@@ -108,7 +108,7 @@ def _combine(
 
 
 class SummingCollector:
-    """The collector of jobs whose combiner only sums the values of each key.
+    """Collects the records of a task whose combiner only sums the values of each key.
 
     Integers are summed without running Python code per record. Sums are spilled at the memory
     limit.
@@ -159,7 +159,8 @@ class SummingCollector:
         if len(kinds) == 1 and not self._sums:  # no key occurs twice
             keys, _, integers = kinds[0]
             return keys, integers
-        sums, self._sums = self._sums, {}
+        sums = self._sums
+        self._sums = {}
         for keys, _, integers in kinds:
             add_up(sums, zip(keys, integers, strict=True))
         return list(sums), list(sums.values())

@@ -70,7 +70,7 @@ class DiscoWriter:
 
 
 def is_disco_stream(head: bytes) -> bool:
-    """Whether a file that starts with these bytes (HEAD_BYTES or more) is in Disco's format.
+    """Return True if a file that starts with `head` (at least HEAD_BYTES) is in Disco's format.
 
     No UTF-8 text starts with its first byte, but arrays of numbers and short CBOR or MessagePack
     values may. The rest of the header rules these out: a hunk is at most a GiB, and only an empty
@@ -90,9 +90,10 @@ def read_disco(
     placeholders: bool = False,
     line: DecodeLine | None = None,
 ) -> Iterator[Any]:
-    """The records of all streams in a file.
+    """Iterate over the records of all Disco streams in a file.
 
-    `line` makes the record of a line; the default is text. Raises CorruptRecords and UnsafeRecord.
+    `line` decodes the bytes of a line, by default into a string. Raises CorruptRecords and
+    UnsafeRecord.
     """
     line = line or line_decoder()
     hunks = read_hunks(file, trusted=trusted, placeholders=placeholders, line=line)
@@ -115,7 +116,7 @@ def read_hunks(
 
 
 def _read_hunk(file: BinaryIO, head: bytes, position: int) -> tuple[bytes, int]:
-    """The pickles in a hunk, and its stored size including the header."""
+    """Read one hunk, and return its decompressed pickles and its total stored size."""
     if len(head) < HEAD.size:
         raise CorruptRecords(f"Disco's record stream is truncated at byte {position}")
     version, compressed, check, size = HEAD.unpack(head)

@@ -65,7 +65,7 @@ SHOWN_CHARACTERS_MAX = 100
 
 
 def shown(value: object) -> str:
-    """A shortened `repr` for messages, which never raises."""
+    """Return a shortened `repr` of a value for use in messages. This never raises."""
     return _SHORT.repr(value)
 
 

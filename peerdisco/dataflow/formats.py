@@ -1,12 +1,10 @@
-"""The table of file formats: how each is recognised, and how its records and its text are read.
+"""The registry of file formats, which says how to detect and read each format.
 
-Every path from bytes to entries starts with `identify` or `detect`, and then uses the columns of
-the row that it got. To add a format, write its module and add a row to `FORMATS`.
+Reading any file starts with `identify` or `detect`, which return a `FileFormat`. To add a format,
+write its module and add an entry to `FORMATS`.
 
-All compression methods are one row here; `texts/compression.py` has their own table, which a daemon
-may use too. Text encodings are not formats (`texts/decoding.py`).
-
-This module is pure.
+All compression methods share one entry. `texts/compression.py` tells them apart, and daemons use it
+too. Text encodings are handled by `texts/decoding.py`. This module is pure.
 """
 
 from __future__ import annotations
@@ -26,7 +24,7 @@ from peerdisco.dataflow.record_text import ReadBatches, RecordTextIndex, record_
 from peerdisco.dataflow.remembered import read_run
 from peerdisco.dataflow.runs import expand
 from peerdisco.dataflow.texts import compression, decoding, disco_hunks, lines
-from peerdisco.dataflow.texts.streams import READ_BYTES, buffered, joined, peek
+from peerdisco.dataflow.texts.streams import READ_BYTES, buffered, join_blocks, peek
 from peerdisco.spec import remembered
 from peerdisco_common.range_file import ReadAt
 
@@ -68,7 +66,7 @@ class TextIndex(Protocol):
     size: int
 
     def text(self, start: int, stop: int) -> tuple[int, bytes]:
-        """The offset and the bytes of a part of the text that contains a range."""
+        """Return the offset and the bytes of a piece of the text that covers `start` to `stop`."""
 
 
 OpenFile = Callable[[], AbstractContextManager[Any]]
@@ -76,7 +74,7 @@ OpenFile = Callable[[], AbstractContextManager[Any]]
 
 @dataclass(frozen=True, slots=True, eq=False)
 class FileFormat:
-    """One row of the table. Its functions get a file that is positioned at its start.
+    """How to detect and read one file format. The functions receive a file positioned at its start.
 
     Attributes:
         magic: The bytes with which every such file starts.
@@ -102,12 +100,12 @@ class FileFormat:
         return self.index is not None
 
     def matches(self, head: bytes, name: str = "") -> bool:
-        """Whether a file with these first HEAD_BYTES bytes has this format."""
+        """Return True if a file that starts with `head` (HEAD_BYTES bytes) has this format."""
         return head.startswith(self.magic) and (self.check is None or self.check(head, name))
 
 
 def detect(head: bytes, name: str = "") -> FileFormat:
-    """The format of a file, from its first HEAD_BYTES bytes; PLAIN if no other matches."""
+    """Return the format of a file, given its first HEAD_BYTES bytes. The fallback is PLAIN."""
     for form in FORMATS:
         if form.matches(head, name):
             return form
@@ -115,27 +113,27 @@ def detect(head: bytes, name: str = "") -> FileFormat:
 
 
 def identify(file: BinaryIO, name: str = "") -> tuple[FileFormat, BinaryIO]:
-    """The format of a file, and a file to use in its place, at the same position."""
+    """Detect a file's format. Return it with a file object to use instead, at the same position."""
     head, file = peek(file)
     return detect(head, name), file
 
 
-def unpacked(file: BinaryIO, name: str = "") -> tuple[FileFormat, BinaryIO]:
+def identify_content(file: BinaryIO, name: str = "") -> tuple[FileFormat, BinaryIO]:
     """Like `identify`, but look inside a compressed file. Raises UnreadableKind."""
     form, file = identify(file, name)
     return _content(file, name) if form is COMPRESSED else (form, file)
 
 
 def text_of(file: BinaryIO, name: str = "") -> BinaryIO:
-    """The text in a file of any format. Raises UnreadableKind, NoText and CorruptRecords."""
-    form, file = unpacked(file, name)
+    """Open the text in a file of any format. Raises UnreadableKind, NoText and CorruptRecords."""
+    form, file = identify_content(file, name)
     return form.text(file, ReadOptions(name=name))
 
 
 def detect_chunk(head: bytes) -> FileFormat:
-    """The format of a file that must be a chunk or a result, even if it is truncated or damaged.
+    """Return the format of a file that must be a chunk or a job result, given its first bytes.
 
-    Its reader then reports what is wrong.
+    A format is returned even for a truncated or corrupt file, so that its reader reports the error.
     """
     for form in FORMATS:
         if form.is_chunk and form.magic.startswith(head[: len(form.magic)]):
@@ -196,9 +194,9 @@ def _chunk_text(file: BinaryIO, options: ReadOptions) -> BinaryIO:
     return buffered(lines.LinesStream(file))
 
 
-def _decompressed(file: BinaryIO, options: ReadOptions) -> BinaryIO:
+def _decompress(file: BinaryIO, options: ReadOptions) -> BinaryIO:
     with _errors_naming(options.name):
-        return compression.opened(*peek(file), options.name, archives=options.archives)
+        return compression.open_decompressed(*peek(file), options.name, archives=options.archives)
 
 
 def _decompressed_records(file: BinaryIO, options: ReadOptions) -> Iterator[Any]:
@@ -207,7 +205,7 @@ def _decompressed_records(file: BinaryIO, options: ReadOptions) -> Iterator[Any]
 
 
 def _content(file: BinaryIO, name: str) -> tuple[FileFormat, BinaryIO]:
-    return identify(joined(_blocks(_decompressed(file, ReadOptions(name=name)), name)))
+    return identify(join_blocks(_blocks(_decompress(file, ReadOptions(name=name)), name)))
 
 
 def _blocks(text: BinaryIO, name: str) -> Iterator[bytes]:
@@ -228,7 +226,7 @@ def _errors_naming(name: str) -> Iterator[None]:
         raise CorruptRecords(f"{name} is damaged or truncated: {error}") from error
 
 
-def _for_reader(what: str, magic: bytes, reader: str) -> FileFormat:
+def _format_needing_reader(what: str, magic: bytes, reader: str) -> FileFormat:
     def refuse(_file: BinaryIO, options: ReadOptions) -> NoReturn:
         raise UnreadableKind(
             f"{options.name or 'a file'}: it is {what}, not a text; read it with "
@@ -272,11 +270,11 @@ TEXT_CHUNK = FileFormat(
 COMPRESSED = FileFormat(
     check=compression.is_compressed,
     records=_decompressed_records,
-    text=_decompressed,
+    text=_decompress,
     is_compressed=True,
 )
-PARQUET = _for_reader("a Parquet file", b"PAR1", "parquet_reader")
-ARROW = _for_reader("an Arrow file", b"ARROW1", "arrow_reader")
+PARQUET = _format_needing_reader("a Parquet file", b"PAR1", "parquet_reader")
+ARROW = _format_needing_reader("an Arrow file", b"ARROW1", "arrow_reader")
 NETSTRINGS = FileFormat(
     check=lambda head, _: netstrings.is_netstrings(head),
     records=lambda file, _: netstrings.read_netstrings(file),

@@ -48,7 +48,7 @@ class HeavyKeys:
             self._keep(keys, len(keys) * record_bytes)
 
     def heaviest(self) -> tuple[tuple[str, int], ...]:
-        """A few keys as short, printable texts, each with its estimated number of records."""
+        """Return the most frequent keys as printable strings, with estimated record counts."""
         self._count_window()
         return tuple(self._counts.most_common(REPORTED_MAX))
 
@@ -77,7 +77,9 @@ class HeavyKeys:
             self._step = next(self._steps, self._step)
 
     def _count_window(self) -> None:
-        window, self._window, self._window_bytes = self._window, [], 0
+        window = self._window
+        self._window = []
+        self._window_bytes = 0
         if len(window) < HITS_MIN:
             return
         with suppress(Exception):  # the methods of a user's keys may raise anything

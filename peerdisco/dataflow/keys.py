@@ -1,13 +1,13 @@
-"""Which partition a key belongs to, the same in every process and on every machine. Pure.
+"""Assigns keys to partitions in the same way in every process and on every machine. Pure.
 
-A reduce that groups by equality must see equal keys together. Python's `hash` of text is salted per
-process, so keys are encoded and the CRC-32 of that is taken. What Python takes for equal has one
-encoding, whatever its types: 1, 1.0 and Decimal(1), one moment in two time zones, a named tuple and
-a tuple. An encoding only says where a key goes, so keys that differ may share one. Text in two
-normal forms differs. What does not even equal itself (nan, NaT) meets in one partition.
+A reduce function must see equal keys together. Python's `hash` of a string differs between
+processes, so each key is encoded and the CRC-32 of the encoding is used. Keys that compare equal
+have the same encoding, whatever their types: 1, 1.0 and Decimal(1), one instant in two time zones,
+or a named tuple and a tuple. Different keys may share an encoding. Strings are not normalized.
+Values that do not equal themselves (NaN, NaT) still go to a consistent partition.
 
-Each key is simplified by a rule for its class, until it has only text, bytes, numbers and tuples.
-Jobs of wire version 1 have the partitioning of `keys_v1.py`.
+Each key is simplified by a rule for its class, until it consists only of strings, bytes, numbers
+and tuples. Jobs of wire version 1 use the partitioning in `keys_v1.py`.
 """
 
 from __future__ import annotations
@@ -49,7 +49,7 @@ def default_partition(key: Any, partitions: int, params: Any = None) -> int:  # 
 
 @contextmanager
 def partitioning_of(wire: int) -> Iterator[None]:
-    """Let `default_partition` partition as jobs of that wire version do."""
+    """Make `default_partition` use the partitioning of the given wire version within the block."""
     token = _wire.set(wire)
     try:
         yield
@@ -58,7 +58,7 @@ def partitioning_of(wire: int) -> Iterator[None]:
 
 
 def labels_of(keys: Sequence[Any], partitions: int, wire: int = WIRE) -> list[int]:
-    """`default_partition` of many keys, at the speed of C for most."""
+    """Return the `default_partition` of each key, with fast paths for common key types."""
     if native.loops is not None and (labels := native.loops.labels(keys, partitions)) is not None:
         return labels
     kinds = set(map(type, keys))
@@ -74,7 +74,7 @@ def labels_of(keys: Sequence[Any], partitions: int, wire: int = WIRE) -> list[in
 
 
 def key_bytes(key: Any) -> bytes:
-    """A stable encoding of a key. Raises BadRecord when there is none."""
+    """Encode a key as bytes that are the same in every process. Raises BadRecord if it cannot."""
     return _Encoder().encode(key)
 
 
@@ -85,7 +85,7 @@ class _Unordered(tuple[Any, ...]):
 
 
 class _Encoder:
-    """Encodes the keys of a column, and notices when it is about to separate equal keys."""
+    """Encodes a sequence of keys, and detects equal keys that would go to different partitions."""
 
     def __init__(self) -> None:
         self._guessing = False
@@ -94,7 +94,7 @@ class _Encoder:
     def encode(self, key: Any) -> bytes:
         self._guessing = False
         try:
-            encoded = self._encode(self._simplified(key))
+            encoded = self._encode(self._simplify(key))
         except Exception as error:
             raise BadRecord(
                 f"the key {shown(key)} of type {type(key).__qualname__} has no stable "
@@ -126,20 +126,20 @@ class _Encoder:
         if kind is int:
             return b"\x00n%d" % hash(key)
         if kind is tuple:
-            return b"\x00t" + b"".join(map(self._framed, key))
+            return b"\x00t" + b"".join(map(self._encode_part, key))
         if kind is _Unordered:
-            return b"\x00s" + b"".join(sorted(map(self._framed, key)))
+            return b"\x00s" + b"".join(sorted(map(self._encode_part, key)))
         return b"\x00none" if key is None else bytes(key)
 
-    def _framed(self, part: Any) -> bytes:
-        part = self._simplified(part)
+    def _encode_part(self, part: Any) -> bytes:
+        part = self._simplify(part)
         encoded = self._encode(part)
         # Text and bytes never compare equal, so they are tagged; other types differ by encoding.
         kind = 1 if type(part) is str else 2 if type(part) is bytes else 0
         return b"%d:%d:" % (kind, len(encoded)) + encoded
 
-    def _simplified(self, key: Any) -> Any:
-        """The key as one of the types that `_encode` knows."""
+    def _simplify(self, key: Any) -> Any:
+        """Convert a key to one of the basic types that `_encode` supports."""
         while type(key) not in _SIMPLE:
             rule = _rule_of(type(key))
             self._guessing = self._guessing or rule.is_guess
@@ -185,7 +185,7 @@ def _find_rule(kind: type) -> _Rule:
     for abstract, simplify in _BY_ABSTRACT_CLASS:
         if issubclass(kind, abstract):
             return _Rule(simplify, is_guess)
-    return _Rule(_reduced, is_guess)
+    return _Rule(_reduce_object, is_guess)
 
 
 @dataclass
@@ -195,8 +195,12 @@ class _Generated:
 
 def _has_generated_eq(kind: type) -> bool:
     code = getattr(kind.__eq__, "__code__", None)
-    made: Any = _Generated.__eq__
-    return is_dataclass(kind) and code is not None and code.co_qualname == made.__code__.co_qualname
+    generated_eq: Any = _Generated.__eq__
+    return (
+        is_dataclass(kind)
+        and code is not None
+        and code.co_qualname == generated_eq.__code__.co_qualname
+    )
 
 
 def _is_standard(kind: type) -> bool:
@@ -206,7 +210,7 @@ def _is_standard(kind: type) -> bool:
 def _fields_getter(kind: type, name: str) -> Callable[[Any], Any]:
     """Return a function that gets the name and the compared fields of a data class's object."""
     names = [field.name for field in fields(kind) if field.compare]
-    return lambda key: (name, *[getattr(key, one) for one in names])
+    return lambda key: (name, *[getattr(key, field_name) for field_name in names])
 
 
 def _number(key: Any) -> int:
@@ -215,8 +219,8 @@ def _number(key: Any) -> int:
     return hash(key) if key == key else 0
 
 
-def _moment(key: Any) -> int:
-    """A datetime in microseconds, as Python hashes it: in UTC if it has a time zone."""
+def _datetime_microseconds(key: Any) -> int:
+    """Convert a datetime to microseconds, in UTC if it has a time zone, as Python's hash does."""
     if key.fold:
         key = key.replace(fold=0)
     minutes = (key.toordinal() * 24 + key.hour) * 60 + key.minute
@@ -232,10 +236,10 @@ def _time(key: Any) -> int:
 
 def _offset(key: Any) -> int:
     offset = key.utcoffset()
-    return 0 if offset is None else _span(offset)
+    return 0 if offset is None else _timedelta_microseconds(offset)
 
 
-def _span(key: Any) -> int:
+def _timedelta_microseconds(key: Any) -> int:
     return _microseconds(key.days, key.seconds, key.microseconds)
 
 
@@ -244,7 +248,7 @@ def _microseconds(days: int, seconds: int, microseconds: int) -> int:
 
 
 def _numpy_time(key: Any) -> int:
-    """A datetime64 or timedelta64 in microseconds, like the equal Python value."""
+    """Convert a datetime64 or timedelta64 to the same microseconds as the equal Python value."""
     since_1970 = int(key.astype(f"{key.dtype.kind}8[us]").astype("i8"))
     return since_1970 + (_EPOCH if key.dtype.kind == "M" else 0)
 
@@ -252,7 +256,7 @@ def _numpy_time(key: Any) -> int:
 _EPOCH = _microseconds(719_163, 0, 0)
 
 
-def _reduced(key: Any) -> Any:
+def _reduce_object(key: Any) -> Any:
     """Reduce an object to the parts that pickle would write."""
     reduce = copyreg.dispatch_table.get(type(key))
     # Protocol 5 would leave buffers out of band.
@@ -284,10 +288,10 @@ _BY_NAME: dict[tuple[str, str], Callable[[Any], Any]] = {
     ("collections", "UserList"): tuple,
     ("collections", "deque"): tuple,
     ("datetime", "date"): lambda key: _microseconds(key.toordinal(), 0, 0),
-    ("datetime", "datetime"): _moment,
+    ("datetime", "datetime"): _datetime_microseconds,
     ("datetime", "time"): _time,
-    ("datetime", "timedelta"): _span,
-    ("datetime", "timezone"): lambda key: _span(key.utcoffset(None)),
+    ("datetime", "timedelta"): _timedelta_microseconds,
+    ("datetime", "timezone"): lambda key: _timedelta_microseconds(key.utcoffset(None)),
     ("decimal", "Decimal"): _number,
     ("enum", "Enum"): lambda key: (type(key).__qualname__, key._name_),
     ("enum", "Flag"): lambda key: (type(key).__qualname__, key._value_),

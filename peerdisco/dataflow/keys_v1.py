@@ -21,7 +21,7 @@ from peerdisco.dataflow.values.own_modules import own_modules
 
 
 def key_bytes(key: Any) -> bytes:
-    """A stable encoding of a key. Raises BadRecord when there is none."""
+    """Encode a key as wire version 1 does. Raises BadRecord if it has no stable encoding."""
     try:
         encoded = _value_bytes(key)
         return _object_bytes(key) if encoded is None else encoded
@@ -73,7 +73,7 @@ def _compound_bytes(key: Any) -> bytes | None:
 
 
 def _has_module(kind: type) -> bool:
-    """Whether pickle can find a class by name; not so for the classes of the job's own program."""
+    """Return True if pickle can find a class by name, and it is not from the job's own program."""
     if kind.__module__ in own_modules():
         return False  # Workers of version 1 do not have the program's modules.
     try:
@@ -116,16 +116,16 @@ def _compared_fields(kind: type) -> tuple[str, ...] | None:
 
 
 def _find_compared_fields(kind: type) -> tuple[str, ...] | None:
-    """The fields that count when objects of a data class are compared.
+    """Return the names of the fields that a dataclass's generated `__eq__` compares.
 
-    None for other classes, and for a data class that compares in a way of its own.
+    Return None for other classes, and for a dataclass with a handwritten `__eq__`.
     """
     owner = next(base for base in kind.__mro__ if "__eq__" in vars(base))
     code = getattr(owner.__eq__, "__code__", None)
     # Only this name distinguishes a generated method from a handwritten one.
     if code is None or not code.co_qualname.startswith("__create_fn__") or not is_dataclass(owner):
         return None
-    return tuple(one.name for one in fields(owner) if one.compare)
+    return tuple(field.name for field in fields(owner) if field.compare)
 
 
 def _object_bytes(key: object) -> bytes:
@@ -142,7 +142,7 @@ class _ObjectPickler(pickle.Pickler):
     """Pickles an object so that equal parts are equal bytes. The result is never loaded."""
 
     def persistent_id(self, part: object) -> bytes | None:
-        """A canonical encoding for parts whose equal values may be pickled differently."""
+        """Return a canonical encoding for objects whose equal values may pickle differently."""
         return _value_bytes(part)
 
 
@@ -152,5 +152,5 @@ def _framed(element: Any) -> bytes:
 
 
 def _kind(element: Any) -> int:
-    """Text and bytes never compare equal, so they are tagged; other types differ by encoding."""
+    """Return a tag that distinguishes strings (1) and bytes (2) from other elements (0)."""
     return 1 if isinstance(element, str) else 2 if isinstance(element, bytes | bytearray) else 0

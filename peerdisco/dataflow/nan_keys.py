@@ -1,7 +1,6 @@
-"""Handles NaN among keys, which has no order, so that sorting would separate equal keys. Pure.
+"""Handles keys that contain NaN, which has no order and so makes sorting separate equal keys. Pure.
 
-NaN here is any number or time that differs from itself, also within a key.
-Next: `dataflow/ordering.py`.
+NaN here means any number or time that does not equal itself. `ordering.py` uses this module.
 """
 
 from __future__ import annotations
@@ -26,21 +25,23 @@ _TIMES = ("NaTType", "datetime64", "timedelta64")
 
 
 def has_nan(keys: Sequence[Any]) -> bool:
-    """Whether a key is NaN, or has one in its tuples, lists and ordered data classes."""
+    """Return True if any key is NaN, or contains NaN in a tuple, a list or an ordered dataclass."""
     kinds = types_of(keys)
     if kinds <= _NEVER:
         return False
     for kind in sorted(kinds - _NEVER, key=repr):
-        some: Sequence[Any]
-        some = keys if len(kinds) == 1 else [key for key in keys if type(key) is kind]
+        same_type: Sequence[Any]
+        same_type = keys if len(kinds) == 1 else [key for key in keys if type(key) is kind]
         if issubclass(kind, tuple | list):
-            found = has_nan(list(chain.from_iterable(some)))
+            is_found = has_nan(list(chain.from_iterable(same_type)))
         elif is_dataclass(kind) and "__lt__" in vars(kind):
             names = [field.name for field in fields(kind) if field.compare]
-            found = any(has_nan([getattr(key, name, None) for key in some]) for name in names)
+            is_found = any(
+                has_nan([getattr(key, name, None) for key in same_type]) for name in names
+            )
         else:
-            found = _may_be_nan(kind) and any(map(ne, some, some))
-        if found:
+            is_found = _may_be_nan(kind) and any(map(ne, same_type, same_type))
+        if is_found:
             return True
     return False
 
@@ -50,7 +51,7 @@ def _may_be_nan(kind: type) -> bool:
 
 
 def nan_last(key: Any) -> Any:
-    """A sort key by which NaN comes after everything else, in tuples and lists too."""
+    """Return a sort key that orders NaN after all other values, even inside tuples and lists."""
     kind = type(key)
     if kind in _NEVER:
         return key
@@ -73,7 +74,7 @@ _LAST = _Last()
 
 
 def check_together(keys: Sequence[Any]) -> None:
-    """Raises ValueError if NaN is among these keys, and others that are equal are not adjacent."""
+    """Raise ValueError if the keys contain NaN and some equal keys are not adjacent."""
     if not has_nan(keys):
         return
     try:

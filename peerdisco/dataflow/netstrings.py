@@ -18,7 +18,7 @@ _LENGTH = re.compile(rb"(0|[1-9][0-9]{0,9}) ")
 
 
 def is_netstrings(head: bytes) -> bool:
-    """Whether a file starts with a netstring record, as far as its first HEAD_BYTES bytes show."""
+    """Return True if a file's first HEAD_BYTES bytes look like the start of a netstring record."""
     key = _LENGTH.match(head)
     if key is None:
         return False
@@ -31,17 +31,18 @@ def is_netstrings(head: bytes) -> bool:
 
 
 def read_netstrings(file: BinaryIO) -> Iterator[tuple[str, str]]:
-    """The keys and values in a file. Raises CorruptRecords."""
+    """Yield the (key, value) pairs in a file of netstrings. Raises CorruptRecords."""
     while first := file.read(1):
         yield _string(file, first), _string(file)
 
 
 def _string(file: BinaryIO, digits: bytes = b"") -> str:
-    """A length-prefixed string, followed by one separator byte."""
+    """Read a length-prefixed string and the separator byte that follows it."""
     while (byte := file.read(1)).isdigit() and len(digits) < LENGTH_DIGITS_MAX:
         digits += byte
     if byte == b" " and digits.isdigit():
-        data, size = bytearray(), int(digits) + 1
+        data = bytearray()
+        size = int(digits) + 1
         # Read in blocks, so that a damaged length cannot cause a huge allocation.
         while len(data) < size and (block := file.read(min(size - len(data), READ_BYTES))):
             data += block

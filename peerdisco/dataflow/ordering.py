@@ -48,23 +48,23 @@ RUNS_MAX = 64
 def sorted_records(
     batches: Iterable[Batch], files: Files, directory: str, memory_bytes_max: int
 ) -> Iterator[tuple[Any, Any]]:
-    """All records in ascending order of their keys; equal keys are in no particular order.
+    """Iterate over all records in ascending key order. Equal keys are in no particular order.
 
     NaN comes last. Raises BadRecord if the keys have no order, and OSError. An iterator that is not
     exhausted leaves files in the directory.
     """
-    held = _SortBuffer()
+    buffer = _SortBuffer()
     runs: list[str] = []
     with Phase.SORTING:
         for batch in batches:
-            held.add(batch)
-            if held.bytes > memory_bytes_max:
+            buffer.add(batch)
+            if buffer.bytes > memory_bytes_max:
                 runs.append(f"{directory}/run-{len(runs)}")
-                _write_run(held.pieces(), files, runs[-1])
-                held = _SortBuffer(held.has_nan)
-        ordered = held.pieces()
+                _write_run(buffer.pieces(), files, runs[-1])
+                buffer = _SortBuffer(buffer.has_nan)
+        ordered = buffer.pieces()
         if runs:
-            key = nan_last if held.has_nan else None
+            key = nan_last if buffer.has_nan else None
             spilled = [_read_run(files, path) for path in _merge_surplus(runs, files, key)]
             ordered = _merge([*spilled, ordered], key)
     return chain.from_iterable(map(expand, _as_sorting(ordered)))
@@ -82,9 +82,9 @@ def _as_sorting(batches: Iterator[Batch]) -> Iterator[Batch]:
 
 def sorted_batch(batch: Batch) -> Batch:
     """Sort a batch stably by key, with NaN last. Raises BadRecord."""
-    held = _SortBuffer()
-    held.extend(batch)
-    return held.sorted()
+    buffer = _SortBuffer()
+    buffer.extend(batch)
+    return buffer.sorted()
 
 
 class _SortBuffer:
@@ -117,12 +117,12 @@ class _SortBuffer:
     def sorted(self) -> Batch:
         columns = [self._keys, self._values] + ([] if self._counts is None else [self._counts])
         # The compiled sort takes only keys with a total order, but any single one.
-        done = native.loops.sort(*columns) if native.loops and len(self._keys) > 1 else None
-        keys, values, *counts = done or self._checked_sort(columns)
+        result = native.loops.sort(*columns) if native.loops and len(self._keys) > 1 else None
+        keys, values, *counts = result or self._checked_sort(columns)
         return Batch(keys, values, counts[0] if counts else None)
 
     def pieces(self) -> Iterator[Batch]:
-        """The sorted records in small batches.
+        """Iterate over the sorted records in small batches.
 
         Sorted records are scattered in memory. Each batch is gathered only when it is needed, so
         that its records are fetched into the processor's cache only once.
@@ -130,7 +130,8 @@ class _SortBuffer:
         loops = native.loops
         if loops is None or (order := loops.order(self._keys)) is None:
             return _pieces(self.sorted())
-        columns, step = (self._keys, self._values, self._counts), 4 * _BATCH_ROWS
+        columns = (self._keys, self._values, self._counts)
+        step = 4 * _BATCH_ROWS
         starts = range(0, len(order), step)
         return (Batch(*loops.pick(columns, order[start : start + step])) for start in starts)
 
@@ -139,16 +140,16 @@ class _SortBuffer:
         try:
             if not is_ordered and has_nan(self._keys):
                 self.has_nan = True
-                order, *done = sorted_columns(list(map(nan_last, self._keys)), *columns)
+                order, *result = sorted_columns(list(map(nan_last, self._keys)), *columns)
             else:
-                done = list(sorted_columns(*columns))
-                order = done[0]
+                result = list(sorted_columns(*columns))
+                order = result[0]
         except TypeError as error:
             raise _not_comparable(error) from error
         if not is_ordered and not _is_ascending(order):
-            for one, other in pairwise(order):
-                _check_order(one, other)
-        return done
+            for key, following in pairwise(order):
+                _check_order(key, following)
+        return result
 
 
 def _record_bytes(batch: Batch) -> int:
@@ -180,23 +181,27 @@ def _merge(runs: Iterable[Iterator[Batch]], key: SortKey) -> Iterator[Batch]:
     heads = [(batch, 0, run) for run in runs if (batch := next(run, None)) is not None]
     previous: Sequence[Any] = ()
     while heads:
-        held, following = _SortBuffer(), []
-        lasts = [batch.keys[-1] if key is None else key(batch.keys[-1]) for batch, _, _ in heads]
+        buffer = _SortBuffer()
+        following = []
+        last_keys = [
+            batch.keys[-1] if key is None else key(batch.keys[-1]) for batch, _, _ in heads
+        ]
         try:
-            limit = min(lasts)
+            limit = min(last_keys)
             ends = [bisect_right(batch.keys, limit, start, key=key) for batch, start, _ in heads]
         except TypeError as error:
             raise _not_comparable(error) from error
-        lowest = next(place for place, last in enumerate(lasts) if last is limit)
+        lowest = next(place for place, last in enumerate(last_keys) if last is limit)
         # Always finish one batch, or keys with an inconsistent order could loop forever.
         ends[lowest] = len(heads[lowest][0].keys)
         for (batch, start, run), end in zip(heads, ends, strict=True):
-            held.extend(_slice(batch, start, end))
+            buffer.extend(_slice(batch, start, end))
             if end < len(batch.keys):
                 following.append((batch, end, run))
-            elif (more := next(run, None)) is not None:
-                following.append((more, 0, run))
-        merged, heads = held.sorted(), following
+            elif (next_batch := next(run, None)) is not None:
+                following.append((next_batch, 0, run))
+        merged = buffer.sorted()
+        heads = following
         for before in previous:
             _check_order(nan_last(before), nan_last(merged.keys[0]))
         previous = merged.keys[-1:]
@@ -231,13 +236,15 @@ def _check_order(before: Any, after: Any) -> None:
 
 
 def _merge_surplus(runs: list[str], files: Files, key: SortKey) -> list[str]:
-    """Merge runs until RUNS_MAX are left, and no more than that: each merge rewrites its rows."""
+    """Merge just enough sorted runs to leave RUNS_MAX, since each merge rewrites its rows."""
     merged: list[str] = []
     while (surplus := len(merged) + len(runs) - RUNS_MAX) > 0:
         if not runs:
-            runs, merged = merged, []
+            runs = merged
+            merged = []
         size = min(surplus + 1, RUNS_MAX)
-        part, runs = runs[:size], runs[size:]
+        part = runs[:size]
+        runs = runs[size:]
         merged.append(f"{part[0]}+")
         _write_run(_merge([_read_run(files, path) for path in part], key), files, merged[-1])
     return merged + runs
@@ -245,7 +252,8 @@ def _merge_surplus(runs: list[str], files: Files, key: SortKey) -> list[str]:
 
 def _write_run(batches: Iterable[Batch], files: Files, path: str) -> None:
     with files.open_write(path) as file:
-        writer, encoder = RecordWriter(file), BatchEncoder(RUN_LEVEL)
+        writer = RecordWriter(file)
+        encoder = BatchEncoder(RUN_LEVEL)
         for batch in batches:
             for piece in _pieces(batch):  # a merge holds one piece of each run
                 for frame in encoder.encode(piece):
@@ -263,7 +271,7 @@ def _read_run(files: Files, path: str) -> Iterator[Batch]:
 
 
 def gathered_records(batches: Iterable[Batch], memory_bytes_max: int) -> Iterator[Any]:
-    """All records for a reduce without `sort=True`; frequent ones are adjacent and ascending.
+    """Iterate over an unsorted reduce's records, with frequent records adjacent and ascending.
 
     A function that sorts them then has little to do, and a list of them holds each distinct record
     once. Records that rarely repeat pass through unchanged. A new run starts whenever the distinct
@@ -273,19 +281,20 @@ def gathered_records(batches: Iterable[Batch], memory_bytes_max: int) -> Iterato
 
 
 def _gathered_runs(batches: Iterable[Batch], memory_bytes_max: int) -> Iterator[Iterator[Any]]:
-    held, size = new_counts(), 0
+    counted = new_counts()
+    size = 0
     for batch in batches:
         keys, values, counts = batch
         is_worth = counts is not None and batch.records >= REPETITIONS_MIN * len(keys)
-        before = len(held)
-        if is_worth and held.add(list(keys), list(values), list(counts or ())):
-            size += (len(held) - before) * entry_bytes(keys, values)
+        before = len(counted)
+        if is_worth and counted.add(list(keys), list(values), list(counts or ())):
+            size += (len(counted) - before) * entry_bytes(keys, values)
         else:
             yield expand(batch)
         if size > memory_bytes_max:
-            yield from (expand(_keep_heavy(run, held)) for run in list(sorted_runs(held)))
+            yield from (expand(_keep_heavy(run, counted)) for run in list(sorted_runs(counted)))
             size = 0
-    yield from map(expand, sorted_runs(held))
+    yield from map(expand, sorted_runs(counted))
 
 
 def _keep_heavy(run: Batch, held: Counts) -> Batch:
@@ -293,7 +302,8 @@ def _keep_heavy(run: Batch, held: Counts) -> Batch:
 
     `sorted` copies the shorter of two runs that it merges, so only one of them should be long.
     """
-    counts, least = list(run.counts or ()), max(HEAVY_RECORDS, run.records // HEAVY_MAX)
+    counts = list(run.counts or ())
+    least = max(HEAVY_RECORDS, run.records // HEAVY_MAX)
     for place in compress(range(len(counts)), map(least.__le__, counts)):
         if held.add([run.keys[place]], [run.values[place]], [counts[place] - 1]):
             counts[place] = 1

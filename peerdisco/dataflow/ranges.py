@@ -29,16 +29,16 @@ DRIFT_MAX = 0.15
 
 
 class KeyKind(Protocol):
-    """What samples need of a sequence of keys."""
+    """The operations that `KeySample` needs on a sequence of keys, for either pairs or tables."""
 
     def keys_of(self, records: Sequence[Any]) -> Iterable[Any]:
-        """The keys of a chunk of records, in one piece or several. Raises BadRecord."""
+        """Return the keys of a chunk of records, as one or more sequences. Raises BadRecord."""
 
     def key_bytes(self, keys: Any) -> int:
         """Estimate the memory of one of these keys."""
 
     def picked(self, keys: Any, positions: Sequence[int]) -> Any:
-        """The keys at some positions."""
+        """Return the keys at the given positions."""
 
     def joined(self, pieces: Sequence[Any]) -> Any:
         """Concatenate several sequences of keys. Raises BadRecord."""
@@ -50,11 +50,11 @@ class KeyKind(Protocol):
         """
 
     def records(self, keys: Any, weights: list[float]) -> Sequence[Any]:
-        """Keys with their weights, as records for a collector."""
+        """Combine keys and their weights into records that a collector accepts."""
 
 
 class PairKeys:
-    """The `KeyKind` of pairs."""
+    """The `KeyKind` implementation for the keys of key-value pairs, which are kept in lists."""
 
     def keys_of(self, records: Sequence[Any]) -> Iterable[Any]:
         return columns(records)[:1]
@@ -72,7 +72,8 @@ class PairKeys:
         positions = list(range(len(keys)))
         if has_nan(keys):
             is_usable = [not has_nan([key]) for key in keys]
-            keys, positions = list(compress(keys, is_usable)), list(compress(positions, is_usable))
+            keys = list(compress(keys, is_usable))
+            positions = list(compress(positions, is_usable))
         keys, order, _ = sorted_batch(Batch(keys, positions, None))
         rises = map(bool, map(lt, keys, keys[1:]))  # only keys that sorting has compared
         return list(order), list(accumulate(rises, initial=0))[: len(keys)]
@@ -82,7 +83,7 @@ class PairKeys:
 
 
 class KeySample:
-    """Some keys, each weighted by the number of records that it stands for.
+    """A random sample of keys, each weighted by the number of records that it represents.
 
     Attributes:
         keys_max: The most keys that `summary` returns. The sample holds that many, and as many
@@ -116,17 +117,21 @@ class KeySample:
         self._weights += weights
 
     def is_steady(self) -> bool:
-        """Whether later keys are distributed like earlier ones, so that sampling may stop."""
+        """Return True if later keys are distributed like earlier keys, so sampling can stop."""
         order, ranks = self.kind.ranked(self.kind.joined(self._pieces))
         if not order or ranks[0] == ranks[-1]:
             return False
-        half, middle = len(self) / 2, ranks[len(ranks) // 2]
+        half = len(self) / 2
+        middle = ranks[len(ranks) // 2]
         lows = (order[: bisect(ranks, middle)] for bisect in (bisect_left, bisect_right))
         drifts = (2 * sum(map(half.__gt__, low)) - len(low) for low in lows)
         return all(abs(drift) <= DRIFT_MAX * half for drift in drifts)
 
     def summary(self, scale: float) -> Sequence[Any]:
-        """At most `keys_max` quantiles as records, with scaled weights. Raises BadRecord."""
+        """Return at most `keys_max` quantiles as (key, weight) records, with weights times `scale`.
+
+        Raises BadRecord if the keys cannot be sorted.
+        """
         keys, order, _, below = self._sorted()
         if not order:
             return ()
@@ -137,13 +142,16 @@ class KeySample:
         return self.kind.records(picked, [step * scale] * count)
 
     def bounds(self, partitions: int) -> Any:
-        """The bounds of at most `partitions` even ranges; None for one. Raises BadRecord."""
+        """Return the keys that divide the sample into at most `partitions` even ranges.
+
+        Return None if there is only one range. Raises BadRecord if the keys cannot be sorted.
+        """
         keys, order, ranks, below = self._sorted()
         cuts = [order[place] for place in _cuts(ranks, below, partitions)]
         return self.kind.picked(keys, cuts) if cuts else None
 
     def _sorted(self) -> tuple[Any, list[int], list[int], list[float]]:
-        """All keys, their order and ranks, and the weight below each place in that order."""
+        """Return all keys, their sort order and ranks, and the cumulative weights."""
         if not self._pieces:
             return None, [], [], [0.0]
         keys = self.kind.joined(self._pieces)
@@ -153,20 +161,25 @@ class KeySample:
 
 
 def _cuts(ranks: list[int], below: list[float], partitions: int) -> Iterable[int]:
-    """Yield where ranges begin. Each takes its share of the rest, which evens out heavy keys."""
+    """Yield the position at which each range after the first starts.
+
+    Each range takes an equal fraction of the remaining weight, which compensates for heavy keys.
+    """
     start = 0
     while partitions > 1 and start < len(ranks):
         goal = below[start] + (below[-1] - below[start]) / partitions
         rank = ranks[min(bisect_right(below, goal), len(ranks)) - 1]
-        first, end = bisect_left(ranks, rank), bisect_right(ranks, rank)
+        first = bisect_left(ranks, rank)
+        end = bisect_right(ranks, rank)
         is_nearer = goal - below[first] <= below[end] - goal or end == len(ranks)
-        start, partitions = first if first > start and is_nearer else end, partitions - 1
+        start = first if first > start and is_nearer else end
+        partitions -= 1
         if start < len(ranks):
             yield start
 
 
 def range_labels(bounds: list[Any], keys: Sequence[Any]) -> list[int]:
-    """The labels of the keys of pairs. NaN is above all bounds. Raises BadRecord."""
+    """Return the range partition of each key. NaN goes to the last partition. Raises BadRecord."""
     if native.loops is not None and (labels := native.loops.ranges(bounds, keys)) is not None:
         return labels
     try:

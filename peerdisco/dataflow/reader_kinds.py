@@ -1,4 +1,4 @@
-"""What a reader needs of its files: in which form it gets them, and where they may be split. Pure.
+"""Describes the form in which a reader needs its files, and where those files may be split. Pure.
 
 A reader declares its kind with `@reads(...)`; a user's own function has none and gets whole files.
 Job packs name the built-in readers by reference, so a node finds the kind on its own copy of a
@@ -23,7 +23,7 @@ _ATTRIBUTE = "peerdisco_reads"
 
 
 class ReaderKind(enum.StrEnum):
-    """What a reader reads.
+    """The form in which a reader function needs its input files.
 
     Attributes:
         FILES: Whole files, decompressed.
@@ -45,7 +45,7 @@ class ReaderKind(enum.StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Dialect:
-    """What is known of a CSV table when it is split: options of `csv_reader`.
+    """The options of `csv_reader` that are needed to split a CSV file between rows.
 
     Attributes:
         skip: The lines above the header; if None, they and the delimiter are guessed.
@@ -58,18 +58,18 @@ class Dialect:
 
 @dataclass(frozen=True, slots=True)
 class Header:
-    """What a reader of rows returns at its end, so that a table without rows has columns."""
+    """The column names that a row reader returns at its end, so an empty table has columns."""
 
     names: tuple[str, ...]
 
 
 def has_quoting(option: int | None) -> bool:
-    """Whether the option `quoting`, a bool or a constant of `csv`, turns quoting on."""
+    """Return True if the `quoting` option, a bool or a `csv` constant, enables quoting."""
     return option is not False and option != csv.QUOTE_NONE
 
 
 def reads(kind: ReaderKind) -> Callable[[F], F]:
-    """A decorator that declares the kind of a reader."""
+    """Return a decorator that declares the `ReaderKind` of a reader function."""
 
     def declare(reader: F) -> F:
         # A plain string: `functools.wraps` copies it to wrappers, which are pickled by value.
@@ -80,7 +80,7 @@ def reads(kind: ReaderKind) -> Callable[[F], F]:
 
 
 def kind_of(reader: object) -> ReaderKind:
-    """The kind of a reader, or of a `partial` of one. Without a reader, a job reads lines."""
+    """Return the `ReaderKind` of a reader or a `partial` of one. Without a reader, it is LINES."""
     if reader is None:
         return ReaderKind.LINES
     function = getattr(reader, "func", reader)
@@ -90,17 +90,19 @@ def kind_of(reader: object) -> ReaderKind:
 
 
 def needs_size(reader: object) -> bool:
-    """Whether a reader may use its argument `size`, which for compressed files costs a pass."""
+    """Return True if a reader may use its `size` argument, which is costly for compressed files."""
     function = reader.func if isinstance(reader, partial) and not reader.args else reader
     place = 1
     if not isinstance(function, FunctionType):
-        function, place = type(function).__call__, 2
+        function = type(function).__call__
+        place = 2
     return may_use_argument(function, place)
 
 
 def splits_of(reader: object) -> tuple[bool, Dialect | None]:
-    """Whether the files of a reader may be split, and their dialect if only between CSV rows."""
-    kind, options = kind_of(reader), getattr(reader, "keywords", {})
+    """Return whether a reader's files may be split, and their CSV dialect if they are CSV files."""
+    kind = kind_of(reader)
+    options = getattr(reader, "keywords", {})
     # Splitting converts to UTF-8, but a reader with its own encoding needs the original bytes.
     if kind is not ReaderKind.ROWS or "encoding" in options:
         return kind is ReaderKind.LINES, None

@@ -1,4 +1,4 @@
-"""What a task's snapshots share: objects whose identity matters, and copies of linked objects.
+"""Copies a task's records, preserving sentinel objects and reusing copies of linked objects.
 
 A node of a tree with parent links reaches the whole tree. Checking that the tree is unchanged is
 far cheaper than copying and storing it again for each record. See `snapshot_records.py`.
@@ -46,12 +46,12 @@ class RecordCopier:
 
     def __init__(self, warn: Callable[[str], None], observers: Iterable[Any] = ()) -> None:
         self._warn = warn
-        self._constants = {id(one): one for one in _named_objects(observers)}
+        self._constants = {id(value): value for value in _named_objects(observers)}
         self._earlier: _Graph | None = None
         self._misses = self._heavy_records = 0
 
     def key(self, part: Any, memo: Memo) -> Any:
-        """Copy a key, unless the copy would differ from it, and so be grouped apart."""
+        """Copy a key, unless the copy would not equal the original and so be grouped separately."""
         kind: Any = type(part)
         if kind is tuple:
             return tuple(self.key(field, memo) for field in part)
@@ -63,7 +63,7 @@ class RecordCopier:
         return copy
 
     def value(self, part: Any, memo: Memo) -> Any:
-        """A deep copy, which may share unchanged objects with that of an earlier record."""
+        """Return a deep copy, which may share unchanged objects with an earlier record."""
         if self._constants:
             memo.update(self._constants)
         if self._earlier is not None:
@@ -89,7 +89,7 @@ class RecordCopier:
             holders.append(buffer)
         for holder in holders:
             members = islice(holder, BUFFER_SAMPLE) if isinstance(holder, set | dict) else ()
-            if sum(class_without_equality(one) is kind for one in members) > 1:
+            if sum(class_without_equality(member) is kind for member in members) > 1:
                 self._warn(
                     f"the combiner keeps values of the class {kind.__qualname__}, which has no "
                     "__eq__, in a set or as keys, but since 0.3.0 values are copied, so one that "
@@ -99,7 +99,8 @@ class RecordCopier:
 
     def _keep(self, part: Any, memo: Memo) -> None:
         if self._earlier is not None and self._earlier.was_reused:
-            self._earlier.was_reused, self._misses = False, 0
+            self._earlier.was_reused = False
+            self._misses = 0
             return
         self._misses += 1
         # Try only after 1, 2, 4... misses: it is wasted on records that share nothing.
@@ -109,7 +110,7 @@ class RecordCopier:
         self._heavy_records += 1
         if self._heavy_records != HEAVY_RECORDS_MAX:
             return
-        kinds = (type(one) for key, one in memo.items() if key and key not in self._constants)
+        kinds = (type(copy) for key, copy in memo.items() if key and key not in self._constants)
         if kind := next((kind for kind in kinds if kind.__module__ != "builtins"), None):
             self._warn(
                 f"records with a {kind.__qualname__} each reach more than {LINKED_OBJECTS_MAX} "
@@ -122,12 +123,16 @@ class _Graph(dict[int, Any]):
     """Copies of linked objects by their originals' ids, with a snapshot to detect changes."""
 
     def __init__(self, originals: list[Any], memo: Memo) -> None:
-        super().__init__((id(one), memo[id(one)]) for one in originals if id(one) in memo)
+        super().__init__(
+            (id(original), memo[id(original)]) for original in originals if id(original) in memo
+        )
         self.was_reused = False
-        self._objects = [one for one in originals if is_ordinary(type(one))]
-        self._containers = [one for one in originals if type(one) in (list, set, dict)]
+        self._objects = [original for original in originals if is_ordinary(type(original))]
+        self._containers = [
+            original for original in originals if type(original) in (list, set, dict)
+        ]
         self._containers += map(vars, self._objects)
-        self._dicts = [one for one in self._containers if type(one) is dict]
+        self._dicts = [original for original in self._containers if type(original) is dict]
         self._originals = originals  # kept alive, so that their ids stay unique
         self._lengths = list(map(len, self._containers))
         self._contents = list(self._current_contents())
@@ -151,14 +156,18 @@ class _Graph(dict[int, Any]):
 
 
 def _graph_of(root: Any, memo: Memo) -> _Graph | None:
-    """Snapshot all that `root` reaches; None if some of it can change unnoticed, like an array."""
-    found, pending = {}, [root]
+    """Snapshot all objects reachable from `root`. Return None if changes could go undetected.
+
+    This is the case for objects such as NumPy arrays.
+    """
+    reached = {}
+    pending = [root]
     while pending:
         part = pending.pop()
         kind = type(part)
-        if id(part) in found or is_immutable(kind):
+        if id(part) in reached or is_immutable(kind):
             continue
-        found[id(part)] = part
+        reached[id(part)] = part
         if kind in (list, tuple, set, frozenset):
             pending += part
         elif kind is dict:
@@ -167,24 +176,25 @@ def _graph_of(root: Any, memo: Memo) -> _Graph | None:
             pending += vars(part).values()
         else:
             return None
-    return _Graph(list(found.values()), memo)
+    return _Graph(list(reached.values()), memo)
 
 
 def _named_objects(functions: Iterable[Any]) -> Iterator[Any]:
     """Yield the objects without `__eq__` that functions refer to, also through other functions."""
-    seen, pending = set(), list(functions)
+    seen = set()
+    pending = list(functions)
     while pending:
-        one = pending.pop()
-        if id(one) in seen:
+        candidate = pending.pop()
+        if id(candidate) in seen:
             continue
-        seen.add(id(one))
-        kind: Any = type(one)
+        seen.add(id(candidate))
+        kind: Any = type(candidate)
         if kind is FunctionType:
-            pending += _named_by(one)
+            pending += _named_by(candidate)
         elif kind in (MethodType, partial):
-            pending.append(one.func if kind is partial else one.__func__)
+            pending.append(candidate.func if kind is partial else candidate.__func__)
         elif kind.__eq__ is object.__eq__ and not is_immutable(kind):
-            yield one
+            yield candidate
 
 
 def _named_by(function: FunctionType) -> Iterator[Any]:
@@ -193,7 +203,7 @@ def _named_by(function: FunctionType) -> Iterator[Any]:
     for cell in function.__closure__ or ():
         with suppress(ValueError):  # an empty cell
             named.append(cell.cell_contents)
-    for one in (*named, *(function.__defaults__ or ())):
-        yield one
-        if isinstance(one, type | ModuleType):  # for a sentinel like `Marker.MISSING`
-            yield from map(vars(one).get, names)
+    for value in (*named, *(function.__defaults__ or ())):
+        yield value
+        if isinstance(value, type | ModuleType):  # for a sentinel like `Marker.MISSING`
+            yield from map(vars(value).get, names)

@@ -86,7 +86,7 @@ class Batch(NamedTuple):
 
     @property
     def records(self) -> int:
-        """How many records the batch stands for."""
+        """The number of records in the batch, counting repetitions."""
         return len(self.keys) if self.counts is None else sum(self.counts)
 
 
@@ -106,18 +106,19 @@ class Frame(NamedTuple):
 
 
 class BatchEncoder:
-    """Turns columns into framed batches of a sensible size."""
+    """Encodes batches of records as compressed frames of about `BATCH_BYTES_TARGET` bytes."""
 
     def __init__(self, level: int = 1) -> None:
         self._compressor = zstandard.ZstdCompressor(level=level)
         self._step = _STEP_FIRST
 
     def encode(self, batch: Batch | Framed) -> Iterator[Framed]:
-        """Framed batches. Raises BadRecord."""
+        """Yield a batch as one or more encoded frames. Raises BadRecord."""
         if isinstance(batch, Framed):
             yield batch
             return
-        start, size = 0, len(batch.keys)
+        start = 0
+        size = len(batch.keys)
         assert len(batch.values) == size
         while start < size:
             part = (
@@ -126,7 +127,8 @@ class BatchEncoder:
                 else _slice(batch, start, start + self._step)
             )
             data = dumps_columns(part)
-            length, rows = len(data), len(part.keys)
+            length = len(data)
+            rows = len(part.keys)
             if length > 4 * BATCH_BYTES_TARGET and rows > 1:
                 self._step = max(1, self._step // 4)
                 continue
@@ -142,7 +144,7 @@ class BatchEncoder:
 
 
 def framed(kind: int, stored: bytes, records: int) -> Framed:
-    """A frame as it is written. Raises BadRecord for one that is too large."""
+    """Add a frame header with a checksum to a payload. Raises BadRecord if it is too large."""
     _check_size(stored)
     head = _FRAME.pack(kind, _checksum(kind, stored, records), len(stored), records)
     return Framed(head + stored, records)
@@ -150,7 +152,7 @@ def framed(kind: int, stored: bytes, records: int) -> Framed:
 
 @lru_cache(maxsize=256)
 def end_mark(records: int) -> bytes:
-    """The last bytes of a stream with this number of records."""
+    """Return the frame that ends a stream with this number of records."""
     return framed(_END, b"", records).data
 
 
@@ -171,7 +173,7 @@ class RecordWriter:
         self.size = file.write(magic)
 
     def write(self, batch: Batch | Framed) -> None:
-        """Append columns. Raises BadRecord for what cannot be pickled, OSError of the file."""
+        """Append a batch. Raises BadRecord if a record cannot be pickled, and OSError."""
         for data, records in self._encoder.encode(batch):
             self.write_framed(data, records)
 
@@ -197,7 +199,7 @@ class RecordWriter:
 
 
 def read_frames(file: BinaryIO) -> Iterator[Frame]:
-    """The frames of a record stream, without its end mark. Raises CorruptRecords."""
+    """Yield the frames of a record stream, except notes and the end mark. Raises CorruptRecords."""
     if (magic := file.read(len(MAGIC))) not in (MAGIC, TABLES_MAGIC, ITEMS_MAGIC):
         raise CorruptRecords(_explain_magic(magic))
     total = 0
@@ -210,16 +212,16 @@ def read_frames(file: BinaryIO) -> Iterator[Frame]:
 
 
 def batch_decoder(*, trusted: bool, placeholders: bool = False) -> Callable[[Frame], Batch]:
-    """A function that decodes frames of pairs, with the options of `batches.read_batches`."""
+    """Return a function that decodes a frame into a batch. See `read_batches` for the options."""
     loads = loads_trusted if trusted else partial(loads_untrusted, placeholders=placeholders)
     decompressor = zstandard.ZstdDecompressor()
 
     def decode(frame: Frame) -> Batch:
         data = _decompress(decompressor, frame.stored)
         if frame.kind != ITEMS:
-            return _columns(loads(data), frame.records)
+            return _to_batch(loads(data), frame.records)
         first, values = load_results(data, trusted=trusted, placeholders=placeholders)
-        return _columns((list(range(first, first + len(values))), values, None), frame.records)
+        return _to_batch((list(range(first, first + len(values))), values, None), frame.records)
 
     return decode
 
@@ -238,8 +240,12 @@ def item_results(file: BinaryIO, *, trusted: bool) -> list[Any]:
 
 
 def frame_places(file: BinaryIO) -> tuple[list[int], list[int]]:
-    """List each frame's first record and offset, and those of the end. Raises CorruptRecords."""
-    firsts, offsets = [0], [len(MAGIC)]
+    """Return the first record number and the byte offset of each frame, including the end mark.
+
+    Raises CorruptRecords.
+    """
+    firsts = [0]
+    offsets = [len(MAGIC)]
     while True:
         file.seek(offsets[-1])
         if len(head := file.read(_FRAME.size)) < _FRAME.size:
@@ -254,36 +260,39 @@ def frame_places(file: BinaryIO) -> tuple[list[int], list[int]]:
 
 
 def frame_at(file: BinaryIO, offset: int) -> bytes:
-    """The decompressed content of one frame. Raises CorruptRecords."""
+    """Return the decompressed payload of the frame at an offset. Raises CorruptRecords."""
     file.seek(offset)
     return _decompress(zstandard.ZstdDecompressor(), _read_frame(file).stored)
 
 
 def joined_batches(streams: Iterable[bytes]) -> Iterator[Batch]:
-    """The batches of small streams of pairs that are trusted and known to be intact.
+    """Yield the batches of several small, trusted and intact streams of pairs.
 
-    Batches without counts are joined, since each batch costs as much as dozens of records.
+    Batches without counts are merged, since each batch costs as much time as dozens of records.
     """
-    decompress, start = zstandard.ZstdDecompressor().decompress, len(MAGIC)
+    decompress = zstandard.ZstdDecompressor().decompress
+    start = len(MAGIC)
     keys: list[Any] = []
     values: list[Any] = []
-    held = 0
+    joined_bytes = 0
     for stream in streams:
-        at = start
-        while (frame := _FRAME.unpack_from(stream, at))[0] == _BATCH:
-            at += _FRAME.size + frame[2]
-            data = decompress(stream[at - frame[2] : at])
+        offset = start
+        while (frame := _FRAME.unpack_from(stream, offset))[0] == _BATCH:
+            offset += _FRAME.size + frame[2]
+            data = decompress(stream[offset - frame[2] : offset])
             columns: Any = loads_trusted(data)
             is_plain = columns[2] is None and type(columns[1]) is list
             if is_plain:
                 keys += columns[0]
                 values += columns[1]
-                held += len(data)
-            if keys and (held >= _JOINED_BYTES or not is_plain):
+                joined_bytes += len(data)
+            if keys and (joined_bytes >= _JOINED_BYTES or not is_plain):
                 yield Batch(keys, values, None)
-                keys, values, held = [], [], 0
+                keys = []
+                values = []
+                joined_bytes = 0
             if not is_plain:
-                yield _columns(columns, frame[3])
+                yield _to_batch(columns, frame[3])
         assert frame[0] == _END
     if keys:
         yield Batch(keys, values, None)
@@ -303,18 +312,18 @@ def dumps_columns(batch: Batch) -> bytes:
     except (pickle.PicklingError, AttributeError, TypeError, RecursionError):
         pass
     else:
-        if not any(_named(module) in data for module in own_modules()):
+        if not any(_pickle_module_name(module) in data for module in own_modules()):
             return data
     from peerdisco.program import enums  # imported late: few jobs need cloudpickle
 
     try:
         return enums.dumps(columns)
     except Exception as error:
-        raise _explained(batch, error) from error
+        raise _explain_pickling_error(batch, error) from error
 
 
 def _is_small(column: Sequence[Any]) -> bool:
-    """Whether a column has only short texts and numbers, or tuples of these."""
+    """Return True if a column contains only short strings and numbers, or tuples of them."""
     if not isinstance(column, list):
         return False
     if native.loops is not None:
@@ -336,8 +345,8 @@ def _dumps_small(columns: tuple[Any, ...]) -> bytes:
     return buffer.getvalue()
 
 
-def _explained(batch: Batch, error: Exception) -> BadRecord:
-    """The error for the first record that cannot be pickled."""
+def _explain_pickling_error(batch: Batch, error: Exception) -> BadRecord:
+    """Find the first record in a batch that cannot be pickled, and return an error for it."""
     import cloudpickle
 
     if len(batch.keys) > 1:
@@ -355,8 +364,8 @@ def _explained(batch: Batch, error: Exception) -> BadRecord:
     return BadRecord(f"records cannot be pickled: {error}")
 
 
-def _named(module: str) -> bytes:
-    """A module's name as it appears in a pickle; an equal string looks the same."""
+def _pickle_module_name(module: str) -> bytes:
+    """Return the bytes by which a module's name, or an equal string, appears in a pickle."""
     name = module.encode()
     return b"\x8c" + bytes([len(name)]) + name if len(name) < 256 else name
 
@@ -394,17 +403,21 @@ def _decompress(decompressor: zstandard.ZstdDecompressor, stored: bytes) -> byte
         raise CorruptRecords(f"the record stream is damaged: {error}") from None
 
 
-def _columns(columns: object, records: int) -> Batch:
+def _to_batch(columns: object, records: int) -> Batch:
     match columns:
         case (list() | tuple() as keys, list() | tuple() as values, None | list() as counts):
             batch = Batch(keys, values, counts)
             sizes = {len(keys), len(values), len(keys if counts is None else counts)}
-            if len(sizes) == 1 and _countable(batch) and batch.records == records <= sys.maxsize:
+            if (
+                len(sizes) == 1
+                and _has_valid_counts(batch)
+                and batch.records == records <= sys.maxsize
+            ):
                 return batch
     raise CorruptRecords("the record stream is damaged: a batch does not contain columns")
 
 
-def _countable(batch: Batch) -> bool:
+def _has_valid_counts(batch: Batch) -> bool:
     if batch.counts is None:
         return True
     has_pairs = isinstance(batch.values, list)  # `runs.bare` batches have no counts

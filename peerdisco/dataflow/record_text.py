@@ -1,4 +1,4 @@
-"""The text of a file whose records are lines, for callers that read bytes and not records. Pure.
+"""Presents a file whose records are lines as plain text, for callers that read bytes. Pure.
 
 Records of any other kind raise NoText. `formats.py` supplies the records, batch by batch.
 """
@@ -12,7 +12,7 @@ from itertools import islice
 from typing import Any, BinaryIO
 
 from peerdisco.dataflow.errors import NoText, UnsafeRecord
-from peerdisco.dataflow.texts.streams import joined, peek
+from peerdisco.dataflow.texts.streams import join_blocks, peek
 from peerdisco_common.range_file import ReadAt
 
 ReadBatches = Callable[[BinaryIO], Iterable[Iterator[Any]]]
@@ -21,7 +21,7 @@ ReadBatches = Callable[[BinaryIO], Iterable[Iterator[Any]]]
 
 def record_text(batches: ReadBatches, file: BinaryIO) -> BinaryIO:
     """Open the text of a file's records. Reading it raises NoText and CorruptRecords."""
-    return joined(filter(None, _texts(batches(file))))
+    return join_blocks(filter(None, _texts(batches(file))))
 
 
 class RecordTextIndex:
@@ -53,7 +53,7 @@ class RecordTextIndex:
         self.size = self._text[-1]
 
     def text(self, start: int, stop: int) -> tuple[int, bytes]:
-        """The offset and the text of the batches that overlap a range."""
+        """Return the offset and the text of the batches that overlap `start` to `stop`."""
         first = bisect_right(self._text, start) - 1
         last = max(first + 1, bisect_left(self._text, min(stop, self.size)))
         offset = self._stored[first]
@@ -80,7 +80,7 @@ def _texts(batches: Iterable[Iterator[Any]]) -> Iterator[bytes]:
 
 
 def _line(record: object) -> bytes:
-    """The bytes of a line, which may be stored as a key without a value."""
+    """Return the bytes of a line record, which may be a key with the value None. Raises NoText."""
     match record:
         case (str() | bytes() as line, None) | (str() | bytes() as line):
             try:

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, BinaryIO
 from peerdisco.dataflow.batches import read_tables
 from peerdisco.dataflow.formats import TABLE_STREAM, ReadOptions, detect_chunk, identify
 from peerdisco.dataflow.reader_kinds import ReaderKind, reads
-from peerdisco.dataflow.texts.streams import HEAD_BYTES, prefixed
+from peerdisco.dataflow.texts.streams import HEAD_BYTES, prepend_bytes
 
 if TYPE_CHECKING:
     from peerdisco.dataflow.columns.columns import Columns
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 def read_records(
     file: BinaryIO, *, trusted: bool = False, placeholders: bool = False
 ) -> Iterator[Any]:
-    """The records of a result or a chunk, in order; the format is detected from the first bytes.
+    """Iterate over the records of a job result or a chunk, detecting the format automatically.
 
     A job's result has (key, value) pairs, a text chunk has lines as `str` with their newlines, and
     a stream in Disco's format has whatever was written to it.
@@ -36,7 +36,7 @@ def records_in(file: BinaryIO, options: ReadOptions) -> Iterator[Any]:
     """Like `read_records`, with a `ReadOptions`."""
     head = file.read(HEAD_BYTES)
     # The caller's file may claim to be seekable and not be, as a GzipFile over a socket does.
-    return detect_chunk(head).records(prefixed(head, file), options)
+    return detect_chunk(head).records(prepend_bytes(head, file), options)
 
 
 @reads(ReaderKind.STORED)
@@ -51,7 +51,7 @@ def chain_reader(
 
 
 def result_tables(file: BinaryIO, size: int, url: str) -> Iterator[Columns | None]:
-    """A reader for results: yields their tables, or a single None if they consist of pairs."""
+    """Iterate over the tables in a job result, or yield a single None if it consists of pairs."""
     del size, url
     form, file = identify(file)
     return read_tables(file, trusted=False) if form is TABLE_STREAM else iter([None])

@@ -1,6 +1,6 @@
-"""The values and arguments in runs of remembered results (`spec/remembered.py`). Pure.
+"""Encodes and decodes the values and arguments of memoized results (`spec/remembered.py`). Pure.
 
-Each is `Pickled` as the result of an item is, and compressed if that pays.
+Each is pickled like the result of an item, and compressed if it is large enough.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ _CELL_MODULES = ("datetime", "decimal", "uuid", "numpy")
 
 
 class Pickled(NamedTuple):
-    """A value with the classes that it needs, and what its call has counted.
+    """A pickled value, with the classes needed to load it and its call's counters.
 
     `files` has the hashes of the files that the arguments named. They are stored among the classes,
     where 0.5.0 ignores them.
@@ -43,10 +43,10 @@ class Pickled(NamedTuple):
         if stored.startswith(zstandard.FRAME_HEADER):
             stored = zstandard.decompress(stored)
         fields: Any = (pickle.loads if trusted else loads_untrusted)(stored)
-        found = cls(*fields)
-        names = [name for name in found.classes if name.startswith(FILE)]
-        files = [(name.removeprefix(FILE), found.classes.pop(name).decode()) for name in names]
-        return found._replace(files=tuple(files)) if files else found
+        pickled = cls(*fields)
+        names = [name for name in pickled.classes if name.startswith(FILE)]
+        files = [(name.removeprefix(FILE), pickled.classes.pop(name).decode()) for name in names]
+        return pickled._replace(files=tuple(files)) if files else pickled
 
     def encoded(self) -> bytes:
         files = {FILE + name: digest.encode() for name, digest in self.files}
@@ -87,17 +87,20 @@ def _calls(file: BinaryIO, trusted: bool, placeholders: bool) -> Iterator[tuple[
 
 @reads(ReaderKind.STORED)
 def remembered_rows(file: BinaryIO, size: int, url: str) -> Iterator[dict[str, Any]]:
-    """A reader with a row for each result."""
+    """Yield one dictionary with the arguments and the result of each memoized call."""
     del size, url
     for (first, *others), result in _calls(file, trusted=True, placeholders=False):
-        later = {f"argument{number}": one for number, one in enumerate(others, 2)}
+        later = {f"argument{number}": argument for number, argument in enumerate(others, 2)}
         row = {"argument": first, **later, "result": result}
         yield {name: _as_data(value) for name, value in row.items()}
 
 
 @reads(ReaderKind.STORED)
 def shown_rows(file: BinaryIO, size: int, url: str) -> Iterator[dict[str, Any]]:
-    """Like `remembered_rows`, for a table: other objects become their attributes, or text."""
+    """Yield memoized calls as table rows.
+
+    Objects are converted to their attributes or to strings.
+    """
     for row in remembered_rows(file, size, url):
         yield {name: _as_cell(value, ()) for name, value in row.items()}
 
@@ -122,7 +125,7 @@ def _as_cell(value: Any, parents: tuple[int, ...]) -> Any:
 
 
 def _as_data(value: Any) -> Any:
-    """A column cannot hold the objects that answers are often parsed into."""
+    """Convert a pydantic model or a dataclass to a dictionary, so that a column can hold it."""
     if hasattr(type(value), "model_dump"):  # pydantic
         return value.model_dump()
     return dataclasses.asdict(value) if dataclasses.is_dataclass(type(value)) else value

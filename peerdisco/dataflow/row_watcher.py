@@ -1,6 +1,6 @@
-"""How peerdisco's readers tell a task where they are, and which rows are bad. Pure.
+"""Lets the built-in readers report their current line and bad rows to the running task. Pure.
 
-Outside a task there is no watcher, and a bad row is an error. Next: `worker/bad_records.py`.
+Outside a task there is no watcher, and a bad row is an error. See `worker/bad_records.py`.
 """
 
 from __future__ import annotations
@@ -13,16 +13,17 @@ from peerdisco.spec.running_task import RUNNING, RowWatcher
 
 
 def skipping_watcher() -> RowWatcher | None:
-    """The running task, if it sets bad rows aside."""
+    """Return the running task's row watcher if the job skips bad rows, and otherwise None."""
     watcher = RUNNING.watcher
     return watcher if watcher is not None and watcher.skips else None
 
 
 @contextmanager
 def at_lines(name: str, line: Callable[..., int]) -> Iterator[None]:
-    """Let the task ask for a reader's line, which unlike telling it costs nothing for each row.
+    """Register a function that returns a reader's current line number, for the block's duration.
 
-    If the entries are tables, `line` may be given the number of a row in the last one.
+    The task calls it only when needed, so there is no cost per row. If the entries are tables,
+    `line` may be passed the number of a row in the latest table.
     """
     watcher = RUNNING.watcher
     if watcher is not None:

@@ -6,7 +6,7 @@ must come out as it went in. So columns are counted only if their types cannot b
 separately for each combination of types. Other records are left to the caller, as are all records
 once counting has proved not to pay.
 
-Counting reorders the records of one task, which no reader may rely on. Next: `collect.py`.
+Counting reorders the records of one task, so readers must not rely on their order.
 """
 
 from __future__ import annotations
@@ -52,7 +52,10 @@ class RunLengths:
         return len(self._counts)
 
     def add(self, keys: list[Any], values: list[Any]) -> bool:
-        """Count a chunk of records; False if their types do not allow it."""
+        """Count a chunk of records.
+
+        Return False, and count nothing, if their types are unsuitable.
+        """
         if not self._counts.add(keys, values):
             return False
         self._added += len(keys)
@@ -81,7 +84,7 @@ def sorted_runs(counts: native.Counts) -> Iterator[Batch]:
 
 
 def new_counts() -> native.Counts:
-    """An empty table of counts, compiled if possible."""
+    """Create an empty table of record counts, using the C implementation if it is available."""
     return _Counts() if native.loops is None else native.loops.Counts()
 
 
@@ -96,7 +99,8 @@ class _Counts:
         return sum(map(len, self._by_signature.values()))
 
     def add(self, keys: list[Any], values: list[Any], counts: list[Any] | None = None) -> bool:
-        key_signature, value_signature = _signature(keys), _signature(values)
+        key_signature = _signature(keys)
+        value_signature = _signature(values)
         if key_signature is None or value_signature is None or not self._can_add_up(counts or ()):
             return False
         counter = self._by_signature.setdefault((key_signature, value_signature), Counter())
@@ -117,7 +121,9 @@ class _Counts:
         return total <= TOTAL_MAX
 
     def drain(self) -> list[tuple[list[Any], list[Any], list[int]]]:
-        counters, self._by_signature, self._total = self._by_signature, {}, 0
+        counters = self._by_signature
+        self._by_signature = {}
+        self._total = 0
         return [
             (list(map(_first, counter)), list(map(_second, counter)), list(counter.values()))
             for counter in counters.values()
@@ -157,17 +163,17 @@ def _unsorted(keys: list[Any], values: list[Any], counts: list[int]) -> Batch:
 
 
 def bare(records: list[Any]) -> Batch:
-    """A batch of records that are not pairs, marked for `expand` by a tuple as its values."""
+    """Create a batch of plain records instead of pairs. A tuple as `values` marks it as such."""
     return Batch(records, (None,) * len(records), None)
 
 
 def is_bare(batch: Batch) -> bool:
-    """Whether `bare` made a batch."""
+    """Return True if the batch holds plain records instead of key-value pairs."""
     return isinstance(batch.values, tuple)
 
 
 def expand(batch: Batch) -> Iterator[Any]:
-    """The records of a batch. Repeated ones are the same object, which makes grouping cheap."""
+    """Iterate over the records of a batch. A repeated record is yielded as the same object."""
     if is_bare(batch):
         return iter(batch.keys)
     pairs = zip(batch.keys, batch.values, strict=True)
@@ -177,9 +183,9 @@ def expand(batch: Batch) -> Iterator[Any]:
 
 
 def sorted_columns(*columns: list[Any]) -> tuple[list[Any], ...]:
-    """Columns sorted stably by the first one. Raises TypeError if that has no order."""
-    if native.loops is not None and (done := native.loops.sort(*columns)) is not None:
-        return done
+    """Sort parallel columns stably by the first column. Raises TypeError if it has no order."""
+    if native.loops is not None and (result := native.loops.sort(*columns)) is not None:
+        return result
     first = columns[0]
     order = sorted(range(len(first)), key=first.__getitem__)
     return tuple(list(map(column.__getitem__, order)) for column in columns)

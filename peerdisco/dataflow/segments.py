@@ -3,7 +3,7 @@
 A spill is a single file with the batches of all labels one after the other. At the end every
 label's batches are copied, as they are, from the spills into its stream. Streams that stay on the
 node follow one another in one file (`peerdisco/spec/output_index.py`); results have a file each.
-Next: `collect.py`, which decides when to spill.
+`collect.py` decides when to spill.
 """
 
 from __future__ import annotations
@@ -58,9 +58,10 @@ class _Extent(NamedTuple):
 
 
 class SegmentWriter:
-    """Writes a task's segments into a directory: a file for each, or with `one_file` for all.
+    """Writes a task's output segments into a directory, spilling to disk when asked to.
 
-    Otherwise, segments get no file as long as they fit into `inline_bytes_max` together.
+    With `one_file`, all segments share a file. Otherwise each has its own file, except that
+    segments stay in memory as long as their total size is within `inline_bytes_max`.
 
     Attributes:
         magic: The header of the segments, which depends on whether they hold tables.
@@ -95,8 +96,8 @@ class SegmentWriter:
         is reused.
         """
         self._admit(batches)
-        for label, some in batches.items():
-            for batch in some:
+        for label, label_batches in batches.items():
+            for batch in label_batches:
                 frames = list(self._encoder.encode(batch))
                 self._held.setdefault(label, []).extend(frames)
                 self.held_bytes += sum(len(frame.data) for frame in frames)
@@ -112,7 +113,7 @@ class SegmentWriter:
                 for batch in batches[label]:
                     for framed, records in self._encoder.encode(batch):
                         file.write(framed)
-                        self._note(label, _Extent(path, offset, len(framed), records))
+                        self._add_extent(label, _Extent(path, offset, len(framed), records))
                         offset += len(framed)
 
     def finish(self, batches: Mapping[int, Iterable[Batch | Framed]]) -> list[Segment]:
@@ -126,9 +127,9 @@ class SegmentWriter:
                 self._open_spills[path] = files.enter_context(self._files.open_read(path))
             if self._is_one_file and labels:
                 shared = _DataFile(self._directory, self._files, files)
-                segments += (shared.add(one, self._stream(one, batches)) for one in labels)
+                segments += (shared.add(label, self._stream(label, batches)) for label in labels)
             else:
-                segments += (self._write(one, self._stream(one, batches)) for one in labels)
+                segments += (self._write(label, self._stream(label, batches)) for label in labels)
         for number in range(self.spills):
             self._files.remove(f"{self._directory}/spill-{number}")
         return segments
@@ -137,7 +138,9 @@ class SegmentWriter:
         self, batches: Mapping[int, Iterable[Batch | Framed]]
     ) -> dict[int, Iterable[Batch | Framed]]:
         self._admit(batches)
-        held, self._held, self.held_bytes = self._held, {}, 0
+        held = self._held
+        self._held = {}
+        self.held_bytes = 0
         return {
             **batches,
             **{label: chain(frames, batches.get(label, ())) for label, frames in held.items()},
@@ -149,31 +152,35 @@ class SegmentWriter:
         check_label(max(labels, key=abs, default=0))
         check_outputs(len(self._labels))
 
-    def _note(self, label: int, extent: _Extent) -> None:
+    def _add_extent(self, label: int, extent: _Extent) -> None:
         extents = self._extents.setdefault(label, [])
         if extents and extents[-1].spill == extent.spill:
-            whole = extents.pop()
-            size, records = whole.size + extent.size, whole.records + extent.records
-            extent = _Extent(whole.spill, whole.offset, size, records)
+            previous = extents.pop()
+            size = previous.size + extent.size
+            records = previous.records + extent.records
+            extent = _Extent(previous.spill, previous.offset, size, records)
         extents.append(extent)
 
     def _write(self, label: int, pieces: Iterable[tuple[bytes, int]]) -> Segment:
-        path, size, total = f"{self._directory}/{label}", 0, 0
+        path = f"{self._directory}/{label}"
+        size = 0
+        total = 0
         with SpooledFile(self._files, path, self._inline_bytes_left) as file:
             for data, records in pieces:
                 file.write(data)
-                size, total = size + len(data), total + records
+                size = size + len(data)
+                total = total + records
         self._inline_bytes_left -= len(file.data)
         return Segment(label, path, size, total, data=bytes(file.data))
 
     def _stream(
         self, label: int, batches: Mapping[int, Iterable[Batch | Framed]]
     ) -> Iterator[tuple[bytes, int]]:
-        """The pieces of a label's record stream, each with its number of records."""
+        """Yield the pieces of a label's record stream, each with its number of records."""
         yield self.magic, 0
         total = 0
         for extent in self._extents.get(label, ()):
-            yield from self._spilled(extent)
+            yield from self._read_extent(extent)
             total += extent.records
         for batch in batches.get(label, ()):
             for frame in self._encoder.encode(batch):
@@ -181,20 +188,20 @@ class SegmentWriter:
                 total += frame.records
         yield end_mark(total), 0
 
-    def _spilled(self, extent: _Extent) -> Iterator[tuple[bytes, int]]:
-        known = self._open_spills.get(extent.spill)
-        with nullcontext(known) if known else self._files.open_read(extent.spill) as spill:
+    def _read_extent(self, extent: _Extent) -> Iterator[tuple[bytes, int]]:
+        open_file = self._open_spills.get(extent.spill)
+        with nullcontext(open_file) if open_file else self._files.open_read(extent.spill) as spill:
             spill.seek(extent.offset)
-            left = extent.size
-            while left and (piece := spill.read(min(left, _COPY_BYTES))):
-                left -= len(piece)
-                yield piece, 0 if left else extent.records
-        if left:
-            raise OSError(f"{extent.spill} lost {left} bytes while the task ran")
+            remaining = extent.size
+            while remaining and (piece := spill.read(min(remaining, _COPY_BYTES))):
+                remaining -= len(piece)
+                yield piece, 0 if remaining else extent.records
+        if remaining:
+            raise OSError(f"{extent.spill} lost {remaining} bytes while the task ran")
 
 
 class _DataFile:
-    """The one file of a task's kept outputs, which closes with `stack`."""
+    """The single file that holds all output segments of a task. It is closed with `stack`."""
 
     def __init__(self, directory: str, files: Files, stack: ExitStack) -> None:
         self._path = f"{directory}/{DATA}"
@@ -203,7 +210,10 @@ class _DataFile:
         self._checksum = Checksum()
 
     def add(self, label: int, pieces: Iterable[tuple[bytes, int]]) -> Segment:
-        offset, checksum, size, total = self._size, self._checksum, 0, 0
+        offset = self._size
+        checksum = self._checksum
+        size = 0
+        total = 0
         for data, records in pieces:
             self._file.write(data)
             checksum.add(data)
@@ -220,12 +230,14 @@ def in_one_file(files: Files, directory: str, segments: Sequence[Segment]) -> li
     moved = []
     with ExitStack() as stack:
         shared = _DataFile(directory, files, stack)
-        for one in segments:
-            with files.open_read(one.path) as file:
+        for segment in segments:
+            with files.open_read(segment.path) as file:
                 pieces = iter(partial(file.read, _COPY_BYTES), b"")
-                copy = shared.add(one.label, zip(pieces, repeat(0)))
-            if copy.size != one.size:
-                raise OSError(f"{one.path} has {copy.size} bytes instead of {one.size}")
-            files.remove(one.path)
-            moved.append(replace(one, path=copy.path, offset=copy.offset, checksum=copy.checksum))
+                copy = shared.add(segment.label, zip(pieces, repeat(0)))
+            if copy.size != segment.size:
+                raise OSError(f"{segment.path} has {copy.size} bytes instead of {segment.size}")
+            files.remove(segment.path)
+            moved.append(
+                replace(segment, path=copy.path, offset=copy.offset, checksum=copy.checksum)
+            )
     return moved

@@ -1,7 +1,7 @@
-"""Takes records from the user's functions, as snapshots. Pure.
+"""Takes snapshots of the records that a user's function yields. Pure.
 
-A function may change a list or an object after yielding it. So whatever can change is copied, at
-any depth, before the function resumes. Next: `record_copier.py`, then `collect.py`.
+A function may change a list or an object after yielding it, so all mutable parts of a record are
+copied before the function resumes. See also `record_copier.py` and `collect.py`.
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ _COPY_HOOKS = (
 
 
 class _Classes:
-    """A cache of how the objects of each class are copied. No result depends on what it holds."""
+    """A cache of the copy function for each class. Clearing it does not change any result."""
 
     def __init__(self) -> None:
         self.immutable = set(PLAIN)
@@ -81,12 +81,12 @@ class PairColumns(Sequence[tuple[Any, Any]]):
         return len(self.keys)
 
     def __getitem__(self, index: Any) -> Any:
-        found = self.keys[index], self.values[index]
-        return PairColumns(*found) if isinstance(index, slice) else found
+        pair = self.keys[index], self.values[index]
+        return PairColumns(*pair) if isinstance(index, slice) else pair
 
 
 def copy_part(part: Any, memo: Memo) -> Any:
-    """A deep copy of a key, a value or something in them."""
+    """Return a deep copy of a key, a value or a part of one. Immutable objects are shared."""
     kind = type(part)
     if kind in _immutable:
         return part
@@ -98,13 +98,13 @@ def copy_part(part: Any, memo: Memo) -> Any:
 def take_chunk(
     records: Iterator[Any], count: int, copy: Copier = copy_part, copy_key: Copier | None = None
 ) -> Sequence[Any]:
-    """Snapshots of up to `count` records. Raises what the iterator raises."""
+    """Take up to `count` records from an iterator, and return copies of them."""
     if native.loops is None:
         return _take(records, count, copy, copy_key)
-    keys, values, odd = native.loops.take(records, count, copy, _immutable, copy_key or copy)
-    if not odd:
+    keys, values, non_pairs = native.loops.take(records, count, copy, _immutable, copy_key or copy)
+    if not non_pairs:
         return PairColumns(keys, values)
-    taken = [*zip(keys, values, strict=True), snapshot(odd[0], copy, copy_key)]
+    taken = [*zip(keys, values, strict=True), snapshot(non_pairs[0], copy, copy_key)]
     return taken + _take(records, count - len(taken), copy, copy_key)
 
 
@@ -128,19 +128,19 @@ def snapshot(record: Any, copy: Copier = copy_part, copy_key: Copier | None = No
         elif not hasattr(record, "__getitem__"):
             return record  # Not a pair: either a table, or something that is refused later.
     if copy_key is not None and type(record) is tuple and len(record) == 2:
-        return copy_key(record[0], {}), copied(record[1], copy)
-    return copied(record, copy)
+        return copy_key(record[0], {}), deep_copy(record[1], copy)
+    return deep_copy(record, copy)
 
 
-def copied(value: Any, copy: Copier = copy_part) -> Any:
-    """A deep copy that shares what is immutable."""
+def deep_copy(value: Any, copy: Copier = copy_part) -> Any:
+    """Return a deep copy of a value that shares all immutable objects with the original."""
     if native.loops is None:
         return copy(value, {})
     return native.loops.snapshot(value, copy, _immutable)
 
 
 def class_without_equality(key: Any) -> type | None:
-    """Return the class in a key that keeps it from equalling a copy of itself, if any."""
+    """Return the class of an object in a key that would not equal its own copy, or None."""
     if isinstance(key, tuple):
         return next(filter(None, map(class_without_equality, key)), None)
     kind: Any = type(key)
@@ -150,12 +150,12 @@ def class_without_equality(key: Any) -> type | None:
 
 
 def is_immutable(kind: type) -> bool:
-    """Whether snapshots share all objects of a class."""
+    """Return True if objects of this class are treated as immutable, and so are never copied."""
     return kind in _immutable or _classes.copier(kind) is _same
 
 
 def is_ordinary(kind: type) -> bool:
-    """Whether the objects of a class are no more than their `__dict__`."""
+    """Return True if the whole state of this class's objects is in their `__dict__`."""
     return _classes.copier(kind) is _copy_attributes
 
 

@@ -22,7 +22,10 @@ def add_up(sums: dict[Any, Any], records: Iterable[tuple[Any, Any]]) -> None:
 
 
 def add_one(sums: dict[Any, Any], key: Any, value: Any) -> None:
-    """Add a value to a key's sum, which begins at 0 since + is "or" for numpy's booleans."""
+    """Add a value to the sum for its key.
+
+    Most sums start at 0, because adding two NumPy booleans would compute a logical OR.
+    """
     if key in sums:
         total = sums[key]
         sums[key] = (int(total) if type(total) is bool else total) + value

@@ -1,6 +1,7 @@
-"""Whole tables in place of pairs; functions yield them as `columns.Columns`.
+"""Support for tasks that yield whole tables (`columns.Columns`) instead of key-value pairs.
 
-Arrow does the work, and is not imported until there is a table. Next: `collect.py`.
+Tables are processed with pyarrow, which is not imported until a table appears. Start reading at
+`collect.py`.
 """
 
 from __future__ import annotations
@@ -36,7 +37,7 @@ class ManyRecords:
 
 
 def is_table(value: object) -> bool:
-    """Whether a value is a table of pyarrow, pandas, polars or the like."""
+    """Return True if a value is a table that exports Arrow data, such as a pandas DataFrame."""
     return any(hasattr(type(value), name) for name in ARROW)
 
 
@@ -74,7 +75,7 @@ class ColumnOrder:
     The fields of a pair have no names, so their places must mean the same in every row.
 
     Args:
-        check: Gets the arguments of each call of `table`.
+        check: If given, it is called with the arguments of each call of `table`.
 
     Attributes:
         on_ordered: If set, it receives each reordered table with its keys and its name.
@@ -97,7 +98,7 @@ class ColumnOrder:
 
 
 def record_count(records: Sequence[Any]) -> int:
-    """The number of records, counting each row of a table."""
+    """Return the number of records in a chunk, counting each row of a table as one record."""
     return sum(map(len, records)) if isinstance(records[0], ManyRecords) else len(records)
 
 

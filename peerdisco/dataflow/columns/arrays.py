@@ -1,7 +1,7 @@
-"""Python values as Arrow arrays and back, without changing any of them.
+"""Lossless conversion between Python values and Arrow arrays.
 
-Arrow takes the type of an array from its first values and converts the others to it: a time of day
-after a date would be cut off. Such mixtures are refused here. Next: `frames.py`.
+Arrow infers an array's type from its first values and converts the others to that type. For
+example, a datetime that follows a date would lose its time. This module rejects such mixtures.
 """
 
 from __future__ import annotations
@@ -9,15 +9,14 @@ from __future__ import annotations
 import datetime as dt
 from collections.abc import Iterator, Sequence
 from decimal import Decimal
-from importlib import import_module
 from itertools import chain
 from typing import Any
 from uuid import UUID
 
-from peerdisco.dataflow.columns.categories import decoded
+import numpy as np
+import pyarrow as pa
 
-pa: Any = import_module("pyarrow")
-np: Any = import_module("numpy")
+from peerdisco.dataflow.columns.categories import decode_dictionary
 
 PANDAS_TYPES = ("pandas.period", "pandas.interval")
 """The names of the types that pandas adds to Arrow."""
@@ -36,14 +35,19 @@ _KINDS = (
 )
 
 
-def array_of(values: Sequence[Any]) -> Any:
-    """Make an array of exactly these values. Raises ValueError if Arrow has no type for them."""
+def array_of(values: Sequence[Any]) -> pa.Array:
+    """Build an Arrow array that preserves these values exactly.
+
+    Raises ValueError if no type can.
+    """
     values = list(values)
     first = next((value for value in values if value is not None), None)
     try:
         check_values(values)
         if type(first).__name__ in ("Period", "Interval") and "pandas" in type(first).__module__:
-            return pa.array(import_module("pandas").array(values))
+            import pandas as pd
+
+            return pa.array(pd.array(values))
         array = pa.array(values)
         if pa.types.is_timestamp(array.type) and any(map(_has_nanoseconds, values)):
             return pa.array(values, pa.timestamp("ns", array.type.tz))
@@ -57,9 +61,9 @@ def array_of(values: Sequence[Any]) -> Any:
 
 
 def check_values(values: Sequence[Any], *, nanoseconds: bool = True) -> None:
-    """Raises ValueError for values that Arrow would change to fit them into one array."""
+    """Raise ValueError if Arrow would change any of these values to fit them into one array."""
     types = set(map(type, values)) - {type(None)}
-    if any(types <= some for some in _CHECKED_BY_ARROW):
+    if any(types <= safe_types for safe_types in _CHECKED_BY_ARROW):
         return
     present = [value for value in values if not is_missing(value)]
     kinds = sorted(set(map(_kind, present)))
@@ -67,7 +71,7 @@ def check_values(values: Sequence[Any], *, nanoseconds: bool = True) -> None:
         raise ValueError(f"it has both {kinds[0]} and {kinds[1]} (refused since 0.3.0)")
     if kinds == ["times of day with a zone"]:
         raise ValueError("a time of day would lose its zone")
-    if kinds == ["dates"] and any(one.__name__ == "NaTType" for one in types):
+    if kinds == ["dates"] and any(value_type.__name__ == "NaTType" for value_type in types):
         raise ValueError("NaT among dates would become the year 1, unlike None")
     if not nanoseconds and any(map(_has_nanoseconds, present)):
         raise ValueError("a time would lose its nanoseconds")
@@ -78,23 +82,23 @@ def check_values(values: Sequence[Any], *, nanoseconds: bool = True) -> None:
 def values_of(column: Any) -> list[Any]:
     """Convert a column to Python values. Arrow alone would return a pandas period as a number."""
     if pa.types.is_dictionary(column.type):
-        column = decoded(column)
+        column = decode_dictionary(column)
     if getattr(column.type, "extension_name", "") in PANDAS_TYPES:
         values = column.type.to_pandas_dtype().__from_arrow__(column)
         missing = column.is_null().to_pylist()
-        return [None if is_null else one for one, is_null in zip(values, missing, strict=True)]
+        return [None if is_null else value for value, is_null in zip(values, missing, strict=True)]
     if column.type == pa.time64("ns"):
         column = column.cast(pa.time64("us"))  # raises, where `to_pylist` cuts nanoseconds off
     return column.to_pylist()  # type: ignore[no-any-return]  # pyarrow has no types
 
 
 def _inner_values(kinds: list[str], values: list[Any]) -> Iterator[list[Any]]:
-    """The values of each array within an array of lists or dictionaries."""
+    """Yield the values of each child array of an array of lists or dictionaries."""
     if kinds == ["lists"]:
-        yield list(chain.from_iterable(one for one in values if _holds_objects(one)))
+        yield list(chain.from_iterable(value for value in values if _holds_objects(value)))
     elif kinds == ["dictionaries"]:
         for name in dict.fromkeys(chain.from_iterable(values)):
-            yield [one.get(name) for one in values]
+            yield [value.get(name) for value in values]
 
 
 def _holds_objects(items: Any) -> bool:
@@ -109,7 +113,7 @@ def _kind(value: Any) -> str:
 
 
 def is_missing(value: Any) -> bool:
-    """Whether a value is None, or one of those that stand for it in pandas."""
+    """Return True if a value is None, NaN, `pandas.NA` or `pandas.NaT`."""
     if isinstance(value, float):
         return value != value
     return value is None or type(value).__name__ in ("NAType", "NaTType")

@@ -42,13 +42,14 @@ class Columns(ManyRecords):
         self, table: Any, keys: str | Sequence[str] = (), name: str = "", *, join: str = ""
     ) -> None:
         with arrow_needed():
-            from peerdisco.dataflow.columns.tables import as_table, copied
-        self._set(copied(as_table(table)), keys, name, join)
+            from peerdisco.dataflow.columns.tables import as_table, copy_table
+        self._set(copy_table(as_table(table)), keys, name, join)
 
     def _set(self, table: Any, keys: str | Sequence[str], name: str, join: str) -> None:
         self.table = table
         self.keys = (keys,) if isinstance(keys, str) else tuple(keys)
-        self.name, self.join = name, join
+        self.name = name
+        self.join = join
         names = self.table.column_names
         for key in self.keys:
             if key not in names:

@@ -1,7 +1,7 @@
-"""`CompactFile`: a Parquet file whose columns are read in the types that are nearest to its bytes.
+"""Reads the columns of a Parquet file in types that are close to their stored representation.
 
-Arrow would copy the text of a dictionary into each row, and widen each decimal to 128 bits, which
-DuckDB then narrows again. The values are the same either way.
+By default, Arrow copies dictionary-encoded strings into each row, and widens decimals to 128 bits,
+which DuckDB then narrows again. `CompactFile` avoids both. The values are the same.
 """
 
 from __future__ import annotations
@@ -9,12 +9,11 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
-from importlib import import_module
 from typing import Any
 
-from peerdisco.dataflow.columns.footers import parsed, without_annotations
+import pyarrow as pa
 
-pa: Any = import_module("pyarrow")
+from peerdisco.dataflow.columns.footers import parse_footer, without_annotations
 
 DICTIONARY_BYTES_MAX, CODE_BYTES_MAX = 64 << 10, 3
 """Texts stay encoded if their dictionary is so small, and they take so few bytes for each row.
@@ -30,9 +29,9 @@ _SHORT_DECIMALS = {"INT32": "decimal32", "INT64": "decimal64"}
 
 
 class CompactFile:
-    """Some row groups and columns of a `ParquetFile`, which `reopened` opens with other options.
+    """Reads selected row groups and columns of a `ParquetFile` in compact types.
 
-    Without its `footer`, decimals stay wide.
+    `reopened` opens the same file with other options. If `footer` is empty, decimals stay 128 bits.
     """
 
     def __init__(
@@ -52,26 +51,23 @@ class CompactFile:
             if field.type in _TEXTS
             and all(_has_small_dictionary(group.column(number)) for group in row_groups)
         ]
-        decimals = {
-            number: field.with_type(short(field.type.precision, field.type.scale))
-            for number, field in flat.items()
-            if pa.types.is_decimal128(field.type)
-            and (
-                short := getattr(
-                    pa, _SHORT_DECIMALS.get(file.schema[number].physical_type, ""), None
-                )
-            )
-        }
+        decimals = {}
+        for number, field in flat.items():
+            if pa.types.is_decimal128(field.type):
+                type_name = _SHORT_DECIMALS.get(file.schema[number].physical_type, "")
+                if short_decimal := getattr(pa, type_name, None):
+                    short_type = short_decimal(field.type.precision, field.type.scale)
+                    decimals[number] = field.with_type(short_type)
         self._decimals: dict[str, Any] = {}
         if decimals and footer:
             with suppress(ValueError):
-                metadata = parsed(without_annotations(footer, decimals))
+                metadata = parse_footer(without_annotations(footer, decimals))
                 self._decimals = {field.name: field for field in decimals.values()}
         is_usual = not (texts or self._decimals)
         self._file = file if is_usual else reopened(metadata=metadata, read_dictionary=texts)
 
     def iter_batches(self, *arguments: Any, **options: Any) -> Iterator[Any]:
-        """As that of `ParquetFile`."""
+        """Yield record batches like `ParquetFile.iter_batches`, but with narrow decimal types."""
         batches = self._file.iter_batches(*arguments, **options)
         if not self._decimals:
             yield from batches
@@ -88,7 +84,7 @@ class CompactFile:
 
 
 def _flat_columns(file: Any, wanted: Sequence[str] | None) -> dict[int, Any]:
-    """The fields of the wanted columns that are not nested, by their numbers in the file."""
+    """Return the fields of the requested non-nested columns, keyed by their index in the file."""
     schema = file.schema_arrow
     counts = Counter(schema.names)
     return {

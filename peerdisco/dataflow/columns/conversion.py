@@ -1,6 +1,6 @@
-"""The one conversion of columns and of Python values to a type: nothing is lost, or it is refused.
+"""Converts Arrow columns and Python values to a given type, and rejects any lossy conversion.
 
-`widening.py` chooses types, and `casts.py` converts what is not nested.
+`widening.py` chooses the types, and `casts.py` converts non-nested arrays.
 """
 
 from __future__ import annotations
@@ -10,9 +10,12 @@ import json
 from collections import defaultdict
 from collections.abc import Callable, Mapping, Sequence
 from decimal import Decimal
-from importlib import import_module
 from itertools import chain
 from typing import Any
+
+import numpy as np
+import pyarrow as pa
+from pyarrow import types
 
 from peerdisco.dataflow.columns.arrays import array_of, values_of
 from peerdisco.dataflow.columns.casts import cast, is_text
@@ -24,19 +27,15 @@ from peerdisco.dataflow.columns.json_types import (
     json_texts,
 )
 from peerdisco.dataflow.columns.nesting import (
+    build_nested,
     inner_arrays,
     inner_types,
     is_extension,
     is_list,
-    nested,
     with_inner_arrays,
 )
 from peerdisco.dataflow.errors import shown
 from peerdisco.native import types_of
-
-pa: Any = import_module("pyarrow")
-np: Any = import_module("numpy")
-types: Any = pa.types
 
 _FAILURES = (pa.ArrowInvalid, ValueError, TypeError, ArithmeticError, NotImplementedError)
 _LISTS = (list, tuple, set, frozenset, np.ndarray)
@@ -44,53 +43,58 @@ _OWN_TYPES = {str: pa.string(), float: pa.float64(), bool: pa.bool_(), bytes: pa
 
 
 class Misfit(ValueError):
-    """A value that a type does not hold. `origin` names the value's own type."""
+    """A value cannot be converted to the target type. `origin` names the value's own type."""
 
     def __init__(self, value: str, origin: str, reason: Exception) -> None:
         super().__init__(f"{value} ({reason})")
         self.origin = origin
 
-    def within(self, name: str, kind: Any) -> str:
-        """Say that the value does not fit a column."""
+    def within(self, name: str, kind: pa.DataType) -> str:
+        """Return an error message stating that the value does not fit the named column's type."""
         return (
             f"the column {name!r} is {kind}, and a value of the type {self.origin} does not fit "
             f"it: {self}"
         )
 
 
-def converted(column: Any, kind: Any) -> Any:
-    """Give an array, chunked or not, another type. Structs keep the fields that it names.
+def converted(column: Any, kind: pa.DataType) -> Any:
+    """Convert an Arrow array or chunked array to the type `kind`.
 
-    Raises Misfit, with the first value that does not fit.
+    Struct fields that `kind` lacks are dropped. Raises Misfit for the first value that does not
+    fit.
     """
     if column.type == kind:
         return column
     if isinstance(column, pa.ChunkedArray):
-        return pa.chunked_array([converted(one, kind) for one in column.chunks], kind)
+        return pa.chunked_array([converted(chunk, kind) for chunk in column.chunks], kind)
     try:
-        return _converted(column, kind)
+        return _convert_array(column, kind)
     except _FAILURES as error:
-        one, reason = _first_misfit(column, lambda some: _converted(some, kind), error)
+        misfit, reason = _first_misfit(column, lambda part: _convert_array(part, kind), error)
     try:
-        value = shown(values_of(pa.chunked_array([one]))[0])
+        value = shown(values_of(pa.chunked_array([misfit]))[0])
     except _FAILURES:  # Python cannot hold it either
-        value = one.to_string(skip_new_lines=True)
+        value = misfit.to_string(skip_new_lines=True)
     raise Misfit(value, str(column.type), reason)
 
 
-def array_as(values: Sequence[Any], kind: Any, *, has_json: bool = False) -> Any:
-    """An array of Python values, each converted as if it were alone. Raises Misfit.
+def array_as(values: Sequence[Any], kind: pa.DataType, *, has_json: bool = False) -> pa.Array:
+    """Build an Arrow array of type `kind`, converting each Python value independently.
 
-    With `has_json` they come from JSON, whose false is no number.
+    Pass `has_json` if the values come from JSON, whose booleans must not become numbers. Raises
+    Misfit for the first value that does not fit.
     """
     try:
-        return _array(values, kind, has_json)
+        return _build_array(values, kind, has_json)
     except _FAILURES as error:
-        (value,), reason = _first_misfit(values, lambda some: _array(some, kind, has_json), error)
+        (value,), reason = _first_misfit(
+            values, lambda part: _build_array(part, kind, has_json), error
+        )
     raise Misfit(shown(value), type(value).__name__, reason)
 
 
 def _first_misfit(values: Any, convert: Callable[[Any], Any], error: Exception) -> Any:
+    # Bisect, because Arrow's errors do not say which value has failed.
     while half := len(values) // 2:
         try:
             convert(values[:half])
@@ -104,120 +108,133 @@ def _first_misfit(values: Any, convert: Callable[[Any], Any], error: Exception) 
     return values, error
 
 
-def _converted(array: Any, kind: Any) -> Any:
-    if (own := array.type) == kind:
+def _convert_array(array: pa.Array, kind: pa.DataType) -> pa.Array:
+    if (source := array.type) == kind:
         return array
     if types.is_dictionary(kind):
-        if types.is_dictionary(own):
+        if types.is_dictionary(source):
             parts = (
                 array.indices.cast(kind.index_type),
-                _converted(array.dictionary, kind.value_type),
+                _convert_array(array.dictionary, kind.value_type),
             )
             return pa.DictionaryArray.from_arrays(*parts, ordered=kind.ordered)
-        return _converted(_converted(array, kind.value_type).dictionary_encode(), kind)
+        return _convert_array(_convert_array(array, kind.value_type).dictionary_encode(), kind)
     if array.null_count == len(array):
         return pa.nulls(len(array), kind)
-    if types.is_dictionary(own):
+    if types.is_dictionary(source):
         values = array.dictionary
         if values.type == pa.string_view():  # as Polars writes it. Arrow cannot decode it.
             values = values.cast(pa.large_string())
-        return _converted(values.take(array.indices), kind)
-    if is_extension(kind) and own == kind.storage_type and kind != JSON:
+        return _convert_array(values.take(array.indices), kind)
+    if is_extension(kind) and source == kind.storage_type and kind != JSON:
         return pa.ExtensionArray.from_storage(kind, array)
-    if isinstance(own, JsonType) and own != JSON:  # Polars stores JSON as large strings.
+    if isinstance(source, JsonType) and source != JSON:  # Polars stores JSON as large strings.
         texts = array.storage.cast(JSON.storage_type)
-        return _converted(pa.ExtensionArray.from_storage(JSON, texts), kind)
-    if is_extension(own) and _is_its_storage(own):
-        return _converted(array.storage, kind)
-    if types.is_struct(own) and types.is_struct(kind):
-        given = dict(zip((field.name for field in own), inner_arrays(array), strict=True))
-        _check_names(given, kind)
+        return _convert_array(pa.ExtensionArray.from_storage(JSON, texts), kind)
+    if is_extension(source) and _is_its_storage(source):
+        return _convert_array(array.storage, kind)
+    if types.is_struct(source) and types.is_struct(kind):
+        children = dict(zip((field.name for field in source), inner_arrays(array), strict=True))
+        _check_names(children, kind)
         absent = pa.nulls(len(array))
-        inner = [_converted(given.get(field.name, absent), field.type) for field in kind]
+        inner = [_convert_array(children.get(field.name, absent), field.type) for field in kind]
         return with_inner_arrays(array, inner, kind)
-    if (is_list(own) and is_list(kind)) or (types.is_map(own) and types.is_map(kind)):
-        inner = list(map(_converted, inner_arrays(array), inner_types(kind)))
+    if (is_list(source) and is_list(kind)) or (types.is_map(source) and types.is_map(kind)):
+        inner = list(map(_convert_array, inner_arrays(array), inner_types(kind)))
         return with_inner_arrays(array, inner, kind)
-    if any(is_extension(one) or types.is_nested(one) for one in (own, kind)):
-        return _array(values_of(array), kind, own == JSON)
+    if any(is_extension(data_type) or types.is_nested(data_type) for data_type in (source, kind)):
+        return _build_array(values_of(array), kind, source == JSON)
     return cast(array, kind)
 
 
-def _is_its_storage(kind: Any) -> bool:
-    """Whether the values of an extension are what stores them. A period is not its number."""
+def _is_its_storage(kind: pa.DataType) -> bool:
+    """Return True if an extension type's values equal its stored values, unlike a pandas period."""
     storage = kind.storage_type
     if kind.extension_name in ("arrow.uuid", "pandas.interval") or kind == JSON:
         return False
     return not (types.is_primitive(storage) or isinstance(kind, ObjectType))
 
 
-def _check_names(given: Mapping[Any, Any], kind: Any) -> None:
-    """A key in another letter case would be left out in silence."""
+def _check_names(given: Mapping[Any, Any], kind: pa.DataType) -> None:
+    """Raise ValueError if a key matches a struct field except for case, as it would be dropped."""
     names = dict.fromkeys(field.name for field in kind)
     absent = {name.lower(): name for name in names if name not in given}
-    for key in given if absent else ():
+    if not absent:
+        return
+    for key in given:
         if key not in names and (name := absent.get(str(key).lower())) is not None:
             raise ValueError(f"its key {key!r} and the field {name!r} differ in their letter case")
 
 
-def _array(values: Sequence[Any], kind: Any, has_json: bool) -> Any:
+def _build_array(values: Sequence[Any], kind: pa.DataType, has_json: bool) -> pa.Array:
     classes = types_of(values) - {type(None)}
     if not classes:
         return pa.nulls(len(values), kind)
     if kind == JSON:
         return pa.ExtensionArray.from_storage(kind, json_texts(values))
     if len(classes) > 1:
-        return _by_class(values, kind, has_json)
-    (own,) = classes
-    if is_extension(kind) and types.is_nested(kind.storage_type) and issubclass(own, (dict, list)):
-        return pa.ExtensionArray.from_storage(kind, _array(values, kind.storage_type, has_json))
-    if types.is_nested(kind):
-        if own is np.ndarray and all(one is None or one.ndim == 1 for one in values):
-            return _converted(array_of(values), kind)
-        if own is str:
-            return _array(
-                [one if one is None else _parsed(one) for one in values], kind, has_json=True
-            )
-        return _nested(values, own, kind, has_json)
-    if issubclass(own, (dict, list)) and is_text(kind):
-        return json_texts(values).cast(kind)
-    if own is Decimal and is_text(kind):  # in one array, all would get the same digits
-        return pa.array([one if one is None else str(one) for one in values], kind)
-    if has_json and own is bool and not (is_text(kind) or types.is_boolean(kind)):
-        raise ValueError("true and false of JSON are no numbers")
-    array = _simple(values, own)
-    if array.type != kind and any(
-        is_extension(one) or one.num_fields for one in (array.type, kind)
+        return _build_by_class(values, kind, has_json)
+    (value_class,) = classes
+    if (
+        is_extension(kind)
+        and types.is_nested(kind.storage_type)
+        and issubclass(value_class, (dict, list))
     ):
-        if own.__name__ not in ("UUID", "Period") or not is_text(kind):
-            raise ValueError("it is of another kind")
-        return pa.array([one if one is None else str(one) for one in values], kind)
-    return _converted(array, kind)
+        return pa.ExtensionArray.from_storage(
+            kind, _build_array(values, kind.storage_type, has_json)
+        )
+    if types.is_nested(kind):
+        if value_class is np.ndarray and all(value is None or value.ndim == 1 for value in values):
+            return _convert_array(array_of(values), kind)
+        if value_class is str:
+            return _build_array(
+                [value if value is None else _parse_container(value) for value in values],
+                kind,
+                has_json=True,
+            )
+        return _build_nested_array(values, value_class, kind, has_json)
+    if issubclass(value_class, (dict, list)) and is_text(kind):
+        return json_texts(values).cast(kind)
+    if value_class is Decimal and is_text(kind):  # in one array, all would get the same digits
+        return pa.array([value if value is None else str(value) for value in values], kind)
+    if has_json and value_class is bool and not (is_text(kind) or types.is_boolean(kind)):
+        raise ValueError("true and false of JSON are no numbers")
+    array = _build_flat_array(values, value_class)
+    if array.type != kind and any(
+        is_extension(value) or value.num_fields for value in (array.type, kind)
+    ):
+        if value_class.__name__ not in ("UUID", "Period") or not is_text(kind):
+            raise ValueError("its type is incompatible")
+        return pa.array([value if value is None else str(value) for value in values], kind)
+    return _convert_array(array, kind)
 
 
-def _simple(values: Sequence[Any], own: type) -> Any:
-    """An array of values of one class; numbers that no array holds together are texts."""
-    if own in _OWN_TYPES:
-        return pa.array(values, _OWN_TYPES[own])
+def _build_flat_array(values: Sequence[Any], value_class: type) -> pa.Array:
+    """Build an array from values of one class. Numbers that fit no Arrow type become strings."""
+    if value_class in _OWN_TYPES:
+        return pa.array(values, _OWN_TYPES[value_class])
     try:
         return array_of(values)
     except ValueError:
-        if own not in (int, Decimal):
+        if value_class not in (int, Decimal):
             raise
-    return pa.array([one if one is None else str(one) for one in values], pa.string())
+    return pa.array([value if value is None else str(value) for value in values], pa.string())
 
 
-def _by_class(values: Sequence[Any], kind: Any, has_json: bool) -> Any:
-    """Convert the values of each class by themselves, since Arrow would make them alike first."""
+def _build_by_class(values: Sequence[Any], kind: pa.DataType, has_json: bool) -> pa.Array:
+    """Convert the values of each Python class separately, since Arrow would first coerce them."""
     places: dict[type, list[int]] = defaultdict(list)
     for place, value in enumerate(values):
         places[type(value)].append(place)
-    parts = [_array([values[n] for n in some], kind, has_json) for some in places.values()]
+    parts = [
+        _build_array([values[index] for index in indexes], kind, has_json)
+        for indexes in places.values()
+    ]
     return pa.concat_arrays(parts).take(np.argsort(list(chain(*places.values()))))
 
 
-def _parsed(text: str) -> Any:
-    """A list or a dictionary, as JSON or as Python prints it."""
+def _parse_container(text: str) -> Any:
+    """Parse a list or a dictionary that is written as JSON or as a Python literal."""
     try:
         value = json.loads(text, parse_float=exact_number)
     except ValueError:
@@ -235,24 +252,26 @@ class _Literals(ast.NodeTransformer):
         return ast.Constant(float(node.id))  # nan and inf
 
     def visit_Set(self, _node: ast.Set) -> ast.AST:
-        raise ValueError("an array of PostgreSQL, such as {2,1,2}, is no set")
+        raise ValueError("a PostgreSQL array, such as {2,1,2}, is not a set")
 
 
-def _nested(values: Sequence[Any], own: type, kind: Any, has_json: bool) -> Any:
-    is_null = pa.array([one is None for one in values])
-    rows: list[Any] = [() if one is None else one for one in values]
-    if types.is_struct(kind) and issubclass(own, Mapping):
+def _build_nested_array(
+    values: Sequence[Any], value_class: type, kind: pa.DataType, has_json: bool
+) -> pa.Array:
+    is_null = pa.array([row is None for row in values])
+    rows: list[Any] = [() if row is None else row for row in values]
+    if types.is_struct(kind) and issubclass(value_class, Mapping):
         for keys in dict.fromkeys(map(tuple, rows)):
             _check_names(dict.fromkeys(keys), kind)
-        fields = [[one.get(field.name) if one else None for one in rows] for field in kind]
-    elif types.is_map(kind) and issubclass(own, (Mapping, *_LISTS)):
-        pairs = [pair for one in rows for pair in (one.items() if hasattr(one, "items") else one)]
+        fields = [[row.get(field.name) if row else None for row in rows] for field in kind]
+    elif types.is_map(kind) and issubclass(value_class, (Mapping, *_LISTS)):
+        pairs = [pair for row in rows for pair in (row.items() if hasattr(row, "items") else row)]
         if not all(isinstance(pair, tuple | list) for pair in pairs):
-            raise TypeError("it is no list of pairs")
+            raise TypeError("it is not a list of pairs")
         fields = [[key for key, _ in pairs], [item for _, item in pairs]]
-    elif is_list(kind) and issubclass(own, _LISTS):
+    elif is_list(kind) and issubclass(value_class, _LISTS):
         fields = [list(chain.from_iterable(rows))]
     else:
-        raise TypeError("it is of another kind")
-    inner = [_array(*pair, has_json) for pair in zip(fields, inner_types(kind), strict=True)]
-    return nested(kind, inner, is_null, list(map(len, rows)))
+        raise TypeError("its type is incompatible")
+    inner = [_build_array(*pair, has_json) for pair in zip(fields, inner_types(kind), strict=True)]
+    return build_nested(kind, inner, is_null, list(map(len, rows)))

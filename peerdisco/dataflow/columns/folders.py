@@ -1,7 +1,7 @@
-"""The partition columns of written tables: values as names of folders, and back, with their types.
+"""Converts the partition values of written tables to folder names, and back to typed values.
 
-The files lack these columns, as Hive has it. Their footers have a *note*: the schema of the whole
-table, which names the partition columns. Next: `peerdisco/dataset/writes/table.py`.
+As in Hive, the files do not contain the partition columns. Each file's footer has a note with the
+schema of the whole table and the names of its partition columns.
 """
 
 from __future__ import annotations
@@ -9,9 +9,10 @@ from __future__ import annotations
 import json
 from base64 import b64decode, b64encode
 from collections.abc import Sequence
-from importlib import import_module
 from typing import Any
 from urllib.parse import quote, unquote
+
+import pyarrow as pa
 
 from peerdisco.dataflow.errors import BadRow
 from peerdisco.spec.table_changes import trim_fraction
@@ -19,27 +20,28 @@ from peerdisco.spec.table_folders import NULL, partition_folders
 from peerdisco.spec.written_output import is_part
 from peerdisco_common.rest.file_names import printable_name
 
-pa: Any = import_module("pyarrow")
-
 NOTE = b"peerdisco.table"
 """The key of the note in a footer."""
 _PARTITION_BY = b"partition_by"
 
 
-def note_of(schema: Any, partition_by: Sequence[str]) -> bytes:
-    """The note for the parts of a table."""
+def note_of(schema: pa.Schema, partition_by: Sequence[str]) -> bytes:
+    """Encode a table's schema and partition columns as the note for its Parquet footers."""
     marked = schema.with_metadata({_PARTITION_BY: json.dumps(list(partition_by))})
     return b64encode(marked.serialize().to_pybytes())
 
 
-def noted(note: bytes) -> tuple[Any, tuple[str, ...]]:
-    """The schema and the partition columns in a note."""
+def decode_note(note: bytes) -> tuple[Any, tuple[str, ...]]:
+    """Decode a footer's note into the table's schema and the names of its partition columns."""
     schema = pa.ipc.read_schema(pa.py_buffer(b64decode(note)))
     return schema.remove_metadata(), tuple(json.loads(schema.metadata[_PARTITION_BY]))
 
 
 def folder_of(column: str, value: Any) -> str:
-    """The name of the folder for a scalar. Raises ValueError if it would not be read back."""
+    """Return the `column=value` folder name for an Arrow scalar.
+
+    Raises ValueError if it is lossy.
+    """
     if not value.is_valid:
         return f"{column}={NULL}"
     if pa.types.is_decimal(value.type):
@@ -59,25 +61,27 @@ def folder_of(column: str, value: Any) -> str:
 
 
 def _escape(character: str) -> str:
-    """Leave visible characters beyond ASCII alone: Spark reads each `%XX` as one character."""
+    """Percent-encode a character for a folder name, except printable non-ASCII characters.
+
+    Spark would decode each `%XX` of a multi-byte character as a separate character.
+    """
     is_kept = not character.isascii() and printable_name(character) == character
     return character if is_kept else quote(character, safe="")
 
 
 def written_columns(stored: Any, name: str) -> tuple[dict[str, Any], list[str]]:
-    """The scalars that a part's folders stand for, and the order of its table's columns.
+    """Return the typed partition values in a part file's path, and the table's column order.
 
-    Both are empty for other files, which may have got the note from a library that copied a part.
-    Raises BadRow.
+    Both are empty unless peerdisco wrote the file. Raises BadRow for an invalid folder name.
     """
     note = (stored.metadata or {}).get(NOTE)
     if note is None or not is_part(name.rpartition("/")[2]):
         return {}, []
-    schema, partition_by = noted(note)
+    schema, partition_by = decode_note(note)
     return folder_values(name, schema, partition_by), schema.names
 
 
-def folder_values(name: str, schema: Any, partition_by: Sequence[str]) -> dict[str, Any]:
+def folder_values(name: str, schema: pa.Schema, partition_by: Sequence[str]) -> dict[str, Any]:
     """Return the scalar for each partition column in a part's path. Raises BadRow."""
     values = {}
     for folder in partition_folders(name)[-len(partition_by) :]:
@@ -91,11 +95,11 @@ def folder_values(name: str, schema: Any, partition_by: Sequence[str]) -> dict[s
     return values
 
 
-def _value(spelled: str, kind: Any) -> Any:
+def _value(spelled: str, kind: pa.DataType) -> Any:
     if spelled == NULL:
         return pa.scalar(None, kind)
     return pa.scalar(unquote(spelled), pa.string()).cast(kind)
 
 
-def _in_utc(kind: Any) -> Any:
+def _in_utc(kind: pa.DataType) -> pa.DataType:
     return pa.timestamp(kind.unit, "UTC") if getattr(kind, "tz", None) else kind

@@ -1,7 +1,6 @@
-"""The footers of Parquet files: parsed once, and edited so that decimals are read as integers.
+"""Parses and caches Parquet footers, and edits them so that decimals are read as integers.
 
-A footer is a struct of Thrift in its compact protocol. Only its schema is decoded here.
-Next: `compact.py`.
+A footer is a Thrift struct in the compact protocol. Only its schema is decoded here.
 """
 
 from __future__ import annotations
@@ -9,14 +8,13 @@ from __future__ import annotations
 import io
 from collections.abc import Collection, Iterator
 from functools import lru_cache
-from importlib import import_module
 from typing import Any, BinaryIO
+
+import pyarrow as pa
+from pyarrow import parquet
 
 from peerdisco.spec.splits import MAGIC, TRAILER_BYTES, footer_size
 from peerdisco_common.range_file import reading_at
-
-pa: Any = import_module("pyarrow")
-parquet: Any = import_module("pyarrow.parquet")
 
 FOOTERS_MAX, FOOTER_BYTES_MAX = 8, 2 << 20
 """How many parsed footers a process remembers, of up to which stored size."""
@@ -31,36 +29,40 @@ _ANNOTATIONS = (6, 7, 8, 10)
 
 
 def is_local(fd: BinaryIO) -> bool:
-    """Whether a file is one of this machine."""
+    """Return True if a file object reads directly from the local file system."""
     return isinstance(getattr(fd, "raw", fd), io.FileIO)
 
 
 def footer_of(fd: BinaryIO) -> bytes:
-    """The footer of a local file, without its trailer; empty if it has none, or a large one."""
+    """Read a local Parquet file's footer. Return empty bytes if it is remote, missing or large."""
     if not is_local(fd):
         return b""
-    size, read_at = fd.seek(0, io.SEEK_END), reading_at(fd)
+    size = fd.seek(0, io.SEEK_END)
+    read_at = reading_at(fd)
     length = footer_size(read_at, size)
     is_wanted = 0 < length <= FOOTER_BYTES_MAX
     return read_at(size - length, length - TRAILER_BYTES) if is_wanted else b""
 
 
 @lru_cache(FOOTERS_MAX)
-def parsed(footer: bytes) -> Any:
-    """A footer's metadata. Each split of a file needs it, and parsing takes 20 ms for each MB."""
+def parse_footer(footer: bytes) -> Any:
+    """Parse a Parquet footer into metadata. The result is cached, since each split needs it.
+
+    Parsing takes about 20 ms per MB.
+    """
     trailer = len(footer).to_bytes(4, "little") + MAGIC
     return parquet.read_metadata(pa.BufferReader(MAGIC + footer + trailer))
 
 
 def metadata_of(fd: BinaryIO) -> Any:
-    """The metadata of a file. Raises ArrowInvalid."""
-    return parsed(footer) if (footer := footer_of(fd)) else parquet.read_metadata(fd)
+    """Return the metadata of a Parquet file. Raises ArrowInvalid."""
+    return parse_footer(footer) if (footer := footer_of(fd)) else parquet.read_metadata(fd)
 
 
 def without_annotations(footer: bytes, columns: Collection[int]) -> bytes:
-    """A footer in which the columns with these numbers have only their physical types.
+    """Return a copy of a footer in which the given columns have only their physical types.
 
-    Arrow must have parsed it before. Raises ValueError if it has a type of Thrift unknown here.
+    Arrow must have validated the footer before. Raises ValueError for an unsupported Thrift type.
     """
     cursor = _Cursor(footer)
     for number, kind in cursor.fields():
@@ -68,12 +70,13 @@ def without_annotations(footer: bytes, columns: Collection[int]) -> bytes:
             break
         cursor.skip(kind)
     count, _ = cursor.list_head()
-    pieces, column = [footer[: cursor.at]], 0
+    pieces = [footer[: cursor.at]]
+    column = 0
     for place in range(count):
         fields = [(number, kind, cursor.skip(kind)) for number, kind in cursor.fields()]
         if place and not any(number == _CHILDREN and value != b"\0" for number, _, value in fields):
             if column in columns:
-                fields = [one for one in fields if one[0] not in _ANNOTATIONS]
+                fields = [field for field in fields if field[0] not in _ANNOTATIONS]
             column += 1
         # A field's number is written as a difference or, after a type alone, doubled.
         pieces += (bytes([kind, 2 * number]) + value for number, kind, value in fields)
@@ -82,7 +85,7 @@ def without_annotations(footer: bytes, columns: Collection[int]) -> bytes:
 
 
 class _Cursor:
-    """A place in the bytes of Thrift."""
+    """A read position in data that is encoded in Thrift's compact protocol."""
 
     def __init__(self, data: bytes) -> None:
         self._data = data
@@ -96,12 +99,12 @@ class _Cursor:
             yield number, head & 15
 
     def list_head(self) -> tuple[int, int]:
-        """The length of a list, and the type of its elements."""
+        """Read a list header, and return the list's length and element type."""
         count, kind = divmod(self._byte(), 16)
         return self._varint() if count == _LONG_LIST else count, kind
 
     def skip(self, kind: int) -> bytes:
-        """Pass the value of a field, and return its bytes."""
+        """Advance past a field's value, and return the bytes of that value."""
         start = self.at
         if kind in (_I16, _I32, _I64):
             self._varint()

@@ -1,8 +1,8 @@
-"""DataFrames of pandas as Arrow tables and back, with the types of their columns.
+"""Converts between pandas DataFrames and Arrow tables, preserving the types of columns.
 
-pandas notes its types in the metadata of a whole table, which is outdated as soon as a column is
-renamed or replaced. What Arrow's types do not tell is therefore noted at each field here. pandas is
-imported only for a DataFrame, or for a column of one of its own types. Next: `tables.py`.
+pandas records its types in the metadata of the whole table, which becomes outdated when a column is
+renamed or replaced. This module records them on each field instead. pandas is imported only when it
+is needed.
 """
 
 from __future__ import annotations
@@ -10,14 +10,13 @@ from __future__ import annotations
 import json
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
-from importlib import import_module
 from importlib.util import find_spec
 from typing import Any
 
+import pyarrow as pa
+
 from peerdisco.dataflow.columns.arrays import PANDAS_TYPES, check_values
 from peerdisco.dataflow.columns.json_types import has_json
-
-pa: Any = import_module("pyarrow")
 
 NULLABLE = b"peerdisco.nullable"
 """Marks a field whose missing values are `pandas.NA`, as those of `Int64` are."""
@@ -25,7 +24,7 @@ NULLABLE = b"peerdisco.nullable"
 _EXTENSION = b"ARROW:extension:name"
 
 
-def from_frame(frame: Any) -> Any:
+def from_frame(frame: Any) -> pa.Table:
     """Convert a DataFrame to a table, maybe sharing memory. Raises ValueError for mixed types.
 
     The index becomes columns, unless it has no name and only numbers the rows or repeats a column.
@@ -47,12 +46,14 @@ def from_frame(frame: Any) -> Any:
 def _is_redundant(level: Any, frame: Any) -> bool:
     if level.name is not None:
         return False
-    columns = (import_module("pandas").Index(column) for _, column in frame.items())
+    import pandas as pd
+
+    columns = (pd.Index(column) for _, column in frame.items())
     return level.dtype.kind in "iu" or any(map(level.equals, columns))
 
 
-def nullable_columns(schema: Any) -> set[str]:
-    """The columns that had a nullable type, if pandas has written the table."""
+def nullable_columns(schema: pa.Schema) -> set[str]:
+    """Return the names of the columns that pandas's metadata marks as having a nullable dtype."""
     notes = (schema.pandas_metadata or {}).get("columns", ())
     starts = ("Int", "UInt", "Float", "boolean", "string")
     return {
@@ -62,12 +63,12 @@ def nullable_columns(schema: Any) -> set[str]:
     }
 
 
-def with_pandas_types(table: Any) -> Any:
+def with_pandas_types(table: pa.Table) -> pa.Table:
     """Restore a table's periods and intervals, if it was read before Arrow knew these types."""
     if not _lacks_pandas_types(table.schema):
         return table
     try:
-        import_module("pandas.core.arrays.arrow.extension_types")
+        import pandas.core.arrays.arrow.extension_types  # noqa: F401 - registers the types
     except ImportError as error:
         raise ImportError("a table with periods or intervals needs pandas, here too") from error
     written = pa.BufferOutputStream()
@@ -78,8 +79,9 @@ def with_pandas_types(table: Any) -> Any:
 
 
 def typed_batches(batches: Iterable[Any]) -> Iterator[Any]:
-    """The batches of a file with their periods and intervals, if pandas is installed."""
-    known, is_lacking = None, False
+    """Yield record batches with period and interval types restored, if pandas is installed."""
+    known = None
+    is_lacking = False
     for batch in batches:
         if known is None or not batch.schema.equals(known, check_metadata=True):
             known = batch.schema
@@ -90,32 +92,34 @@ def typed_batches(batches: Iterable[Any]) -> Iterator[Any]:
             yield batch
 
 
-def _lacks_pandas_types(schema: Any) -> bool:
+def _lacks_pandas_types(schema: pa.Schema) -> bool:
     names = ((field.metadata or {}).get(_EXTENSION, b"") for field in schema)
     return any(name.decode(errors="replace") in PANDAS_TYPES for name in names)
 
 
-def batches_of(table: Any) -> list[Any]:
+def batches_of(table: pa.Table) -> list[Any]:
     """Split a table into batches; an empty table gives one, which keeps its columns."""
     if table.num_rows:
         return list(table.to_batches())
-    arrays = [one.chunk(0) if one.num_chunks else pa.nulls(0, one.type) for one in table.columns]
+    arrays = [
+        column.chunk(0) if column.num_chunks else pa.nulls(0, column.type)
+        for column in table.columns
+    ]
     return [pa.RecordBatch.from_arrays(arrays, schema=table.schema)]
 
 
-def to_frame(table: Any) -> Any:
-    """The DataFrame of a table. Integers stay integers, also if some are missing."""
-    pd = import_module("pandas")
-    own = {field.name: _converted(pd, table[field.name]) for field in table.schema}
-    usual = table.select([name for name, column in own.items() if column is None])
+def to_frame(table: pa.Table) -> Any:
+    """Convert an Arrow table to a DataFrame. Integer columns with nulls remain integers."""
+    special = {field.name: _convert_special(table[field.name]) for field in table.schema}
+    usual = table.select([name for name, column in special.items() if column is None])
     frame = with_pandas_metadata(usual).to_pandas(integer_object_nulls=True)
-    for place, (name, column) in enumerate(own.items()):
+    for place, (name, column) in enumerate(special.items()):
         if column is not None:
             frame.insert(place, name, column)
     return frame
 
 
-def with_exact_floats(table: Any) -> Any:
+def with_exact_floats(table: pa.Table) -> pa.Table:
     """Convert integer columns with missing values to floats, as pandas would have them.
 
     A column stays if a value would be rounded, or its type was a nullable one. Use this only for a
@@ -129,8 +133,8 @@ def with_exact_floats(table: Any) -> Any:
     return table
 
 
-def with_pandas_metadata(table: Any) -> Any:
-    """The table with the metadata from which pandas takes the nullable types of columns."""
+def with_pandas_metadata(table: pa.Table) -> pa.Table:
+    """Return the table with the metadata that tells pandas which columns have nullable dtypes."""
     notes = [
         {"name": name, "field_name": name, "pandas_type": "object", "numpy_type": dtype}
         | {"metadata": None}
@@ -141,16 +145,20 @@ def with_pandas_metadata(table: Any) -> Any:
     return table.replace_schema_metadata({"pandas": json.dumps(metadata)}) if notes else table
 
 
-def leaves(kind: Any, path: tuple[str, ...] = ()) -> Iterator[tuple[tuple[str, ...], Any]]:
-    """The simple types within a type, each with the names of the fields that lead to it."""
+def leaves(kind: pa.DataType, path: tuple[str, ...] = ()) -> Iterator[tuple[tuple[str, ...], Any]]:
+    """Yield (path, type) for each non-nested type within a type.
+
+    A path lists struct field names.
+    """
     if not kind.num_fields:
         yield path, kind
     for field in map(kind.field, range(kind.num_fields)):
         yield from leaves(field.type, (*path, field.name if pa.types.is_struct(kind) else ""))
 
 
-def _nullable_dtype(field: Any, missing: int) -> str:
-    kind, is_marked = field.type, NULLABLE in (field.metadata or {})
+def _nullable_dtype(field: pa.Field, missing: int) -> str:
+    kind = field.type
+    is_marked = NULLABLE in (field.metadata or {})
     if pa.types.is_integer(kind) and (is_marked or missing):  # floats would round large ones
         return f"{'U' * pa.types.is_unsigned_integer(kind)}Int{kind.bit_width}"
     dtypes = {
@@ -160,14 +168,18 @@ def _nullable_dtype(field: Any, missing: int) -> str:
         pa.string(): "string",
         pa.large_string(): "string",
     }
-    return next((dtype for one, dtype in dtypes.items() if is_marked and one == kind), "")
+    return next(
+        (dtype for arrow_type, dtype in dtypes.items() if is_marked and arrow_type == kind), ""
+    )
 
 
-def _converted(pd: Any, column: Any) -> Any:
+def _convert_special(column: Any) -> Any:
     """Convert a column that Arrow's `to_pandas` would damage; None for any other column."""
+    import pandas as pd
+
     kind = column.type
     # In a list a time would lose its zone, and in a struct nanoseconds would become a number.
-    times = [(path, one) for path, one in leaves(kind) if path and pa.types.is_timestamp(one)]
-    if has_json(kind) or any(one.unit == "ns" if path[-1] else one.tz for path, one in times):
+    times = [(path, leaf) for path, leaf in leaves(kind) if path and pa.types.is_timestamp(leaf)]
+    if has_json(kind) or any(leaf.unit == "ns" if path[-1] else leaf.tz for path, leaf in times):
         return pd.Series(column.to_pylist(), dtype=object)
     return None

@@ -1,4 +1,4 @@
-"""Which partition a row belongs to: the same on every node, in every release of any library.
+"""Assigns table rows to partitions with a hash that is stable across nodes and library versions.
 
 Each key column gives a row a word of 64 bits. Equal values have equal words whatever their types:
 
@@ -19,14 +19,13 @@ finalizer of MurmurHash3, and `step` the first of its two rounds. The partition 
 from __future__ import annotations
 
 from collections.abc import Sequence
-from importlib import import_module
 from typing import Any
+
+import numpy as np
+import pyarrow as pa
 
 from peerdisco import native
 from peerdisco.dataflow.errors import BadRecord
-
-pa: Any = import_module("pyarrow")
-np: Any = import_module("numpy")
 
 MISSING = 0x7FF8_0000_0000_0000
 FACTORS = (0xFF51_AFD7_ED55_8CCD, 0xC4CE_B9FE_1A85_EC53)
@@ -41,30 +40,34 @@ ROWS = 1 << 14
 """The number of rows that are hashed at a time, so that their words fit into the CPU's cache."""
 
 
-def partitions_of(table: Any, keys: Sequence[str], partitions: int, salt: int = 0) -> Any:
-    """The partition of each row, as an array. Raises BadRecord for keys that have no hash."""
-    found = np.empty(table.num_rows, np.uint32)
+def partitions_of(table: pa.Table, keys: Sequence[str], partitions: int, salt: int = 0) -> Any:
+    """Return a NumPy array with each row's partition.
+
+    Raises BadRecord if a key cannot be hashed.
+    """
+    labels = np.empty(table.num_rows, np.uint32)
     for start in range(0, table.num_rows, ROWS):
         hashes = _hashes(table.slice(start, ROWS), keys, salt)
         hashes >>= np.uint64(32)
         hashes *= np.uint64(partitions)
         hashes >>= np.uint64(32)
-        found[start : start + ROWS] = hashes
-    return found
+        labels[start : start + ROWS] = hashes
+    return labels
 
 
-def grouped(labels: Any, count: int) -> tuple[Any, list[int]]:
+def group_rows(labels: Any, count: int) -> tuple[Any, list[int]]:
     """Return the row numbers sorted by label, and the end of each label's rows among them."""
     if native.loops is None:
         short = labels.astype(np.min_scalar_type(count - 1))  # numpy sorts these by radix
         ends = np.cumsum(np.bincount(labels, minlength=count))
         return np.argsort(short, kind="stable"), ends.tolist()
-    order, ends = np.empty(len(labels), np.uint32), np.empty(count, np.uint32)
+    order = np.empty(len(labels), np.uint32)
+    ends = np.empty(count, np.uint32)
     native.loops.group_rows(order, ends, np.ascontiguousarray(labels, np.uint32))
     return order, ends.tolist()
 
 
-def _hashes(table: Any, keys: Sequence[str], salt: int) -> Any:
+def _hashes(table: pa.Table, keys: Sequence[str], salt: int) -> Any:
     hashes = np.full(table.num_rows, salt, np.uint64)
     for key in keys:
         column = table[key].chunk(0) if table[key].num_chunks == 1 else table[key].combine_chunks()
@@ -125,12 +128,12 @@ def _number_words(column: Any) -> Any:
 def _microseconds(column: Any) -> Any:
     kind = column.type
     if pa.types.is_time(kind):
-        same = pa.time64("us")
+        target = pa.time64("us")
     elif pa.types.is_duration(kind):
-        same = pa.duration("us")
+        target = pa.duration("us")
     else:
-        same = pa.timestamp("us", getattr(kind, "tz", None))
-    return column.cast(same, safe=False).cast(pa.int64())
+        target = pa.timestamp("us", getattr(kind, "tz", None))
+    return column.cast(target, safe=False).cast(pa.int64())
 
 
 def _byte_words(column: Any) -> Any:
@@ -149,7 +152,8 @@ def _byte_words(column: Any) -> Any:
 
 
 def _words_between(places: Any, data: Any) -> Any:
-    first, last = int(places[0]), int(places[-1])
+    first = int(places[0])
+    last = int(places[-1])
     padded = np.zeros(last - first + _WORD, np.uint8)
     if last > first:
         padded[:-_WORD] = np.frombuffer(data, np.uint8)[first:last]
@@ -158,11 +162,14 @@ def _words_between(places: Any, data: Any) -> Any:
     left = np.diff(places)
     words = left.astype(np.uint64)
     rows = np.flatnonzero(left)
-    at, left = places[rows] - first, left[rows]
+    at = places[rows] - first
+    left = left[rows]
     while len(rows):
         mixed = words[rows] ^ (words_at[at] & _MASKS[np.minimum(left, _WORD)])
         _step(mixed)
         words[rows] = mixed
         more = left > _WORD
-        rows, at, left = rows[more], at[more] + _WORD, left[more] - _WORD
+        rows = rows[more]
+        at = at[more] + _WORD
+        left = left[more] - _WORD
     return words

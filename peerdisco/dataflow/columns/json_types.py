@@ -1,6 +1,7 @@
-"""Two types of Arrow for JSON that fits no table. Their values reach Python as they were written.
+"""Two Arrow extension types for JSON values that have no fixed schema.
 
-Programs that do not know these types see what stores them: a text of JSON, and a map.
+The values reach Python unchanged. Programs that do not know these types see the storage types,
+which are a JSON string and a map.
 """
 
 from __future__ import annotations
@@ -8,18 +9,17 @@ from __future__ import annotations
 import json
 from collections.abc import Iterable
 from decimal import Decimal
-from importlib import import_module
 from typing import Any, Self
 
-from peerdisco.dataflow.columns.nesting import inner_types, types_within, with_inner_types
+import pyarrow as pa
 
-pa: Any = import_module("pyarrow")
+from peerdisco.dataflow.columns.nesting import inner_types, types_within, with_inner_types
 
 _ENCODER = json.JSONEncoder(ensure_ascii=False, separators=(",", ":"))
 
 
 class _Named(pa.ExtensionType):  # type: ignore[misc]  # pyarrow has no types
-    """A type of which its name and its storage say everything."""
+    """An Arrow extension type that is fully identified by its name and its storage type."""
 
     name: str
 
@@ -71,7 +71,7 @@ class _ObjectScalar(pa.ExtensionScalar):  # type: ignore[misc]  # pyarrow has no
 
 
 class JsonType(_Named):
-    """Any value of JSON, stored as its text."""
+    """The Arrow type for arbitrary JSON values, which are stored as strings."""
 
     name = "peerdisco.json"
 
@@ -83,7 +83,7 @@ class JsonType(_Named):
 
 
 class ObjectType(_Named):
-    """Dictionaries whose keys are data, stored as a map."""
+    """The Arrow type for dictionaries with arbitrary string keys, which are stored as a map."""
 
     name = "peerdisco.object"
 
@@ -99,7 +99,7 @@ class ObjectType(_Named):
 
 
 def object_of(item: Any) -> ObjectType:
-    """The type of dictionaries with any keys and with values of this type."""
+    """Return the Arrow type for dictionaries with arbitrary keys and values of type `item`."""
     return ObjectType(pa.map_(pa.string(), item))
 
 
@@ -111,9 +111,9 @@ pa.register_extension_type(JSON)
 pa.register_extension_type(NO_KEYS)
 
 
-def has_json(kind: Any) -> bool:
-    """Whether a type is, or holds, one of these two."""
-    return any(isinstance(one, _Named) for one in types_within(kind))
+def has_json(kind: pa.DataType) -> bool:
+    """Return True if an Arrow type is or contains one of peerdisco's JSON extension types."""
+    return any(isinstance(inner, _Named) for inner in types_within(kind))
 
 
 def verbatim_values(column: Any) -> list[Any]:
@@ -125,7 +125,7 @@ def verbatim_values(column: Any) -> list[Any]:
     return [value for chunk in column.chunks for value in chunk.view(verbatim_type).to_pylist()]
 
 
-def _as_verbatim(data_type: Any) -> Any:
+def _as_verbatim(data_type: pa.DataType) -> pa.DataType:
     if data_type == JSON:
         return _VerbatimType(pa.string())
     if isinstance(data_type, ObjectType):
@@ -134,15 +134,20 @@ def _as_verbatim(data_type: Any) -> Any:
 
 
 def exact_number(text: str) -> float | Decimal:
-    """A number of JSON as a float; as a Decimal if that would lose digits."""
+    """Parse a JSON number as a float, or as a Decimal if a float would lose digits."""
     number = float(text)
     return number if Decimal(repr(number)) == Decimal(text) else Decimal(text)
 
 
-def json_texts(values: Iterable[Any]) -> Any:
-    """An array with the JSON of each value; null for None. Raises TypeError and ValueError."""
+def json_texts(values: Iterable[Any]) -> pa.Array:
+    """Encode each value as JSON, and return an Arrow string array. None becomes null.
+
+    Raises TypeError or ValueError if a value cannot be encoded.
+    """
     texts = (
-        one if one is None or type(one) is JsonText else _ENCODER.encode(one) for one in values
+        text if text is None or type(text) is JsonText else _ENCODER.encode(text) for text in values
     )
     # UTF-8 has no lone surrogates, and Python's escape for them is also that of JSON.
-    return pa.array([one and one.encode(errors="backslashreplace") for one in texts], pa.string())
+    return pa.array(
+        [text and text.encode(errors="backslashreplace") for text in texts], pa.string()
+    )

@@ -7,21 +7,20 @@ from __future__ import annotations
 
 from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
 from functools import partial
-from importlib import import_module
 from itertools import accumulate
 from typing import Any, BinaryIO
 
+import pyarrow as pa
+
 from peerdisco.dataflow.columns.compact import CompactFile
 from peerdisco.dataflow.columns.folders import written_columns
-from peerdisco.dataflow.columns.footers import footer_of, is_local, metadata_of, parsed
+from peerdisco.dataflow.columns.footers import footer_of, is_local, metadata_of, parse_footer
 from peerdisco.dataflow.columns.frames import typed_batches
 from peerdisco.dataflow.columns.parquet_file import ParquetFile
 from peerdisco.dataflow.columns.range_index import range_index, with_index
 from peerdisco.dataflow.columns.statistics import has_misordered_decimals
 from peerdisco.dataflow.errors import BadRow
 from peerdisco.messages import COLUMN_LEFT_OUT
-
-pa: Any = import_module("pyarrow")
 
 BUFFERED_BYTES_MAX = 64 << 20
 """Row groups are read together up to this size, so that small ones need few requests."""
@@ -41,36 +40,43 @@ def read_parquet(
     on_added: Callable[[Mapping[str, object]], None] = lambda _: None,
     on_footer: Callable[[Any], None] = lambda _: None,
 ) -> Generator[Any, None, Any]:
-    """The batches of a split, with these columns or all. Raises BadRow.
+    """Yield the record batches of one split of a Parquet file. Raises BadRow.
 
-    With `warn`, columns that the file lacks are left out: other files of the job may have them.
-    The first split has at least one batch; a later one without rows returns its empty batch.
-    `constants` are further columns with one value each; those that the file has too are ignored,
-    and those of a written table get their types. `on_added` is told the ones that remain.
-    A row group may be left out if `is_needed` is false for its metadata. `is_compact` asks for
-    the types of `compact.py`. `on_footer` receives the file's metadata.
+    `columns` selects the columns, or all if it is None. If `warn` is given, a missing column causes
+    a warning instead of an error, since other files of the job may have it. The first split yields
+    at least one batch. A later split without rows yields nothing, and returns an empty batch.
+
+    `constants` are additional columns with one value each, which are ignored if the file has a
+    column of that name. In a table that peerdisco wrote, they receive their recorded types.
+    `on_added` is called with the constants that remain.
+
+    A row group may be skipped if `is_needed` returns False for its metadata. `is_compact` selects
+    the types of `compact.py`. `on_footer` is called with the file's metadata.
     """
     opened = partial(ParquetFile, fd, pre_buffer=not is_local(fd))  # there, small reads cost less
     try:
-        file: Any = opened(metadata=parsed(footer) if (footer := footer_of(fd)) else None)
+        file: Any = opened(metadata=parse_footer(footer) if (footer := footer_of(fd)) else None)
     except pa.ArrowInvalid as error:
         raise BadRow(f"{name} is not a whole Parquet file: {error}") from None
     on_footer(file.metadata)
     index = range_index(file.schema_arrow, lambda: file.metadata.num_rows)
-    own = [*file.schema_arrow.names, *([index.name] if index else [])]
+    file_columns = [*file.schema_arrow.names, *([index.name] if index else [])]
     typed, order = written_columns(file.schema_arrow, name) if constants else ({}, [])
-    added = {key: typed.get(key, value) for key, value in constants.items() if key not in own}
+    added = {
+        key: typed.get(key, value) for key, value in constants.items() if key not in file_columns
+    }
     on_added(added)
     if typed and columns is None:
-        columns = [one for one in dict.fromkeys([*order, *own, *added]) if one in (*own, *added)]
+        present = (*file_columns, *added)
+        columns = [column for column in dict.fromkeys([*order, *present]) if column in present]
     stored = None
     if columns is not None:
         added = {column: added[column] for column in columns if column in added}
         stored = [column for column in columns if column not in added]
-        known = {*own, *_nested_names(file)}
+        known = {*file_columns, *_nested_names(file)}
         if unknown := [column for column in stored if column not in known]:
-            every = ", ".join(dict.fromkeys([*own, *constants]))
-            problem = f"{name} has no column {' or '.join(map(repr, unknown))}: it has {every}"
+            available = ", ".join(dict.fromkeys([*file_columns, *constants]))
+            problem = f"{name} has no column {' or '.join(map(repr, unknown))}: it has {available}"
             if warn is None:
                 raise BadRow(f"{problem} (an error since 0.3.0)")
             warn(f"{COLUMN_LEFT_OUT}, since {problem}. Check the names in `columns`")
@@ -90,20 +96,20 @@ def read_parquet(
     else:
         batches = _batches(file, groups, stored, batch_rows)
     for batch in typed_batches(batches):
-        whole = _extended(batch, added, columns) if added or index else batch
+        extended = _add_constant_columns(batch, added, columns) if added or index else batch
         if not groups and split[0]:
-            return whole
-        yield whole
+            return extended
+        yield extended
     return None
 
 
 def first_row(fd: Any, number: int, count: int) -> int:
-    """The number of rows before a split."""
+    """Return the number of rows that precede split `number` of `count` in a Parquet file."""
     return row_groups(metadata_of(fd), number, count)[0]
 
 
 def row_count(fd: BinaryIO) -> int:
-    """The number of rows in a file; 0 if it is no Parquet."""
+    """Return the number of rows in a Parquet file, or 0 if the file is not valid Parquet."""
     try:
         return int(metadata_of(fd).num_rows)
     except pa.ArrowInvalid:
@@ -117,9 +123,10 @@ def _nested_names(file: Any) -> Iterator[str]:
 
 
 def row_groups(metadata: Any, number: int, count: int) -> tuple[int, list[int]]:
-    """The first row of a split, and its row groups: those that begin in its share of the rows.
+    """Return the first row and the row groups of split `number` of `count`.
 
-    Unlike the offsets of row groups, their numbers of rows are right in the files of all writers.
+    A row group belongs to the split in whose fraction of the rows it starts. Row counts are used
+    because some writers record wrong byte offsets.
     """
     if not 0 <= number < count:
         raise ValueError(f"split must be (number, count), from (0, count); got {(number, count)}")
@@ -133,17 +140,18 @@ def row_groups(metadata: Any, number: int, count: int) -> tuple[int, list[int]]:
     return starts[groups[0]] if groups else 0, groups
 
 
-def _runs(metadata: Any, groups: Sequence[int]) -> Iterator[list[int]]:
+def _group_reads(metadata: Any, groups: Sequence[int]) -> Iterator[list[int]]:
     """Yield the row groups to read together; Arrow buffers all of them until the last is done."""
     run: list[int] = []
-    held = 0
+    run_bytes = 0
     for group in groups:
         size = metadata.row_group(group).total_byte_size
-        if run and held + size > BUFFERED_BYTES_MAX:
+        if run and run_bytes + size > BUFFERED_BYTES_MAX:
             yield run
-            run, held = [], 0
+            run = []
+            run_bytes = 0
         run.append(group)
-        held += size
+        run_bytes += size
     yield run
 
 
@@ -151,14 +159,16 @@ def _batches(
     file: Any, groups: Sequence[int], columns: Sequence[str] | None, batch_rows: int
 ) -> Iterator[Any]:
     if groups:
-        for run in _runs(file.metadata, groups):
+        for run in _group_reads(file.metadata, groups):
             yield from file.iter_batches(batch_rows, run, columns, use_threads=pa.cpu_count() > 1)
     else:
         schema = file.read_row_groups([], columns).schema
         yield pa.record_batch([pa.nulls(0, kind) for kind in schema.types], schema=schema)
 
 
-def _extended(batch: Any, added: Mapping[str, object], order: Sequence[str] | None) -> Any:
+def _add_constant_columns(
+    batch: pa.RecordBatch, added: Mapping[str, object], order: Sequence[str] | None
+) -> Any:
     arrays = [*batch.columns, *(pa.repeat(value, batch.num_rows) for value in added.values())]
     schema = batch.schema
     for column, array in zip(added, arrays[batch.num_columns :], strict=True):
@@ -167,5 +177,5 @@ def _extended(batch: Any, added: Mapping[str, object], order: Sequence[str] | No
     if order is None:
         return whole
     return whole.select(
-        list(dict.fromkeys(c if c in schema.names else c.split(".")[0] for c in order))
+        list(dict.fromkeys(name if name in schema.names else name.split(".")[0] for name in order))
     )

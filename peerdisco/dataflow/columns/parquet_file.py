@@ -1,28 +1,27 @@
-"""`ParquetFile`: that of Arrow, without its wrong times."""
+"""A subclass of pyarrow's `ParquetFile` that reads INT96 timestamps without overflow."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from importlib import import_module
 from typing import Any, BinaryIO
+
+import pyarrow as pa
+from pyarrow import parquet
 
 from peerdisco.dataflow.columns.nesting import inner_arrays, inner_types, with_inner_types
 from peerdisco.dataflow.errors import BadRow
 
-pa: Any = import_module("pyarrow")
-parquet: Any = import_module("pyarrow.parquet")
-
 
 class ParquetFile(parquet.ParquetFile):  # type: ignore[misc]  # pyarrow has no types
-    """A file whose batches have the right times, also if these are INT96, as Spark writes them.
+    """A Parquet file that correctly reads INT96 timestamps, which Spark writes.
 
-    Arrow reads those as nanoseconds, which wrap around before 1677 and after 2262. So they are
-    read a second time, as microseconds; a column of a batch has these if they differ.
+    Arrow reads these as nanoseconds, which overflow before 1677 and after 2262. Such columns are
+    therefore also read as microseconds, and that version is used wherever the two differ.
     """
 
     def __init__(self, fd: BinaryIO, **options: Any) -> None:
         super().__init__(fd, **options)
-        self._paths = [one.path for one in self.schema if one.physical_type == "INT96"]
+        self._paths = [column.path for column in self.schema if column.physical_type == "INT96"]
         options["metadata"] = self.metadata
         self._coarse: Any = self._paths and parquet.ParquetFile(
             fd, coerce_int96_timestamp_unit="us", **options
@@ -31,7 +30,10 @@ class ParquetFile(parquet.ParquetFile):  # type: ignore[misc]  # pyarrow has no 
     def iter_batches(
         self, rows: int, groups: Any = None, columns: Sequence[str] | None = None, **options: Any
     ) -> Iterator[Any]:
-        """Raises BadRow for a column that needs both nanoseconds and such years."""
+        """Iterate over record batches.
+
+        Raises BadRow if no timestamp unit can hold a column's values.
+        """
         batches = super().iter_batches(rows, groups, columns, **options)
         names = [
             name
@@ -43,16 +45,18 @@ class ParquetFile(parquet.ParquetFile):  # type: ignore[misc]  # pyarrow has no 
         # Both must end their batches alike, and a struct have the same fields in both.
         is_nested = any(name not in self._paths or "." in name for name in names)
         again = self._coarse.iter_batches(rows, groups, columns if is_nested else names, **options)
-        return _unwrapped(batches, again)
+        return _fix_overflows(batches, again)
 
 
-def _unwrapped(batches: Iterator[Any], again: Iterator[Any]) -> Iterator[Any]:
-    held = None
+def _fix_overflows(batches: Iterator[Any], microsecond_batches: Iterator[Any]) -> Iterator[Any]:
+    pending = None
     for batch in batches:
-        while held is None or len(held) < len(batch):  # Arrow cuts those of long texts short
-            more = pa.Table.from_batches([next(again)])
-            held = more if held is None else pa.concat_tables([held, more])
-        coarse, held, whole = held[: len(batch)], held[len(batch) :], batch
+        while pending is None or len(pending) < len(batch):  # Arrow cuts those of long texts short
+            more = pa.Table.from_batches([next(microsecond_batches)])
+            pending = more if pending is None else pa.concat_tables([pending, more])
+        coarse = pending[: len(batch)]
+        pending = pending[len(batch) :]
+        fixed = batch
         for name, column in zip(coarse.column_names, coarse.columns, strict=True):
             times = list(_times(batch[name], column.combine_chunks()))
             if any((fine // 1000 != micro).any() for fine, micro in times):
@@ -62,12 +66,12 @@ def _unwrapped(batches: Iterator[Any], again: Iterator[Any]) -> Iterator[Any]:
                         "2262, which no type holds together: write it with microseconds"
                     )
                 place = batch.schema.get_field_index(name)
-                whole = whole.set_column(place, name, column.combine_chunks())
-        yield whole
+                fixed = fixed.set_column(place, name, column.combine_chunks())
+        yield fixed
 
 
 def _times(fine: Any, coarse: Any) -> Iterator[tuple[Any, Any]]:
-    """Yield the counts of those times at any depth that were read in two units."""
+    """Yield the integer values, in both units, of each timestamp array that was read twice."""
     if fine.type == coarse.type:
         return
     if not inner_types(fine.type):
@@ -77,8 +81,8 @@ def _times(fine: Any, coarse: Any) -> Iterator[tuple[Any, Any]]:
         yield from _times(*pair)
 
 
-def in_microseconds(kind: Any) -> Any:
-    """A type with microseconds wherever its timestamps have nanoseconds."""
+def in_microseconds(kind: pa.DataType) -> pa.DataType:
+    """Return an Arrow type with all nanosecond timestamps in it changed to microseconds."""
     if pa.types.is_timestamp(kind) and kind.unit == "ns":
         return pa.timestamp("us", kind.tz)
     return with_inner_types(kind, list(map(in_microseconds, inner_types(kind))))

@@ -1,7 +1,7 @@
-"""The input of a reduce in parts, each with all rows of its keys.
+"""Splits the input of a reduce task into parts, each of which has all rows of its keys.
 
-Parts are much smaller than memory demands: in hash tables that fit the processor's cache, libraries
-group and join rows about twice as fast. They are encoded only if they must be spilled.
+Parts are much smaller than the memory limit requires, because grouping and joining are about twice
+as fast if the hash tables fit in the CPU cache. Parts are encoded only if they are spilled.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ from collections.abc import Iterable, Iterator
 
 from peerdisco.dataflow.columns.collect import TABLE_BYTES, RowTarget, TableCollector
 from peerdisco.dataflow.columns.columns import Columns
-from peerdisco.dataflow.columns.stored import encoded
+from peerdisco.dataflow.columns.stored import encode_table
 from peerdisco.dataflow.record_stream import Framed
 from peerdisco.dataflow.segments import Segment, SegmentWriter
 
@@ -38,7 +38,7 @@ class PartCollector(TableCollector):
         self._flush()
         if self._segments.spills:
             stored = self._segments.finish(self._encoded())
-            yield from [one for one in stored if one.records] or stored[:1]
+            yield from [segment for segment in stored if segment.records] or stored[:1]
         else:
             held = [self._held[label] for label in sorted(self._held)]
             yield from [tables for tables in held if any(tables)] or held[:1]
@@ -52,5 +52,7 @@ class PartCollector(TableCollector):
 
     def _encoded(self) -> dict[int, Iterator[Framed]]:
         """Remove and return the held tables, each to be encoded only when it is written."""
-        held, self._held, self._held_bytes = self._held, {}, 0
-        return {label: map(encoded, tables) for label, tables in held.items()}
+        held = self._held
+        self._held = {}
+        self._held_bytes = 0
+        return {label: map(encode_table, tables) for label, tables in held.items()}

@@ -8,11 +8,10 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable, Iterable, Iterator
-from importlib import import_module
 from typing import Any, NamedTuple
 
-pa: Any = import_module("pyarrow")
-np: Any = import_module("numpy")
+import numpy as np
+import pyarrow as pa
 
 
 class RangeIndex(NamedTuple):
@@ -22,7 +21,7 @@ class RangeIndex(NamedTuple):
     values: range
 
 
-def range_index(schema: Any, count_rows: Callable[[], int]) -> RangeIndex | None:
+def range_index(schema: pa.Schema, count_rows: Callable[[], int]) -> RangeIndex | None:
     """Return a file's range index, if any; one of the wrong length is stale, and ignored."""
     match (schema.pandas_metadata or {}).get("index_columns"):
         case [{"kind": "range", "name": name, "start": start, "stop": stop, "step": step}]:
@@ -37,7 +36,8 @@ def with_index(batches: Iterable[Any], index: RangeIndex) -> Iterator[Any]:
     name, rest = index
     note = {"name": name, "field_name": name, "pandas_type": "int64", "numpy_type": "int64"}
     for batch in batches:
-        part, rest = rest[: batch.num_rows], rest[batch.num_rows :]
+        part = rest[: batch.num_rows]
+        rest = rest[batch.num_rows :]
         values = pa.array(part.start + part.step * np.arange(len(part), dtype="int64"))
         notes = batch.schema.pandas_metadata
         notes |= {

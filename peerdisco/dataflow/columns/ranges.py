@@ -1,7 +1,7 @@
-"""Ranges of the keys of tables, in the order of `tables.sorted_by`. See `dataflow/ranges.py`.
+"""Range partitioning of tables by their key columns. See `dataflow/ranges.py`.
 
-Keys are a table of the key columns, named by their places: tables that are joined may name them
-differently.
+The keys are a table whose columns are named by position, because tables that are joined may use
+different names. The order is that of `tables.sorted_by`.
 """
 
 from __future__ import annotations
@@ -9,22 +9,24 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import Any
 
+import numpy as np
+import pyarrow as pa
+
 from peerdisco.dataflow.columns.columns import Columns, uncopied
-from peerdisco.dataflow.columns.hashing import np
-from peerdisco.dataflow.columns.tables import joined, pa, sort_order
+from peerdisco.dataflow.columns.tables import joined, sort_order
 from peerdisco.dataflow.errors import BadRecord, shown
 
 WEIGHT = "weight"
 
 
 class TableKeys:
-    """The `KeyKind` of tables."""
+    """The `KeyKind` implementation for sampling the key columns of tables."""
 
     def keys_of(self, records: Sequence[Any]) -> Iterable[Any]:
-        for one in records:
-            if not isinstance(one, Columns):
-                raise BadRecord(f"a task yields either Columns or pairs; got {shown(one)}")
-            yield key_table(one.table, one.keys)
+        for record in records:
+            if not isinstance(record, Columns):
+                raise BadRecord(f"a task yields either Columns or pairs; got {shown(record)}")
+            yield key_table(record.table, record.keys)
 
     def key_bytes(self, keys: Any) -> int:
         return int(keys.nbytes // keys.num_rows)
@@ -50,21 +52,21 @@ class TableKeys:
 
 
 def check_keys(keys: Sequence[str]) -> None:
-    """Raises BadRecord if a table has no key columns."""
+    """Raise BadRecord if a table has no key columns."""
     if not keys:
         raise BadRecord(
             'sort="total" needs the names of the columns to sort by: Columns(table, keys=[...])'
         )
 
 
-def key_table(table: Any, keys: Sequence[str]) -> Any:
+def key_table(table: pa.Table, keys: Sequence[str]) -> pa.Table:
     """Select a table's key columns, renamed by position. Raises BadRecord if it has none."""
     check_keys(keys)
     return table.select(keys).rename_columns([f"key {place + 1}" for place in range(len(keys))])
 
 
 def table_labels(bounds: Any, keys: Any) -> Any:
-    """The label of each row, in an array of numpy. Raises BadRecord."""
+    """Return a NumPy array with the range partition of each row of `keys`. Raises BadRecord."""
     if _is_simple(keys) and _is_simple(bounds) and keys[0].type == bounds[0].type:
         labels = np.searchsorted(bounds[0].to_numpy(), keys[0].to_numpy(), side="right")
     else:  # the sort is stable, so a bound comes before the keys that equal it
@@ -77,7 +79,8 @@ def table_labels(bounds: Any, keys: Any) -> Any:
 
 
 def _is_simple(keys: Any) -> bool:
-    """Whether keys are one column that numpy orders as Arrow does."""
-    kind, types = keys[0].type, pa.types
+    """Return True if the keys are a single column that NumPy sorts in the same order as Arrow."""
+    kind = keys[0].type
+    types = pa.types
     is_number = types.is_integer(kind) or types.is_floating(kind) or types.is_timestamp(kind)
     return bool(is_number and keys.num_columns == 1 and not keys[0].null_count)

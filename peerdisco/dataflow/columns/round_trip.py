@@ -1,4 +1,4 @@
-"""A conversion that nobody has asked for, and that therefore must be reversible.
+"""Implicit type conversions, which are allowed only if they are reversible.
 
 `schema={"n": int}` turns '007' into 7, because the user has said so. An append to a column of
 integers does not, because 7 would convert back to '7'.
@@ -6,8 +6,10 @@ integers does not, because 7 would convert back to '7'.
 
 from __future__ import annotations
 
-from importlib import import_module
 from typing import Any
+
+import pyarrow as pa
+from pyarrow import compute, types
 
 from peerdisco.dataflow.columns.arrays import values_of
 from peerdisco.dataflow.columns.casts import is_text
@@ -15,14 +17,10 @@ from peerdisco.dataflow.columns.conversion import Misfit, converted
 from peerdisco.dataflow.columns.nesting import inner_arrays, is_extension, is_list
 from peerdisco.dataflow.errors import shown
 
-pa: Any = import_module("pyarrow")
-compute: Any = import_module("pyarrow.compute")
-types: Any = pa.types
-
 _ZONE = r"[T ]\d.*[-+Zz]"
 
 
-def convert_reversibly(column: Any, kind: Any) -> Any:
+def convert_reversibly(column: Any, kind: pa.DataType) -> Any:
     """Convert a chunked array, if converting it back gives the same values. Raises Misfit.
 
     The caller has checked that `kind` contains all fields of the column's structs.
@@ -57,7 +55,8 @@ def _check(original: Any, result: Any) -> None:
 
 def _is_unchanged(original: Any, result: Any) -> Any:
     """Return a boolean array that is false for each value that the conversion has changed."""
-    source, target = original.type, result.type
+    source = original.type
+    target = result.type
     if is_text(source) and types.is_temporal(target) and not types.is_date(target):
         return _names_same_time(original, target)
     has_text = is_text(source) or is_text(target)
@@ -76,7 +75,7 @@ def _is_unchanged(original: Any, result: Any) -> Any:
     return is_equal
 
 
-def _names_same_time(texts: Any, target: Any) -> Any:
+def _names_same_time(texts: pa.Array, target: Any) -> Any:
     """Accept every ISO 8601 format, but neither a bare number nor a zone that would be dropped."""
     is_changed = compute.utf8_is_decimal(texts)
     if types.is_timestamp(target) and target.tz is None:

@@ -1,4 +1,4 @@
-"""Whether a row group of Parquet may have a row within some bounds, judged by its statistics."""
+"""Uses the statistics of a Parquet row group to decide whether it can contain matching rows."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def may_hold(
     group: Any,
     columns: Iterable[int] | None = None,
 ) -> bool:
-    """False if no row can be within all bounds; `constants` are the columns of folders.
+    """Return False if no row of the group can satisfy all bounds. `constants` are partition values.
 
     `columns` saves time for a wide table: only the columns with these indexes are inspected.
     """
@@ -45,7 +45,8 @@ def may_hold(
             raise ValueError(f"unknown operator {operator!r}: use one of {', '.join(_EXCLUDES)}")
         with suppress(*_UNKNOWN):
             if column in by_path:
-                least, most = (known := by_path[column].statistics).min, known.max
+                statistics = by_path[column].statistics
+                least, most = statistics.min, statistics.max
             else:
                 least = most = constants[column]
             if excludes(least, most, value):

@@ -9,13 +9,14 @@ from __future__ import annotations
 import json
 from copy import copy
 from functools import lru_cache
-from importlib import import_module
-from typing import Any
+
+import pyarrow as pa
+from pyarrow import ipc
 
 from peerdisco.dataflow.columns.columns import Columns, uncopied
 from peerdisco.dataflow.columns.frames import batches_of
 from peerdisco.dataflow.columns.sizes import decompressed_bytes
-from peerdisco.dataflow.columns.tables import as_table, pa
+from peerdisco.dataflow.columns.tables import as_table
 from peerdisco.dataflow.errors import BadRecord, CorruptRecords
 from peerdisco.dataflow.record_stream import (
     BATCH_BYTES_MAX,
@@ -24,8 +25,6 @@ from peerdisco.dataflow.record_stream import (
     Framed,
     framed,
 )
-
-ipc: Any = import_module("pyarrow.ipc")
 
 NAMES, JOIN = b"peerdisco", b"peerdisco.join"
 EMPTY_TABLES_MAX, EMPTY_BYTES_MAX = 64, 1 << 16
@@ -37,8 +36,8 @@ _WRITING = ipc.IpcWriteOptions(compression="lz4", use_threads=False)
 _READING = ipc.IpcReadOptions(use_threads=False)
 
 
-def encoded(columns: Columns) -> Framed:
-    """A table as a frame. Raises BadRecord for one that is too large."""
+def encode_table(columns: Columns) -> Framed:
+    """Encode a table as a frame of a record stream. Raises BadRecord if the table is too large."""
     names = json.dumps([columns.name, columns.keys])
     join = {JOIN: columns.join} if columns.join else {}
     table = columns.table.replace_schema_metadata({NAMES: names, **join})
@@ -56,27 +55,28 @@ def encoded(columns: Columns) -> Framed:
     return framed(TABLE, stored, table.num_rows)
 
 
-def decoded(frame: Frame, *, trusted: bool) -> Columns:
-    """The table in a frame. Without trust, Arrow's claims about its memory are checked."""
+def decode_table(frame: Frame, *, trusted: bool) -> Columns:
+    """Decode the table in a frame. If it is not trusted, its size and content are validated."""
     if frame.records or not trusted or len(frame.stored) > EMPTY_BYTES_MAX:
-        return _decoded(frame, trusted=trusted)
-    return copy(_empty(bytes(frame.stored)))
+        return _decode_frame(frame, trusted=trusted)
+    return copy(_decode_empty(bytes(frame.stored)))
 
 
 @lru_cache(EMPTY_TABLES_MAX)
-def _empty(stored: bytes) -> Columns:
+def _decode_empty(stored: bytes) -> Columns:
     """Decode an empty table once, since a reduce may get the same one from every map."""
-    return _decoded(Frame(TABLE, stored, 0), trusted=True)
+    return _decode_frame(Frame(TABLE, stored, 0), trusted=True)
 
 
-def _decoded(frame: Frame, *, trusted: bool) -> Columns:
+def _decode_frame(frame: Frame, *, trusted: bool) -> Columns:
     try:
         if not trusted and decompressed_bytes(frame.stored) > BATCH_BYTES_MAX:
             raise CorruptRecords("the record stream is damaged: a table has an invalid size")
         table = ipc.open_stream(frame.stored, options=_READING).read_all()
         if not trusted:
             table.validate(full=True)
-        name, keys = json.loads((notes := table.schema.metadata)[NAMES])
+        notes = table.schema.metadata
+        name, keys = json.loads(notes[NAMES])
         columns = uncopied(as_table(table), keys, name, notes.get(JOIN, b"").decode())
     except (pa.ArrowException, OSError, ValueError, TypeError, KeyError) as error:
         raise CorruptRecords(f"the record stream is damaged: {error}") from error

@@ -1,4 +1,4 @@
-"""Tables of other libraries as Arrow tables, their rows as pairs, and many tables as one.
+"""Converts other libraries' tables to Arrow, converts rows to pairs, and concatenates tables.
 
 Imported only where tables are used: it needs pyarrow.
 """
@@ -7,13 +7,20 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
 from functools import reduce
-from importlib import import_module
 from typing import Any
+
+import pyarrow as pa
+from pyarrow import compute
 
 from peerdisco.dataflow.collect import columns
 from peerdisco.dataflow.columns import ARROW
 from peerdisco.dataflow.columns.arrays import array_of, values_of
-from peerdisco.dataflow.columns.categories import aligned, decoded, have_own_order, is_ordered
+from peerdisco.dataflow.columns.categories import (
+    align_categories,
+    decode_dictionary,
+    have_own_order,
+    is_ordered,
+)
 from peerdisco.dataflow.columns.conversion import Misfit, converted
 from peerdisco.dataflow.columns.frames import (
     NULLABLE,
@@ -28,9 +35,6 @@ from peerdisco.dataflow.columns.widening import NoCommonType, common_type
 from peerdisco.dataflow.errors import BadRecord
 from peerdisco.dataflow.record_stream import Batch
 from peerdisco.dataflow.runs import expand
-
-pa: Any = import_module("pyarrow")
-compute: Any = import_module("pyarrow.compute")
 
 ROWS = 1 << 13
 """Rows converted to Python objects at a time."""
@@ -47,22 +51,22 @@ _PLAIN_TYPES = frozenset(
 _PLAIN_METADATA = (None, {NULLABLE: b""})
 
 
-def as_table(data: Any) -> Any:
-    """The Arrow table with the same content, whose columns have plain types.
+def as_table(data: Any) -> pa.Table:
+    """Convert a table from any supported library to an Arrow table with plain column types.
 
     Raises TypeError for anything but a table, and ValueError for missing or duplicate columns.
     """
-    table = _converted(data)
+    table = _to_arrow(data)
     names = table.column_names
     if not names:
         raise ValueError("the table has no columns")
-    if twice := [name for name in names if names.count(name) > 1]:
-        raise ValueError(f"the table has several columns named {twice[0]!r}")
+    if duplicates := [name for name in names if names.count(name) > 1]:
+        raise ValueError(f"the table has several columns named {duplicates[0]!r}")
     if _is_plain(table.schema):
         return table.replace_schema_metadata()
     nullable = nullable_columns(table.schema)
     table = with_pandas_types(table)
-    plain = list(map(_plain, names, table.columns))
+    plain = list(map(_remove_encodings, names, table.columns))
     fields = []
     for field, column in zip(table.schema, plain, strict=True):
         is_decoded = pa.types.is_dictionary(field.type) and not is_ordered(column.type)
@@ -72,28 +76,30 @@ def as_table(data: Any) -> Any:
     return pa.Table.from_arrays(plain, schema=pa.schema(fields))
 
 
-def _is_plain(schema: Any) -> bool:
-    """Whether a table needs no conversion, like most of the many that a reduce reads."""
+def _is_plain(schema: pa.Schema) -> bool:
+    """Return True if a table with this schema needs no conversion, which is the common case."""
     return b"pandas" not in (schema.metadata or ()) and all(
         field.type.id in _PLAIN_TYPES and field.nullable and field.metadata in _PLAIN_METADATA
         for field in schema
     )
 
 
-def copied(table: Any) -> Any:
+def copy_table(table: pa.Table) -> pa.Table:
     """Copy a table's memory, which Arrow may share with numpy arrays that a function changes."""
-    arrays = [pa.chunked_array(list(map(_copy, one.chunks)), one.type) for one in table.columns]
+    arrays = [
+        pa.chunked_array(list(map(_copy, column.chunks)), column.type) for column in table.columns
+    ]
     return pa.Table.from_arrays(arrays, schema=table.schema)
 
 
-def _copy(array: Any) -> Any:
+def _copy(array: pa.Array) -> Any:
     if is_ordered(array.type):
         parts = _copy(array.indices), _copy(array.dictionary)
         return pa.DictionaryArray.from_arrays(*parts, ordered=True, safe=False)
     return pa.concat_arrays([array])
 
 
-def _converted(data: Any) -> Any:
+def _to_arrow(data: Any) -> pa.Table:
     if isinstance(data, pa.Table):
         return data
     if isinstance(data, pa.RecordBatch):
@@ -114,7 +120,7 @@ def _converted(data: Any) -> Any:
     )
 
 
-def _plain(name: str, column: Any) -> Any:
+def _remove_encodings(name: str, column: Any) -> Any:
     """Remove the encodings from a column that may differ between the tables of one job."""
     if pa.types.is_run_end_encoded(column.type):
         parts = [compute.run_end_decode(part) for part in column.chunks]
@@ -122,20 +128,22 @@ def _plain(name: str, column: Any) -> Any:
     if (kind := _without_views(column.type)) != column.type:
         column = column.cast(kind)
     if not is_ordered(kind):
-        return decoded(column) if pa.types.is_dictionary(kind) else column
+        return decode_dictionary(column) if pa.types.is_dictionary(kind) else column
     if isinstance(kind.value_type, pa.BaseExtensionType):  # Arrow cannot store these as categories
         if have_own_order(column):
             raise ValueError(f"the categories of {name!r} would lose their order: make them text")
-        return decoded(column)
+        return decode_dictionary(column)
     arrays = [
-        pa.DictionaryArray.from_arrays(one.indices.cast(pa.int32()), one.dictionary, ordered=True)
-        for one in column.chunks or [pa.nulls(0, kind)]
+        pa.DictionaryArray.from_arrays(
+            chunk.indices.cast(pa.int32()), chunk.dictionary, ordered=True
+        )
+        for chunk in column.chunks or [pa.nulls(0, kind)]
     ]
-    return pa.chunked_array(aligned(name, arrays))
+    return pa.chunked_array(align_categories(name, arrays))
 
 
-def _without_views(kind: Any) -> Any:
-    """A type with ordinary text and bytes at any depth: Arrow cannot take rows from views."""
+def _without_views(kind: pa.DataType) -> pa.DataType:
+    """Replace string and binary view types at any depth, since `take` does not support them."""
     types = pa.types
     if types.is_string_view(kind) or types.is_binary_view(kind):
         return pa.large_string() if types.is_string_view(kind) else pa.large_binary()
@@ -152,20 +160,20 @@ def _without_views(kind: Any) -> Any:
     return kind
 
 
-def _field_without_views(field: Any) -> Any:
+def _field_without_views(field: pa.Field) -> Any:
     return field.with_type(_without_views(field.type))
 
 
-def rows(table: Any, keys: Sequence[str]) -> Iterator[Batch]:
+def rows(table: pa.Table, keys: Sequence[str]) -> Iterator[Batch]:
     """Convert a table's rows to batches of pairs, as `Columns` describes."""
     keys = keys or table.column_names[:1]
     values = [name for name in table.column_names if name not in keys]
     for start in range(0, table.num_rows, ROWS):
         part = table.slice(start, ROWS)
-        yield Batch(_objects(part, keys), _objects(part, values), None)
+        yield Batch(_to_python_rows(part, keys), _to_python_rows(part, values), None)
 
 
-def _objects(table: Any, names: Sequence[str]) -> list[Any]:
+def _to_python_rows(table: pa.Table, names: Sequence[str]) -> list[Any]:
     lists = [values_of(table[name]) for name in names]
     if len(lists) == 1:
         return lists[0]
@@ -173,63 +181,72 @@ def _objects(table: Any, names: Sequence[str]) -> list[Any]:
 
 
 def joined(tables: Iterable[Any], *, are_read: bool = True) -> Any:
-    """One table with all rows, and the columns in the order of the first. Raises BadRecord.
+    """Concatenate tables, using the first table's column order. Raises BadRecord.
 
-    Types may differ as far as one of them holds the values of both. If the tables `are_read` from
-    files, an error has advice for their reader.
+    Column types may differ if a common type can hold all values. If `are_read` is true, the tables
+    come from files, and errors include advice on the reader's options.
     """
-    every = list(tables)
-    schema = every[0].schema
-    if _is_plain(schema) and all(schema.equals(one.schema, check_metadata=True) for one in every):
-        return pa.concat_tables(every).replace_schema_metadata()
-    names = every[0].column_names
-    for one in every:
-        if sorted(one.column_names) != sorted(names):
+    all_tables = list(tables)
+    schema = all_tables[0].schema
+    if _is_plain(schema) and all(
+        schema.equals(table.schema, check_metadata=True) for table in all_tables
+    ):
+        return pa.concat_tables(all_tables).replace_schema_metadata()
+    names = all_tables[0].column_names
+    for table in all_tables:
+        if sorted(table.column_names) != sorted(names):
             raise BadRecord(
                 "tables of one name must have the same columns; got "
-                f"{', '.join(names)} and {', '.join(one.column_names)}"
+                f"{', '.join(names)} and {', '.join(table.column_names)}"
             )
-    whole = [_joined_column(name, [one[name] for one in every], are_read) for name in names]
-    fields = [
-        pa.field(name, column.type, metadata=_common_metadata(one.field(name) for one in every))
-        for name, column in zip(names, whole, strict=True)
+    merged = [
+        _concatenate_column(name, [table[name] for table in all_tables], are_read) for name in names
     ]
-    return pa.Table.from_arrays(whole, schema=pa.schema(fields))
+    fields = [
+        pa.field(
+            name, column.type, metadata=_common_metadata(table.field(name) for table in all_tables)
+        )
+        for name, column in zip(names, merged, strict=True)
+    ]
+    return pa.Table.from_arrays(merged, schema=pa.schema(fields))
 
 
-def _joined_column(name: str, parts: list[Any], are_read: bool) -> Any:
+def _concatenate_column(name: str, parts: list[Any], are_read: bool) -> Any:
     kind = parts[0].type
     try:
-        if any(one.type != kind for one in parts):
-            parts = _promoted(name, parts)
+        if any(part.type != kind for part in parts):
+            parts = _promote_columns(name, parts)
             kind = parts[0].type
     except (NoCommonType, pa.ArrowException) as error:
         reason = f"the column {name!r}: {error}"
-        kinds = [one.type for one in parts]
+        kinds = [part.type for part in parts]
         if are_read and pa.int64() in kinds and any(text in kinds for text in _TEXTS):
             reason += (
                 f". If it comes from folders such as {name}=12, pass text_partitions=[{name!r}] "
                 "to parquet_reader"
             )
         raise BadRecord(f"tables of one name must have columns of equal types; {reason}") from error
-    arrays = [array for one in parts for array in one.chunks]
-    return pa.chunked_array(aligned(name, arrays) if is_ordered(kind) and arrays else arrays, kind)
+    arrays = [array for part in parts for array in part.chunks]
+    return pa.chunked_array(
+        align_categories(name, arrays) if is_ordered(kind) and arrays else arrays, kind
+    )
 
 
-def _promoted(name: str, parts: list[Any]) -> list[Any]:
+def _promote_columns(name: str, parts: list[Any]) -> list[Any]:
     """Convert columns of different types to one type."""
-    ordered = [one for one in parts if is_ordered(one.type)]
-    if ordered and any(len(one) > one.null_count for one in parts if not is_ordered(one.type)):
+    ordered = [part for part in parts if is_ordered(part.type)]
+    if ordered and any(len(part) > part.null_count for part in parts if not is_ordered(part.type)):
         if any(map(have_own_order, ordered)):
             raise pa.ArrowTypeError("it has ordered categories in some tables only")
-        parts = [decoded(one) if is_ordered(one.type) else one for one in parts]
+        parts = [decode_dictionary(part) if is_ordered(part.type) else part for part in parts]
     elif ordered:
         parts = [
-            one if is_ordered(one.type) else pa.chunked_array([pa.nulls(len(one))]) for one in parts
+            part if is_ordered(part.type) else pa.chunked_array([pa.nulls(len(part))])
+            for part in parts
         ]
-    kind = reduce(common_type, (one.type for one in parts))
+    kind = reduce(common_type, (part.type for part in parts))
     try:
-        return [converted(one, kind) for one in parts]
+        return [converted(part, kind) for part in parts]
     except Misfit as misfit:
         raise BadRecord(
             f"{misfit.within(name, kind)}. Convert its values to one type before you yield them"
@@ -237,18 +254,18 @@ def _promoted(name: str, parts: list[Any]) -> list[Any]:
 
 
 def _common_metadata(fields: Iterable[Any]) -> dict[bytes, bytes] | None:
-    """The metadata of all fields, without the entries on which they disagree."""
+    """Merge the metadata of several fields, omitting the entries on which they disagree."""
     entries = dict.fromkeys(entry for field in fields for entry in (field.metadata or {}).items())
     keys = [key for key, _ in entries]
     return {key: value for key, value in entries if keys.count(key) == 1} or None
 
 
-def sorted_by(table: Any, keys: Sequence[str]) -> Any:
-    """The rows in the order of their keys; categories in their own order."""
+def sorted_by(table: pa.Table, keys: Sequence[str]) -> pa.Table:
+    """Return a table sorted by its key columns. Ordered categories sort by their position."""
     return table.take(sort_order(table, keys))
 
 
-def sort_order(table: Any, keys: Sequence[str]) -> Any:
+def sort_order(table: pa.Table, keys: Sequence[str]) -> Any:
     """Return the row positions in key order. The sort is stable; NaN and then null come last."""
     parts: list[Any] = []
     for key in keys:
@@ -262,7 +279,7 @@ def sort_order(table: Any, keys: Sequence[str]) -> Any:
     return compute.sort_indices(pa.table(parts, names), [(name, "ascending") for name in names])
 
 
-def for_parquet(table: Any) -> Any:
+def for_parquet(table: pa.Table) -> pa.Table:
     """Prepare a table so that it reads back unchanged from Parquet. Raises ValueError."""
     for place, field in enumerate(table.schema):
         if is_ordered(field.type) and field.type.value_type not in _TEXTS:
@@ -271,20 +288,20 @@ def for_parquet(table: Any) -> Any:
                     f"Parquet would lose the order of the categories in the column {field.name!r}: "
                     "make them text"
                 )
-            table = table.set_column(place, field.name, decoded(table[place]))
+            table = table.set_column(place, field.name, decode_dictionary(table[place]))
         elif (kind := _without_empty_structs(field.type)) != field.type:
             table = table.set_column(place, field.name, converted(table[place], kind))
     return with_pandas_metadata(table)
 
 
-def _without_empty_structs(kind: Any) -> Any:
+def _without_empty_structs(kind: pa.DataType) -> pa.DataType:
     if kind == pa.struct([]):
         return NO_KEYS
     return with_inner_types(kind, list(map(_without_empty_structs, inner_types(kind))))
 
 
-def pairs_table(batch: Batch) -> Any:
-    """Pairs as a table with the columns `key` and `value`. Raises BadRecord."""
+def pairs_table(batch: Batch) -> pa.Table:
+    """Convert a batch of pairs to a table with the columns `key` and `value`. Raises BadRecord."""
     keys, values = columns(list(expand(batch)))
     try:
         return pa.table({"key": array_of(keys), "value": array_of(values)})

@@ -28,9 +28,9 @@ from peerdisco.dataflow.texts.streams import (
     READ_BYTES,
     BlockStream,
     buffered,
-    joined,
+    join_blocks,
     peek,
-    prefixed,
+    prepend_bytes,
 )
 from peerdisco.dataflow.texts.zstd_frames import WINDOW_BYTES_MAX, is_zstd, read_frames
 
@@ -62,15 +62,17 @@ _Blocks = Callable[[BinaryIO], Iterator[bytes]]
 
 
 def is_compressed(head: bytes, name: str = "") -> bool:
-    """Whether a file that starts with these bytes is compressed or an archive.
+    """Return True if a file that starts with these bytes is compressed or is an archive.
 
     The name matters only for Brotli, which has no magic number.
     """
     return _method_of(head, name) is not None
 
 
-def opened(head: bytes, file: BinaryIO, name: str = "", *, archives: bool = False) -> BinaryIO:
-    """The decompressed content of a file, or the file itself if it is not compressed.
+def open_decompressed(
+    head: bytes, file: BinaryIO, name: str = "", *, archives: bool = False
+) -> BinaryIO:
+    """Open the decompressed content of a file. A file that is not compressed is returned as it is.
 
     The result is seekable if the file is, though slowly. Closing it leaves the file open. Raises
     UnreadableKind, and CorruptRecords here or when the damaged part is read.
@@ -97,14 +99,17 @@ def opened(head: bytes, file: BinaryIO, name: str = "", *, archives: bool = Fals
     raise UnreadableKind(f"it is compressed more than {LAYERS_MAX} times; decompress it first")
 
 
-def gunzipped(file: BinaryIO) -> BinaryIO:
-    """The content of a gzip file, read by Python's own GzipFile; any other file unchanged."""
+def open_gzip(file: BinaryIO) -> BinaryIO:
+    """Open a gzip file with Python's `GzipFile`.
+
+    Any other file is returned without decompression.
+    """
     head, file = peek(file, len(_GZIP))
     return cast("BinaryIO", gzip.GzipFile(fileobj=file)) if head == _GZIP else file
 
 
 def must_be_copied(head: bytes, file: BinaryIO) -> bool:
-    """Whether a file is a zip archive, whose index is at its end, and cannot seek."""
+    """Return True for a zip archive that is not seekable, since its index is at the end."""
     return head.startswith(_ZIP) and not file.seekable()
 
 
@@ -125,30 +130,31 @@ class Zip(zipfile.ZipFile):
     """Reads members in bounded memory, which `zipfile` does only for the method deflate."""
 
     def open(self, name: Any, *arguments: Any, **options: Any) -> IO[bytes]:
-        """A member, given as its ZipInfo. Reading it may raise CorruptRecords too."""
+        """Open the member with the given `ZipInfo`. Reading it may also raise CorruptRecords."""
         if name.compress_type not in (zipfile.ZIP_BZIP2, zipfile.ZIP_LZMA, _ZIP_ZSTD):
             return super().open(name, *arguments, **options)
         stored = copy.copy(name)
         stored.compress_type, stored.file_size = zipfile.ZIP_STORED, name.compress_size
         del stored.CRC  # that checksum covers the decompressed content
         file = cast("BinaryIO", super().open(stored, *arguments, **options))
-        return joined(_member_content(name, file))
+        return join_blocks(_member_content(name, file))
 
 
 def _member_content(info: zipfile.ZipInfo, file: BinaryIO) -> Iterator[bytes]:
     with file:
         if info.compress_type == zipfile.ZIP_LZMA:
             # Zip has four bytes before the properties, legacy LZMA has the size after them.
-            known = -1 if info.flag_bits & _ZIP_LZMA_HAS_END else info.file_size
-            head = file.read(9)[4:] + (known % (1 << 64)).to_bytes(8, "little")
-            blocks = _lzma_blocks(prefixed(head, file))
+            stated_size = -1 if info.flag_bits & _ZIP_LZMA_HAS_END else info.file_size
+            head = file.read(9)[4:] + (stated_size % (1 << 64)).to_bytes(8, "little")
+            blocks = _lzma_blocks(prepend_bytes(head, file))
         elif info.compress_type == zipfile.ZIP_BZIP2:
-            blocks = _streams(bz2.BZ2Decompressor, file)
+            blocks = _decompress_streams(bz2.BZ2Decompressor, file)
         else:
             blocks = _zstd_blocks(file)
         size = checksum = 0
         for block in blocks:
-            size, checksum = size + len(block), zlib.crc32(block, checksum)
+            size = size + len(block)
+            checksum = zlib.crc32(block, checksum)
             if size > info.file_size:
                 break
             yield block
@@ -157,12 +163,12 @@ def _member_content(info: zipfile.ZipInfo, file: BinaryIO) -> Iterator[bytes]:
 
 
 def is_damage(error: BaseException) -> bool:
-    """Whether an error is what decompressors raise for a truncated or damaged file."""
+    """Return True if an exception is one that decompressors raise for truncated or corrupt data."""
     return isinstance(error, DAMAGE_ERRORS) or (isinstance(error, OSError) and error.errno is None)
 
 
 def wants_compressed(error: BaseException) -> bool:
-    """Whether an error is what decompressors raise for a file that is not compressed."""
+    """Return True if an exception is one that decompressors raise for uncompressed data."""
     import tarfile
 
     kinds = (
@@ -194,7 +200,7 @@ class _Text(BlockStream):
         if not self._seekable:
             raise io.UnsupportedOperation("seek")
         if whence == io.SEEK_END:
-            while self._pass(READ_BYTES):
+            while self._skip(READ_BYTES):
                 pass
         target = offset + (0 if whence == io.SEEK_SET else self.position)
         if target < 0:
@@ -202,16 +208,16 @@ class _Text(BlockStream):
         if target < self.position:
             self._file.seek(0)
             super().__init__(self._blocks_of(self._file))
-        while self.position < target and self._pass(min(READ_BYTES, target - self.position)):
+        while self.position < target and self._skip(min(READ_BYTES, target - self.position)):
             pass
         return self.position
 
-    def _pass(self, size: int) -> int:
+    def _skip(self, size: int) -> int:
         return self.readinto(bytearray(size))
 
 
 class _Decompressor(Protocol):
-    """What the modules for bzip2, LZMA and LZ4 have in common."""
+    """The interface that the bzip2, LZMA and LZ4 decompressors have in common."""
 
     @property
     def eof(self) -> bool: ...
@@ -244,15 +250,15 @@ class _Gunzip:
 
 
 def _lzma_blocks(file: BinaryIO) -> Iterator[bytes]:
-    return _streams(partial(lzma.LZMADecompressor, memlimit=WINDOW_BYTES_MAX), file)
+    return _decompress_streams(partial(lzma.LZMADecompressor, memlimit=WINDOW_BYTES_MAX), file)
 
 
 def _zstd_blocks(file: BinaryIO) -> Iterator[bytes]:
     return (text for number, text in read_frames(file) if text and not number)
 
 
-def _streams(start: Callable[[], _Decompressor], file: BinaryIO) -> Iterator[bytes]:
-    """The content of concatenated streams, which may be padded with zeros."""
+def _decompress_streams(start: Callable[[], _Decompressor], file: BinaryIO) -> Iterator[bytes]:
+    """Decompress concatenated streams, which may be padded with zeros, and yield their content."""
     data = file.read(_INPUT_BYTES)
     while data:
         stream = start()
@@ -264,7 +270,7 @@ def _streams(start: Callable[[], _Decompressor], file: BinaryIO) -> Iterator[byt
             try:
                 text = stream.decompress(data, READ_BYTES)
             except (OSError, RuntimeError, zlib.error, lzma.LZMAError) as error:
-                raise _damaged(error) from error
+                raise _convert_error(error) from error
             data = b""
             if text:
                 yield text
@@ -273,7 +279,7 @@ def _streams(start: Callable[[], _Decompressor], file: BinaryIO) -> Iterator[byt
             data = more.lstrip(b"\0")
 
 
-def _damaged(error: Exception) -> Exception:
+def _convert_error(error: Exception) -> Exception:
     if "Memory usage limit" in str(error):
         return UnreadableKind(
             f"decompressing it takes more than the limit of {WINDOW_BYTES_MAX >> 20} MiB "
@@ -294,45 +300,45 @@ def _lz4() -> Callable[[], _Decompressor]:
     return start
 
 
-def _only_text(file: BinaryIO) -> zipfile.ZipInfo:
+def _find_only_text(file: BinaryIO) -> zipfile.ZipInfo:
     """Find the only text file in a zip archive. Raises UnreadableKind for other archives."""
     try:
         with Zip(file) as archive:
-            found = [info for info in archive.infolist() if not _is_metadata(info)]
-            if len(found) == 1 and not found[0].flag_bits & 1:
-                with archive.open(found[0]) as member:
+            members = [info for info in archive.infolist() if not _is_metadata(info)]
+            if len(members) == 1 and not members[0].flag_bits & 1:
+                with archive.open(members[0]) as member:
                     if is_text(member.read(HEAD_BYTES)):
-                        return found[0]
+                        return members[0]
     except zipfile.BadZipFile as error:
         raise CorruptRecords(f"the zip archive is damaged or truncated: {error}") from error
     except NotImplementedError:  # an unusual method of compression
         pass
     finally:
         file.seek(0)
-    names = ", ".join(info.filename for info in found[:3])
-    more = f" and {len(found) - 3} more" if len(found) > 3 else ""
+    names = ", ".join(info.filename for info in members[:3])
+    more = f" and {len(members) - 3} more" if len(members) > 3 else ""
     raise UnreadableKind(
         f"it is a zip archive ({names or 'empty'}{more}); only archives with a single "
         "text and no password are supported. Unpack it first (`unzip`)"
     )
 
 
-def _member(info: zipfile.ZipInfo, file: BinaryIO) -> Iterator[bytes]:
+def _read_member(info: zipfile.ZipInfo, file: BinaryIO) -> Iterator[bytes]:
     try:
         with Zip(file) as archive, archive.open(info) as member:
             while block := member.read(READ_BYTES):
                 yield block
     except DAMAGE_ERRORS as error:
-        raise _damaged(error) from error
+        raise _convert_error(error) from error
 
 
 def _is_metadata(info: zipfile.ZipInfo) -> bool:
-    """Whether a member is a directory, or a resource fork that macOS has added."""
+    """Return True if a zip member is a directory, or a resource fork added by macOS."""
     return info.is_dir() or info.filename.startswith("__MACOSX/")
 
 
 def is_text(head: bytes) -> bool:
-    """Whether these bytes may begin a text in any usual encoding."""
+    """Return True if these bytes could be the start of a text file in a common encoding."""
     return not head.translate(None, _TEXT) or head.startswith(_BYTE_ORDER_MARKS)
 
 
@@ -407,13 +413,15 @@ _TAR = (
 )
 
 _METHODS = (
-    _Method(_magic(_GZIP), lambda _: partial(_streams, _Gunzip)),
-    _Method(lambda head, _: _is_bzip2(head), lambda _: partial(_streams, bz2.BZ2Decompressor)),
+    _Method(_magic(_GZIP), lambda _: partial(_decompress_streams, _Gunzip)),
+    _Method(
+        lambda head, _: _is_bzip2(head), lambda _: partial(_decompress_streams, bz2.BZ2Decompressor)
+    ),
     _Method(_magic(b"\xfd7zXZ\x00"), lambda _: _lzma_blocks),
     _Method(lambda head, _: _is_lzma(head), lambda _: _lzma_blocks),
     _Method(lambda head, _: is_zstd(head), lambda _: _zstd_blocks),
-    _Method(_magic(b"\x04\x22\x4d\x18"), lambda _: partial(_streams, _lz4())),
-    _Method(_magic(*_ZIP), lambda file: partial(_member, _only_text(file))),
+    _Method(_magic(b"\x04\x22\x4d\x18"), lambda _: partial(_decompress_streams, _lz4())),
+    _Method(_magic(*_ZIP), lambda file: partial(_read_member, _find_only_text(file))),
     _Method(lambda head, _: _is_tar(head), partial(_refuse, _TAR)),
     _Method(_magic(b"\x1f\x9d"), _unsupported("compressed by `compress`", "gzip -d")),
     _Method(_magic(b"7z\xbc\xaf\x27\x1c"), _unsupported("a 7-Zip archive", "7z x")),

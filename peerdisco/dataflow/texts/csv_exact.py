@@ -1,9 +1,9 @@
-"""Exact CSV, as datasets write it: what is in quotes is text, and a blank row is a record.
+"""Exact CSV, which datasets write: quoted values are strings, and blank rows are records.
 
-Other writers mean nothing by quotes, and spreadsheets leave blank rows. So a reader must know such
-a file: a part by its name, and any other by its header, in which only the last plain name has
-needless quotes. Other programs read that header as they would without them.
-Next: `writing/exact_csv.py`.
+In other programs' files, quotes carry no meaning and blank rows are noise, so a reader must
+recognize an exact file. Part files are recognized by their names. Other files have a mark: exactly
+one name in the header is quoted although it needs no quotes. Other programs read such a header as
+usual. The writer is in `writing/exact_csv.py`.
 """
 
 from __future__ import annotations
@@ -13,20 +13,20 @@ from collections.abc import Iterator, Sequence
 
 _FIELD = re.compile(r'("(?:[^"]|"")*"|[^,"\r\n]*)(,|\r?\n|\Z)')
 _NAME = re.compile(r'[^\W\d]([^,;\t|"\r\n]*[^,;|"\s])?')
-"""Needs no quotes."""
+"""Matches a column name that needs no quotes."""
 _PLAINEST = (re.compile(r"[A-Za-z_][A-Za-z0-9_]*"), re.compile(r"\S+"), _NAME)
-"""Some writers quote just the names with other letters, or with blanks: these come last."""
+"""Patterns for the name to mark, best first. Some writers quote unusual names on their own."""
 
 
 def is_marked(text: str) -> bool:
-    """Whether a text begins with the header of exact CSV."""
+    """Return True if a CSV text starts with a header that has the mark of exact CSV."""
     fields = list(fields_of(text))
-    plain = [one[1:-1] if _has_needless_quotes(one) else one for one in fields]
-    return marked(plain) == fields
+    plain = [field[1:-1] if _has_needless_quotes(field) else field for field in fields]
+    return mark_header(plain) == fields
 
 
 def marked_name(text: str) -> str:
-    """The name that has the mark in the header of a text, if any."""
+    """Return the column name that carries the mark of exact CSV, or an empty string."""
     return next(filter(_has_needless_quotes, fields_of(text)))[1:-1] if is_marked(text) else ""
 
 
@@ -34,18 +34,18 @@ def _has_needless_quotes(field: str) -> bool:
     return field.startswith('"') and _NAME.fullmatch(field[1:-1]) is not None
 
 
-def marked(header: Sequence[str]) -> list[str] | None:
-    """The written fields of a header, with the mark; None if its names cannot have one."""
-    names = {place: one for place, one in enumerate(header) if _NAME.fullmatch(one)}
-    kinds = ([place for place, one in names.items() if kind.fullmatch(one)] for kind in _PLAINEST)
+def mark_header(header: Sequence[str]) -> list[str] | None:
+    """Return a header's fields with one name quoted as the mark, or None if that is impossible."""
+    names = {place: name for place, name in enumerate(header) if _NAME.fullmatch(name)}
+    kinds = ([place for place, name in names.items() if kind.fullmatch(name)] for kind in _PLAINEST)
     words: Sequence[int] = next(filter(None, kinds), [])
-    fields = [f'"{one}"' if [place] == words[-1:] else one for place, one in enumerate(header)]
+    fields = [f'"{name}"' if [place] == words[-1:] else name for place, name in enumerate(header)]
     # Writers that quote all names, or all but numbers, leave none that begins with a letter.
-    return fields if words and any(one[:1].isalpha() for one in fields) else None
+    return fields if words and any(name[:1].isalpha() for name in fields) else None
 
 
 def fields_of(text: str) -> Iterator[str]:
-    """The fields of the first row, with their quotes."""
+    """Yield the fields of the first CSV row in a text, including their quotes."""
     start = 0
     while field := _FIELD.match(text, start):
         yield field[1]

@@ -1,7 +1,7 @@
-"""Splits a CSV table between rows, and finds the header that each of its parts must know.
+"""Splits a CSV file at row boundaries, and finds the header that each part needs.
 
-A job knows the dialect from its reader. `ddfs chunk` has to guess it; if that cuts a row, then
-`csv_reader` finds an unclosed quote and fails.
+A job knows the dialect from its reader, but `ddfs chunk` has to guess it. If a wrong guess splits a
+row, `csv_reader` later finds an unclosed quote and fails.
 """
 
 from __future__ import annotations
@@ -16,7 +16,12 @@ from typing import BinaryIO
 
 from peerdisco.dataflow.errors import BadRow
 from peerdisco.dataflow.reader_kinds import Dialect
-from peerdisco.dataflow.texts.csv_rows import DELIMITERS, SEPARATOR, TableParser, unquoted
+from peerdisco.dataflow.texts.csv_rows import (
+    DELIMITERS,
+    SEPARATOR,
+    TableParser,
+    remove_quoted_parts,
+)
 from peerdisco.dataflow.texts.lines import START_BYTES_MAX
 from peerdisco.dataflow.texts.streams import LongLine, blocks_of_lines
 
@@ -35,7 +40,7 @@ _NAME = re.compile(r"[\w .()%/-]*")
 
 
 class Layout:
-    """How a table is written, as its first START_BYTES_MAX bytes show.
+    """The delimiter and header position of a CSV file, detected from its first bytes.
 
     Attributes:
         header_end: The offset after the first row below any notes; 0 if the sample lacks it.
@@ -48,16 +53,17 @@ class Layout:
         if len(sample) >= START_BYTES_MAX:
             lines.pop()  # it may be incomplete
         text = [line.decode(errors="replace") for line in lines]
-        delimiter, skip = dialect.delimiter, dialect.skip
+        delimiter = dialect.delimiter
+        skip = dialect.skip
         if skip is None:
-            delimiter, skip = _guessed(text, dialect)
+            delimiter, skip = _guess_dialect(text, dialect)
         self._quoting = dialect.quoting
         self._table = TableParser("", text, dialect.quoting)
         with suppress(BadRow):  # the reader reports it
             self._table.begin(skip, delimiter)
         self._notes_end = sum(map(len, lines[: dialect.skip or 0]))
         rows = list(_rows(self._table, text[self._table.passed :]))
-        padded = _padded_notes([fields for fields, _ in rows]) if dialect.skip is None else 0
+        padded = _count_padded_notes([fields for fields, _ in rows]) if dialect.skip is None else 0
         self.notes = self._table.passed + rows[padded - 1][1] if padded else skip
         self.delimiter = self._table.delimiter
         del rows[:padded]
@@ -66,34 +72,39 @@ class Layout:
         self.header_end = sum(map(len, lines[: self._table.passed + rows[0][1]])) if rows else 0
 
     def blocks(self, file: BinaryIO, limit: int, size: int) -> Iterator[bytes]:
-        """Like `blocks_of_lines`, but of whole rows, and the first block reaches the header's end.
+        """Yield blocks of whole CSV rows of about `size` bytes.
+
+        The first block includes the header.
 
         Raises LongLine for a row of more than `limit` bytes.
         """
-        held, scanned, offset = b"", 0, 0
+        pending = b""
+        scanned = 0
+        offset = 0
         for block in blocks_of_lines(file, limit, size):
-            held += block
-            if len(held) < min(2 * scanned, limit) or offset + len(held) < self.header_end:
+            pending += block
+            if len(pending) < min(2 * scanned, limit) or offset + len(pending) < self.header_end:
                 continue  # a row of many lines is not scanned again for each of them
             notes = max(0, self._notes_end - offset)
-            end = notes + self._end_of_rows(held[notes:])
+            end = notes + self._end_of_rows(pending[notes:])
             if end == notes or offset + end < self.header_end:
                 end = 0
             if end:
-                yield held[:end]
-            offset, held = offset + end, held[end:]
-            scanned = len(held)
+                yield pending[:end]
+            offset = offset + end
+            pending = pending[end:]
+            scanned = len(pending)
             if scanned > limit:
                 raise LongLine(offset)
-        if held:
-            yield held
+        if pending:
+            yield pending
 
     def beginning(self, block: bytes) -> bytes:
         """Return the part of the first block that later chunks store for their readers."""
         return block[: max(self.header_end, block.rfind(b"\n", 0, BEGINNING_BYTES) + 1)]
 
     def has_header(self) -> tuple[bool, bool]:
-        """Whether the first row is a header, and whether that is certain.
+        """Return whether the first row is a header, and whether that answer is certain.
 
         A name above numbers indicates a header. A number above numbers suggests data, less surely.
         """
@@ -105,18 +116,18 @@ class Layout:
         return bool(names or not numbers), bool(names and not numbers and not self._has_notes)
 
     def begins_widest(self) -> bool:
-        """Whether the first row fills every column that a row does, so that it is no title."""
+        """Return True if the first row has a value in every used column, and so is not a title."""
         filled = [{n for n, field in enumerate(row) if field.strip()} for row in self._rows]
         return all(columns <= filled[0] for columns in filled)
 
     def is_table(self) -> bool:
-        """Whether a text of unknown kind looks like a table with a header."""
+        """Return True if a text of unknown format looks like a CSV table with a header."""
         widths = {len(fields) for fields in self._rows[:-1]}  # the last may be incomplete
         is_regular = len(widths) == 1 and widths != {1} and self._table.delimiter in DELIMITERS
         return is_regular and all(map(_NAME.fullmatch, self._rows[0])) and self.has_header()[0]
 
     def _end_of_rows(self, block: bytes) -> int:
-        """Where the last whole row in a block of lines ends."""
+        """Return the offset at which the last complete CSV row in a block of lines ends."""
         if not self._quoting or b'"' not in block:
             return len(block)
         delimiter = self._table.delimiter.encode()
@@ -138,28 +149,33 @@ class Layout:
 
 
 def header_of(beginning: bytes) -> tuple[bytes, bool]:
-    """The lines up to and including a table's header, and whether the detection is certain."""
+    """Return a CSV file's lines up to the end of its header, and whether that is certain."""
     layout = Layout(beginning, Dialect())
     has_header, is_sure = layout.has_header()
     return beginning[: layout.header_end] if has_header else b"", is_sure
 
 
 def _rows(table: TableParser, text: Sequence[str]) -> Iterator[tuple[list[str], int]]:
-    """The first whole rows that are not blank, each with the number of its last line."""
+    """Iterate over the first complete, non-blank rows, each with the number of its last line."""
     parser = table.parser(chain(text, [""]))
     rows = ((fields, parser.line_num) for fields in parser if any(map(str.strip, fields)))
     return islice((row for row in rows if row[1] <= len(text)), SAMPLE_ROWS)
 
 
-def _guessed(text: Sequence[str], dialect: Dialect) -> tuple[str | None, int]:
-    """The delimiter that gives the most regular rows, and the number of lines above these."""
+def _guess_dialect(text: Sequence[str], dialect: Dialect) -> tuple[str | None, int]:
+    """Guess the delimiter that gives the most regular rows, and how many lines precede them."""
     if text and SEPARATOR.fullmatch(text[0]):
         return dialect.delimiter, 0
-    first = unquoted(next(filter(str.strip, text), "")).strip("\r\n")
-    own = [each for each in dict.fromkeys(first) if not each.isalnum()][:OWN_DELIMITERS_MAX]
+    first = remove_quoted_parts(next(filter(str.strip, text), "")).strip("\r\n")
+    candidates = [character for character in dict.fromkeys(first) if not character.isalnum()][
+        :OWN_DELIMITERS_MAX
+    ]
     table = TableParser("", (), dialect.quoting)
-    best, found = (0.5, 1, 0), (dialect.delimiter or ",", 0)
-    for delimiter in dialect.delimiter or dict.fromkeys([*DELIMITERS, *RARE_DELIMITERS, *own]):
+    best = (0.5, 1, 0)
+    guess = (dialect.delimiter or ",", 0)
+    for delimiter in dialect.delimiter or dict.fromkeys(
+        [*DELIMITERS, *RARE_DELIMITERS, *candidates]
+    ):
         table.delimiter = delimiter
         table.spaced = 0 < first.count(delimiter) == first.count(delimiter + " ")
         rows = list(_rows(table, text))
@@ -174,14 +190,16 @@ def _guessed(text: Sequence[str], dialect: Dialect) -> tuple[str | None, int]:
         fitting = len(below) - below.count(1) if delimiter in DELIMITERS else count
         score = fitting / len(below), -notes, count
         if score > best and (count > 1 or not notes):
-            best, found = score, (delimiter, rows[notes - 1][1] if notes else 0)
-    return found
+            best = score
+            guess = (delimiter, rows[notes - 1][1] if notes else 0)
+    return guess
 
 
-def _padded_notes(rows: Sequence[Sequence[str]]) -> int:
-    """How many rows above the header are notes, which spreadsheets pad with empty cells.
+def _count_padded_notes(rows: Sequence[Sequence[str]]) -> int:
+    """Return how many leading rows are notes, such as titles, that are padded with empty cells.
 
-    A header may end with empty cells too, so notes of several cells need names above numbers.
+    A header may also end with empty cells. Rows with several filled cells therefore count as notes
+    only if the row after them has names above numeric columns.
     """
     filled = [sum(1 for field in fields if field.strip()) for fields in rows]
     widths = [max(n for n, field in enumerate(fields, 1) if field.strip()) for fields in rows]

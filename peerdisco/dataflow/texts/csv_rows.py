@@ -15,7 +15,7 @@ from itertools import chain, islice
 from typing import Any, BinaryIO, TypeVar
 
 from peerdisco.dataflow.errors import BadRow
-from peerdisco.dataflow.formats import ReadOptions, unpacked
+from peerdisco.dataflow.formats import ReadOptions, identify_content
 from peerdisco.dataflow.reader_kinds import Header, ReaderKind, has_quoting, reads
 from peerdisco.dataflow.row_watcher import at_lines, skipping_watcher
 from peerdisco.dataflow.texts import streams
@@ -115,9 +115,12 @@ def opened_table(
     encoding: str | None = None,
     quoting: bool | None = None,
 ) -> tuple[Parser, list[str] | None]:
-    """A parser that is at the first row of data, and the names of the columns; see `csv_reader`."""
+    """Open a CSV file, and return a parser at its first data row and the column names.
+
+    See `csv_reader` for the options.
+    """
     name = url or str(getattr(fd, "name", "a table"))
-    form, fd = unpacked(fd, name)
+    form, fd = identify_content(fd, name)
     stored = form.is_chunk or isinstance(getattr(fd, "raw", None), LinesFile)
     fd = form.text(fd, ReadOptions(name=name))
     text = lines(fd, encoding, name=name, warn=_warn, stored=stored, exact_ends=True)
@@ -160,7 +163,7 @@ def _without_header(name: str, *, is_table: bool) -> str:
 
 
 def _one_field(later: Sequence[str], lines_above: int) -> str:
-    """The error for a first row without a delimiter, above `later` lines that have one."""
+    """Return the error message for a first row with no delimiter, when later rows have one."""
     skip = next(n for n, line in enumerate(later, lines_above) if set(DELIMITERS) & set(line))
     unused = next((each for each in DELIMITERS if each not in "".join(later)), "\x1f")
     return (
@@ -177,8 +180,8 @@ def _warn(message: str) -> None:
         warnings.warn_explicit(message, UserWarning, "csv_reader", 0)
 
 
-def unquoted(line: str) -> str:
-    """A line without its quoted parts."""
+def remove_quoted_parts(line: str) -> str:
+    """Return a line with its quoted parts removed."""
     return _QUOTED.sub("", line)
 
 
@@ -186,11 +189,11 @@ def _outside_quotes(lines: Sequence[str]) -> list[str]:
     """Remove the quoted parts from lines; a first field that spans lines joins them into one."""
     field = _FIELD.match("".join(lines))
     joined = 1 + (len(_LINE_END.findall(field[0])) if field else 0)
-    return [unquoted(line) for line in ("".join(lines[:joined]), *lines[joined:])]
+    return [remove_quoted_parts(line) for line in ("".join(lines[:joined]), *lines[joined:])]
 
 
 class TableParser:
-    """A parser for the lines of a table; `passed` counts the lines read."""
+    """Parses the rows of a CSV file. `passed` is the number of lines read so far."""
 
     def __init__(self, name: str, text: Iterable[str], quoting: bool | None) -> None:
         self._name = name
@@ -206,14 +209,14 @@ class TableParser:
         self._row_lines: list[str] = []  # kept only if it `_goes_on`
 
     def line(self) -> int:
-        """The line of the file on which the current row begins."""
+        """Return the number of the line in the file on which the current row starts."""
         return origin_of(self._name)[1] + self._begin + 1
 
     def read_ahead(self) -> None:
         self._text = chain(list(islice(self._text, 1)), self._text)
 
     def begin(self, skip: int, delimiter: str | None) -> bool:
-        """Go to the first row, and find out what separates the fields. False if there is none."""
+        """Advance to the first row and detect the delimiter. Return False if there is no row."""
         delimiter = delimiter or ("," if self.is_output else None)
         self.passed += sum(1 for _ in islice(self._text, skip))
         first_line = next(self._text, "")
@@ -231,20 +234,24 @@ class TableParser:
         self._begin = self.passed
         self._text = chain(ahead, self._text)
         first, *later = (_outside_quotes(ahead) if has_quoting(self._quoting) else ahead) or [""]
-        found = [each for each in DELIMITERS if each in first]
-        if delimiter is None and len(found) > 1:
+        delimiters = [character for character in DELIMITERS if character in first]
+        if delimiter is None and len(delimiters) > 1:
             raise self._bad(
-                f"the delimiter may be {found[0]!r} or {found[1]!r}; specify it, as in "
-                f"delimiter={found[1]!r}"
+                f"the delimiter may be {delimiters[0]!r} or {delimiters[1]!r}; specify it, as in "
+                f"delimiter={delimiters[1]!r}"
             )
-        if delimiter is None and not found and any(set(DELIMITERS) & set(line) for line in later):
+        if (
+            delimiter is None
+            and not delimiters
+            and any(set(DELIMITERS) & set(line) for line in later)
+        ):
             raise self._bad(_one_field(later, self.passed + len(ahead) - len(later)))
-        self.delimiter = delimiter or "".join(found) or ","
+        self.delimiter = delimiter or "".join(delimiters) or ","
         self.spaced = 0 < first.count(self.delimiter) == first.count(self.delimiter + " ")
         return bool(ahead)
 
     def parser(self, text: Iterable[str], *, strict: bool = False) -> Any:
-        """A `csv.reader` in the dialect of this table."""
+        """Create a `csv.reader` for some lines, with this table's dialect."""
         csv.field_size_limit(max(csv.field_size_limit(), FRAME_BYTES_MAX))
         return csv.reader(
             text,
@@ -255,20 +262,20 @@ class TableParser:
         )
 
     def columns(self) -> list[str]:
-        """The names in the first row."""
+        """Read the header row, and return the column names. Raises BadRow for duplicate names."""
         names = [field.strip() for field in next(self.rows(), [""])]
         while len(names) > 1 and not names[-1]:
             names.pop()
-        twice = next((name for name in names if names.count(name) > 1), None)
-        if twice is not None:
+        duplicate = next((name for name in names if names.count(name) > 1), None)
+        if duplicate is not None:
             raise self._bad(
-                f"two columns are named {twice!r}; pass the column names yourself, as in "
+                f"two columns are named {duplicate!r}; pass the column names yourself, as in "
                 "header=['one', 'two'], skip=1"
             )
         return names
 
     def records(self, columns: list[str]) -> Iterator[dict[str, str]]:
-        """The rows by the names of their columns."""
+        """Yield each row as a dictionary that is keyed by the column names."""
         for fields in self.rows():
             if len(fields) != len(columns):
                 while len(fields) > len(columns) and not fields[-1]:
@@ -288,12 +295,13 @@ class TableParser:
             yield dict(zip(columns, fields, strict=True))
 
     def rows(self) -> Iterator[list[str]]:
-        """The fields of each row that is not blank."""
+        """Yield the fields of each row that is not blank."""
         is_doubtful = self._quoting is None and self.delimiter == "\t"
         again: list[str] = []
         while True:
             text = self._remembered(again) if self._goes_on() else self._text
-            parser, above = self.parser(text, strict=True), self.passed
+            parser = self.parser(text, strict=True)
+            above = self.passed
             try:
                 for fields in self._watched(parser) if is_doubtful else parser:
                     self._begin, self.passed = self.passed, above + parser.line_num
@@ -311,31 +319,33 @@ class TableParser:
             self.passed += 1
 
     def _goes_on(self) -> bool:
-        """Whether a bad row goes to `_set_aside`."""
+        """Return True if bad rows are skipped and reported instead of raising an error."""
         return self.watcher is not None
 
     def _is_of_nulls(self, fields: Sequence[str]) -> bool:
-        """Whether a blank row is a record."""
+        """Return True if a blank row counts as a record of nulls, as it does in a job's output."""
         return bool(fields) and self.is_output
 
     def _remembered(self, again: list[str]) -> Iterator[str]:
-        """Yield the lines of the stack `again` and of the text; keep those of the current row."""
+        """Yield the lines to retry from `again`, then new lines, recording the current row."""
         passed = -1
         while (line := again.pop() if again else next(self._text, None)) is not None:
             if passed != self.passed:
-                passed, self._row_lines = self.passed, []
+                passed = self.passed
+                self._row_lines = []
             self._row_lines.append(line)
             yield line
 
     def _joined(self, columns: Sequence[str]) -> int:
-        """How many rows a bad one may stand for, since two stray quotes join all between them."""
+        """Estimate how many rows a bad row contains, since two stray quotes merge several rows."""
         between = self._row_lines[1:-1]
         whole = sum(line.count(self.delimiter) == len(columns) - 1 for line in between)
         return whole + 2 if whole else 1
 
     def _set_aside(self, problem: str, text: str, count: int = 1) -> None:
         assert self.watcher is not None
-        file, error = origin_of(self._name)[0], BadRow(problem + self.advice)
+        file = origin_of(self._name)[0]
+        error = BadRow(problem + self.advice)
         self.watcher.set_aside(error, text, count=count, file=file, line=self.line())
 
     def _watched(self, parser: Any) -> Iterator[list[str]]:

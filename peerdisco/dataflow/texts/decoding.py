@@ -21,7 +21,7 @@ from peerdisco.dataflow.texts.streams import (
     BlockStream,
     beginning_of,
     buffered,
-    rewound,
+    rewind,
 )
 
 Warn = Callable[[str], object]
@@ -41,7 +41,7 @@ BLOCK_BYTES = 1 << 17
 
 
 def encoding_of(head: bytes, encoding: str | None = None) -> str:
-    """The encoding of a text that begins like this: `encoding`, unless a mark says another."""
+    """Return the encoding that a byte order mark indicates, or else `encoding` or UTF-8."""
     marked = (name for mark, name in MARKS.items() if head.startswith(mark))
     return next(marked, codecs.lookup(encoding or "utf-8").name)
 
@@ -54,20 +54,24 @@ def utf8(
     warn: Warn | None = None,
     stored: bool = False,
 ) -> BinaryIO:
-    r"""The text in a file, from where it stands, as UTF-8 without a byte order mark.
+    r"""Open the rest of a text file as UTF-8 without a byte order mark.
 
     UTF-8 passes unchanged. In another encoding, bytes that do not decode become `\xNN`, and `warn`
     gets a warning about the first. `stored` says that the text comes from a chunk.
     """
     # A later part of a file has no byte order mark: such bytes are text.
     head = b"" if origin_of(name)[1] else file.read(MARK_BYTES)
-    found = encoding_of(head, None if stored else encoding)
-    if found != "utf-8":
-        blocks = _transcoded(rewound(head, file), found, _DecodeWarning(name, found, warn))
+    actual_encoding = encoding_of(head, None if stored else encoding)
+    if actual_encoding != "utf-8":
+        blocks = _transcode(
+            rewind(head, file), actual_encoding, _DecodeWarning(name, actual_encoding, warn)
+        )
     elif stored and encoding is not None:
-        blocks = _checked(rewound(head, file), _DecodeWarning(name, found, warn), encoding)
+        blocks = _read_valid_utf8(
+            rewind(head, file), _DecodeWarning(name, actual_encoding, warn), encoding
+        )
     else:
-        return rewound(head.removeprefix(codecs.BOM_UTF8), file)
+        return rewind(head.removeprefix(codecs.BOM_UTF8), file)
     text = BlockStream(blocks)
     if beginning := beginning_of(file):
         text.beginning = utf8(io.BytesIO(beginning), encoding, stored=stored).read()
@@ -84,7 +88,7 @@ def lines(
     exact_ends: bool = False,
     terminated: bool = False,
 ) -> io.TextIOWrapper:
-    """The lines of a text, with their ends, from where the file stands.
+    """Open the rest of a binary file as text, for iterating over lines with their line endings.
 
     Args:
         file: Stays open.
@@ -98,7 +102,7 @@ def lines(
     """
     text = utf8(file, None if stored else encoding, name=name, warn=warn)
     warning = _DecodeWarning(name, "utf-8", warn)
-    blocks = _checked(text, warning, encoding if stored else None, terminated=terminated)
+    blocks = _read_valid_utf8(text, warning, encoding if stored else None, terminated=terminated)
     if not exact_ends:
         blocks = (block.replace(b"\r\n", b"\n") if b"\r" in block else block for block in blocks)
     newline = "" if exact_ends else "\n"
@@ -144,7 +148,7 @@ _PART = re.compile(r"(?:lines|records) (?P<first>\d+) to \d+ of (?P<file>.*)", r
 
 
 def origin_of(name: str) -> tuple[str, int]:
-    """The name of a chunk's file and the number of lines before it, from its display name."""
+    """Parse a chunk's display name into its file's name and the number of preceding lines."""
     part = _PART.fullmatch(name)
     return (name, 0) if part is None else (part["file"], int(part["first"]) - 1)
 
@@ -169,8 +173,8 @@ class _DecodeWarning:
             self._warn = None
 
 
-def _transcoded(file: BinaryIO, encoding: str, warning: _DecodeWarning) -> Iterator[bytes]:
-    """A text in any encoding as blocks of UTF-8."""
+def _transcode(file: BinaryIO, encoding: str, warning: _DecodeWarning) -> Iterator[bytes]:
+    """Decode a file in any encoding, and yield its text as blocks of UTF-8."""
     make = codecs.getincrementaldecoder(encoding)
     decoder = make()
     ends = 0
@@ -194,27 +198,31 @@ def _transcoded(file: BinaryIO, encoding: str, warning: _DecodeWarning) -> Itera
             yield text.encode("utf-8", "backslashreplace")
 
 
-def _checked(
+def _read_valid_utf8(
     file: BinaryIO, warning: _DecodeWarning, encoding: str | None, *, terminated: bool = False
 ) -> Iterator[bytes]:
-    """Convert text to valid UTF-8; no block ends within a line end."""
-    ends = 0
-    held, is_ended = b"", True
+    """Yield a file's text as blocks of valid UTF-8, never splitting a character or line end."""
+    line_count = 0
+    pending = b""
+    is_ended = True
     while data := file.read(BLOCK_BYTES):
-        block, is_ended = held + data, data.endswith(b"\n")
+        block = pending + data
+        is_ended = data.endswith(b"\n")
         end = block.rfind(b"\n") + 1 or _end_of_characters(block)
-        block, held = block[:end], block[end:]
+        block, pending = block[:end], block[end:]
         if block:
-            yield _clean(block, warning, ends, encoding)
-            ends += block.count(b"\n") if native.loops is None else native.loops.line_ends(block)
+            yield _clean(block, warning, line_count, encoding)
+            line_count += (
+                block.count(b"\n") if native.loops is None else native.loops.line_ends(block)
+            )
     if terminated and not is_ended:
-        held += b"\n"
-    if held:
-        yield _clean(held, warning, ends, encoding)
+        pending += b"\n"
+    if pending:
+        yield _clean(pending, warning, line_count, encoding)
 
 
 def _end_of_characters(block: bytes) -> int:
-    """Where to cut within a line, so that neither a character nor a line end is split."""
+    """Return an offset near a block's end that splits neither a character nor a line ending."""
     tail = block[-4:]
     starts = [place for place, byte in enumerate(tail) if byte >= 0xC0 or byte == 0x0D]
     return len(block) - len(tail) + starts[-1] if starts else len(block)

@@ -19,13 +19,13 @@ TEXT_BYTES = 1 << 17
 
 
 def hunk(pickles: bytes) -> bytes:
-    """The hunk that holds these pickles; an empty one ends a stream."""
+    """Compress concatenated pickles into one hunk. An empty hunk marks the end of a stream."""
     stored = zlib.compress(pickles, ZLIB_LEVEL)
     return HEAD.pack(VERSION, 1, zlib.crc32(pickles), len(stored)) + stored
 
 
 def pickled_line(line: bytes) -> bytes:
-    """A line as the pickle of a Python 2 string."""
+    """Encode a line as the pickle of a Python 2 string."""
     return b"T" + struct.pack("<i", len(line)) + line + b"."
 
 

@@ -13,7 +13,7 @@ from collections.abc import Iterator
 from typing import BinaryIO
 
 from peerdisco.dataflow.errors import BadRow
-from peerdisco.dataflow.texts.streams import READ_BYTES, rewound
+from peerdisco.dataflow.texts.streams import READ_BYTES, rewind
 
 START_BYTES = 1 << 16
 """How much of a text `is_document` needs."""
@@ -28,7 +28,7 @@ _NOT_SPACE = re.compile(r"[^ \t\r\n]")
 
 
 def is_document(start: bytes) -> bool:
-    """Whether a UTF-8 text that starts like this is a document rather than JSON lines."""
+    """Return True if UTF-8 text with this start is a JSON document rather than JSON Lines."""
     if _DOCUMENT_START.match(start):
         return True
     text = start.decode(errors="replace").lstrip()
@@ -46,7 +46,10 @@ def is_document(start: bytes) -> bool:
 
 
 def peek_start(file: BinaryIO) -> tuple[bytes, BinaryIO]:
-    """The start of a text for `is_document`, and a file to use in its place."""
+    """Read enough of a file for `is_document`.
+
+    Return the bytes, and a file that starts with them.
+    """
     start = file.read(START_BYTES)
     while start.lstrip().startswith(b"{") and len(start) < FIRST_LINE_BYTES_MAX:
         # Only the lines after the first show whether an object continues.
@@ -54,11 +57,11 @@ def peek_start(file: BinaryIO) -> tuple[bytes, BinaryIO]:
         if has_later_lines or not (more := file.read(len(start))):
             break
         start += more
-    return start, rewound(start, file)
+    return start, rewind(start, file)
 
 
 def _may_continue(error: json.JSONDecodeError) -> bool:
-    """Whether more text might make the text valid that has caused this error."""
+    """Return True if a JSON error may be due only to the text being incomplete."""
     is_at_end = error.pos > len(error.doc) - TOKEN_CHARACTERS_MAX
     return is_at_end or error.msg.startswith("Unterminated string")
 
@@ -98,13 +101,13 @@ class DocumentItems:
 
     def _peek(self) -> str:
         """Skip white space and return the next character; an empty string at the end."""
-        while not (found := _NOT_SPACE.search(self._buffer, self._position)):
+        while not (match := _NOT_SPACE.search(self._buffer, self._position)):
             self._position = len(self._buffer)
             if self._is_all_read:
                 return ""
             self._read_more()
-        self._position = found.start()
-        return found[0]
+        self._position = match.start()
+        return match[0]
 
     def _skip(self, character: str) -> bool:
         if self._peek() != character:

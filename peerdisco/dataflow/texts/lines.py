@@ -98,7 +98,7 @@ class Frames:
         self.size = self._text[-1]
 
     def text(self, start: int, stop: int) -> tuple[int, bytes]:
-        """The offset and the text of the frames that overlap a range."""
+        """Return the offset and the text of the frames that overlap the range `start` to `stop`."""
         first = bisect_right(self._text, start) - 1
         last = max(first + 1, bisect_left(self._text, min(stop, self.size)))
         place = self._stored[first]
@@ -135,7 +135,8 @@ class LinesFile(RangeFile):
         self._file = file
         self._frames = Frames(reading_at(file), file.seek(0, io.SEEK_END))
         self.size = self._frames.size
-        self._begin, self._text = 0, b""
+        self._begin = 0
+        self._text = b""
         self._header = b""
 
     def repeat_header(self, header_of: Callable[[bytes], bytes]) -> None:
@@ -150,7 +151,7 @@ class LinesFile(RangeFile):
         return b"" if self._header else self._frames.beginning
 
     def read_at(self, offset: int, size: int) -> bytes | memoryview:
-        """Bytes of the text, at most to the end of one frame."""
+        """Return up to `size` bytes of text at an offset, without crossing the end of a frame."""
         if offset >= self.size or not size:
             return b""
         if not self._begin <= offset < self._begin + len(self._text):
@@ -168,7 +169,7 @@ class LinesFile(RangeFile):
 
 
 def seekable_text(file: BinaryIO, header_of: Callable[[bytes], bytes] | None = None) -> BinaryIO:
-    """The text of a seekable chunk, buffered. Raises CorruptRecords.
+    """Open the text of a seekable chunk as a buffered, seekable file. Raises CorruptRecords.
 
     With `header_of`, a later chunk of a CSV file starts with that file's header.
     """
@@ -218,7 +219,8 @@ def _read_table(read: ReadAt, end: int) -> tuple[list[int], list[int]]:
         raise CorruptRecords("the compressed text is damaged or truncated: its table is missing")
     start -= frames * _ENTRY.size
     entries = list(_ENTRY.iter_unpack(read(start, frames * _ENTRY.size)))
-    stored, text = [entry[0] for entry in entries], [entry[1] for entry in entries]
+    stored = [entry[0] for entry in entries]
+    text = [entry[1] for entry in entries]
     if sum(stored) != start - 8 or text[0] or max(text) > FRAME_BYTES_MAX:
         raise CorruptRecords("the compressed text is damaged: its table is invalid")
     return stored, text

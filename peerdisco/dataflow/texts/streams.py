@@ -15,7 +15,7 @@ HEAD_BYTES = 512
 
 
 class BlockStream(io.RawIOBase):
-    """Non-empty blocks of bytes as one sequential file.
+    """Presents an iterator of non-empty byte blocks as a sequential binary file.
 
     Attributes:
         beginning: For a later chunk of a CSV file, the start of that file (`lines.LinesWriter`).
@@ -45,13 +45,13 @@ class BlockStream(io.RawIOBase):
 
 
 def beginning_of(file: BinaryIO) -> bytes:
-    """For a later chunk of a CSV file, the start of that file; otherwise empty."""
+    """Return the start of the original CSV file for a later chunk, or else empty bytes."""
     beginning: bytes = getattr(getattr(file, "raw", None), "beginning", b"")
     return beginning
 
 
-def joined(blocks: Iterator[bytes]) -> BinaryIO:
-    """Blocks of bytes, none of them empty, as one buffered file."""
+def join_blocks(blocks: Iterator[bytes]) -> BinaryIO:
+    """Wrap an iterator of non-empty byte blocks as a buffered binary file."""
     return buffered(BlockStream(blocks))
 
 
@@ -61,26 +61,26 @@ def buffered(file: io.RawIOBase) -> BinaryIO:
 
 
 def peek(file: BinaryIO, size: int = HEAD_BYTES) -> tuple[bytes, BinaryIO]:
-    """The next bytes of a file, and a file to use in its place that still starts with them."""
+    """Read the next bytes of a file. Return them, and a file object that still starts with them."""
     head = file.read(size)
-    return head, rewound(head, file)
+    return head, rewind(head, file)
 
 
-def rewound(head: bytes, file: BinaryIO) -> BinaryIO:
+def rewind(head: bytes, file: BinaryIO) -> BinaryIO:
     """Undo the reading of `head`: by seeking if possible, else with a wrapper."""
     if getattr(file, "seekable", bool)() and file.tell() == len(head):
         file.seek(0)
         return file
-    return prefixed(head, file)
+    return prepend_bytes(head, file)
 
 
-def prefixed(head: bytes, file: BinaryIO) -> BinaryIO:
-    """A stream of `head` and then the rest of a file. Closing it leaves the file open."""
+def prepend_bytes(head: bytes, file: BinaryIO) -> BinaryIO:
+    """Return a stream of `head` followed by the rest of a file. Closing it leaves the file open."""
     return buffered(_Prefixed(head, file))
 
 
-def measured(file: BinaryIO) -> int:
-    """The size of a stream, found by reading it to its end."""
+def measure_size(file: BinaryIO) -> int:
+    """Read a stream to its end, and return the number of bytes read."""
     return sum(map(len, iter(lambda: file.read(READ_BYTES), b"")))
 
 
@@ -118,27 +118,28 @@ class LongLine(ValueError):
 
 
 def blocks_of_lines(file: BinaryIO, limit: int, size: int) -> Iterator[bytes]:
-    """Blocks of whole lines, of about `size` bytes unless a line is longer.
+    """Yield blocks of whole lines, each of about `size` bytes unless a single line is longer.
 
     These become the frames of a chunk, on clients and nodes alike, so the same text gives the same
     blob. Raises LongLine for a line of more than `limit` bytes, before reading all of it.
     """
     parts: list[bytes] = []
-    held = offset = 0
+    pending_bytes = offset = 0
     while block := file.read(size):
         end = block.rfind(b"\n") + 1
         parts.append(block[:end] or block)
-        held += len(parts[-1])
+        pending_bytes += len(parts[-1])
         if not end:
-            if held > limit:
+            if pending_bytes > limit:
                 raise LongLine(offset)
             continue
         lines = b"".join(parts)
         _check(lines, limit, offset)
         yield lines
         offset += len(lines)
-        parts, held = [block[end:]], len(block) - end
-    if held:
+        parts = [block[end:]]
+        pending_bytes = len(block) - end
+    if pending_bytes:
         lines = b"".join(parts)
         _check(lines, limit, offset)
         yield lines

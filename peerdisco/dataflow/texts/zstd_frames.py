@@ -28,7 +28,7 @@ _CHECKSUM_BYTES = 4
 
 
 def is_zstd(head: bytes) -> bool:
-    """Whether a file begins with a zstd frame, ordinary or skippable."""
+    """Return True if a file starts with an ordinary or a skippable zstd frame."""
     return head.startswith(MAGIC) or (head[1:4] == b"\x2a\x4d\x18" and head[0] >> 4 == 5)
 
 
@@ -83,7 +83,7 @@ def _read_frame(file: BinaryIO) -> Iterator[bytes]:
 
 
 def _read(file: BinaryIO, size: int) -> bytes:
-    """Exactly `size` bytes, even from a file that returns short reads."""
+    """Read exactly `size` bytes, even from a file that returns short reads."""
     data = file.read(size)
     while len(data) < size:
         part = file.read(size - len(data))

@@ -5,7 +5,7 @@ other libraries in modules of their own, and `program_values.py` derives those f
 program's classes. A constructor must be harmless for any arguments: it may fail or waste memory,
 but it neither runs code that the data chooses nor has side effects.
 
-Next: `unpickler.py`, which calls them.
+See also `unpickler.py`, which calls them.
 """
 
 from __future__ import annotations
@@ -120,7 +120,7 @@ def known_name(module: str, name: str) -> tuple[str, str]:
 
 
 def find_constructor(module: str, name: str) -> Constructor | None:
-    """The constructor for something of the standard library, numpy or pandas.
+    """Return the safe constructor for a pickled name, or None if there is none.
 
     Raises UnsafeRecord where the library is not installed.
     """
@@ -185,7 +185,7 @@ def _collector(kind: Any) -> Callable[..., Any]:
 
 
 def _default_dict(factory: Any = None) -> Any:
-    if not any(factory is one for one in _FACTORIES):
+    if not any(factory is allowed for allowed in _FACTORIES):
         raise UnsafeRecord(
             "the records contain a defaultdict with a function of the program: yield a "
             f"dict instead, or {TRUST_HINT}"
@@ -198,7 +198,7 @@ def _set_attributes(value: Any, state: dict[str, Any]) -> None:
 
 
 def _holder(kind: Any, attribute: str) -> Constructor:
-    """The constructor of a wrapper class whose whole state is one attribute."""
+    """Return the constructor for a wrapper class whose whole state is a single attribute."""
 
     def fill(value: Any, state: dict[str, Any]) -> None:
         vars(value)[attribute] = state[attribute]
@@ -260,14 +260,14 @@ def _generic(owner: Any, parameters: Any) -> Any:
     return types.GenericAlias(owner, parameters)
 
 
-def _union(one: Any, other: Any) -> Any:
-    """Combine enum flags, which Python until 3.11.3 pickles as `one | other`."""
-    kind = type(one)
-    if not isinstance(one, Flag) or "_missing_" in vars(kind):
+def _union(left: Any, right: Any) -> Any:
+    """Combine enum flags, which Python before 3.11.3 pickles as `left | right`."""
+    kind = type(left)
+    if not isinstance(left, Flag) or "_missing_" in vars(kind):
         raise UnsafeRecord(
-            f"the records contain {one!r:.100} | {other!r:.100}, which is not a value"
+            f"the records contain {left!r:.100} | {right!r:.100}, which is not a value"
         )
-    return kind(one._value_ | (other._value_ if isinstance(other, Flag) else int(other)))
+    return kind(left._value_ | (right._value_ if isinstance(right, Flag) else int(right)))
 
 
 _make_array: Any = array.array("b").__reduce_ex__(3)[0]

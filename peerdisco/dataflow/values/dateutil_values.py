@@ -1,18 +1,17 @@
 """Constructors for the time zones of dateutil. Imported only where it is installed.
 
 Zones are looked up by name among those that this machine has; their rules, which pickles hold too,
-are left out. Next: `constructors.py`.
+are left out. See also `constructors.py`.
 """
 
 from __future__ import annotations
 
 import re
-from importlib import import_module
 from typing import Any
 
-from peerdisco.dataflow.values.constructors import Constructor, unknown_zone
+from dateutil import tz
 
-tz: Any = import_module("dateutil.tz")
+from peerdisco.dataflow.values.constructors import Constructor, unknown_zone
 
 _KEY = re.compile(r"(?:.*/zoneinfo/)?([A-Za-z0-9_+-]+(?:/[A-Za-z0-9_+-]+)*)")
 """The name of a zone, alone or as the end of a file's path."""

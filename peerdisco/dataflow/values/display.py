@@ -39,7 +39,7 @@ def as_text(value: Any) -> str:
 
 
 def as_json(value: Any) -> bytes:
-    """A value as JSON; types that JSON lacks become strings."""
+    """Encode a value as JSON. Values of types that JSON lacks become strings."""
     try:
         return msgspec.json.encode(value, enc_hook=_for_json)
     except UnicodeEncodeError:
@@ -58,9 +58,9 @@ def _format(value: Any, *, is_part: bool) -> str:
         comma = "," if brackets == "()" and len(value) == 1 else ""
         return f"{brackets[0]}{_joined(value)}{comma}{brackets[1]}"
     if type(value) is dict:
-        return f"{{{', '.join(f'{_part(key)}: {_part(one)}' for key, one in value.items())}}}"
+        return f"{{{', '.join(f'{_part(key)}: {_part(item)}' for key, item in value.items())}}}"
     if isinstance(value, Placeholder):
-        fields = [f"{name}={_part(one)}" for name, one in value.fields.items()]
+        fields = [f"{name}={_part(item)}" for name, item in value.fields.items()]
         return f"{value.name}({', '.join([*map(_part, value.parts), *fields])})"
     simpler = _simpler(value)
     if simpler is not value:
@@ -89,7 +89,8 @@ def _simpler(value: Any) -> Any:
     if type(value).__module__.partition(".")[0] not in ("numpy", "pandas"):
         return value
     if hasattr(value, "columns"):  # a DataFrame
-        names, rows = list(value.columns), value.itertuples(index=False, name=None)
+        names = list(value.columns)
+        rows = value.itertuples(index=False, name=None)
         return {"columns": names, "index": list(value.index), "data": list(rows)}
     if hasattr(value, "index") and hasattr(value, "items"):  # a Series
         return {"index": list(value.index), "data": list(value)}

@@ -17,7 +17,7 @@ SLOTS = (GetSetDescriptorType, MemberDescriptorType)
 
 
 def exception_in(data: bytes) -> Exception | None:
-    """The exception that a node has sent as data; None if it cannot be rebuilt here.
+    """Rebuild an exception that a node has sent as plain data. Return None if that is impossible.
 
     Only classes that this program has loaded are used, and none of their code runs.
     """
@@ -39,16 +39,16 @@ def rebuilt(kind: type[E], arguments: tuple[Any, ...], attributes: dict[str, Any
     from peerdisco.dataflow.values.program_values import lookup
 
     base = builtin_base(kind)
-    made: E = base.__new__(kind, *arguments)
-    base.__init__(made, *arguments)
+    exception: E = base.__new__(kind, *arguments)
+    base.__init__(exception, *arguments)
     for key, value in attributes.items():
         if isinstance(lookup(kind, key), SLOTS):
-            object.__setattr__(made, key, value)
+            object.__setattr__(exception, key, value)
         else:
-            made.__dict__[key] = value
-    return made
+            exception.__dict__[key] = value
+    return exception
 
 
 def builtin_base(kind: type) -> Any:
     """Return the nearest built-in base of a class."""
-    return next(one for one in kind.__mro__ if one.__module__ == "builtins")
+    return next(base for base in kind.__mro__ if base.__module__ == "builtins")

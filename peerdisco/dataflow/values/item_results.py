@@ -1,9 +1,10 @@
-"""Loads the results of consecutive items: one frame of a record stream. Each one fails alone.
+"""Loads the results of consecutive items from one frame of a record stream.
 
-The frame is a pickle of plain data, `Results`. It holds numbers and texts directly, and any other
-value as a separate pickle. In those, a class of the program is only cloudpickle's *skeleton*: its
-name, and the id by which the submitting program knows it. The whole class is in the frame once, for
-other programs. The other side is `peerdisco/worker/items/results.py`.
+A result that cannot be loaded does not affect the others. The frame is a pickle of plain data,
+`Results`. It contains numbers and strings directly, and any other value as a separate pickle. In
+those pickles, a class of the user's program is only a cloudpickle skeleton: its name and the ID by
+which the submitting program knows it. The frame contains each full class once, for other programs.
+`peerdisco/worker/items/results.py` writes these frames.
 """
 
 from __future__ import annotations
@@ -80,17 +81,17 @@ def load_results(
             if refuses and isinstance(error, UnsafeRecord):
                 raise
             values[position] = Failure(_unloadable(first + position, error))
-    for position, one in raised.items():
-        values[position] = Failure(_exception(one, loads if trusted else None))
+    for position, encoded_error in raised.items():
+        values[position] = Failure(_exception(encoded_error, loads if trusted else None))
     return first, values
 
 
 def loader_for(
     classes: dict[str, bytes], *, trusted: bool, placeholders: bool = False, is_old: bool = False
 ) -> Callable[[bytes], Any]:
-    """The function that loads pickles of results which came with these classes.
+    """Return a function that unpickles results, given the pickled classes that came with them.
 
-    With `is_old` they may be from an earlier run, whose classes have been defined again since.
+    Pass `is_old` for results of an earlier run, whose classes may have been redefined since.
     """
     if not trusted:
         return partial(loads_untrusted, placeholders=placeholders)
@@ -138,26 +139,27 @@ class _Classes:
         return loader.load()
 
     def find(self, _: Any, name: str, __: Any, names: dict[str, str], key: str, *___: Any) -> Any:
-        """The class that a skeleton stands for."""
+        """Return the class that a cloudpickle skeleton refers to, preferring a loaded class."""
         if key not in self._found:
             from peerdisco.dataflow.values.program_values import find_loaded
 
             module = names["__module__"]
-            named, known = find_loaded(module, name), class_ids.known_class(key)
+            named = find_loaded(module, name)
+            known = class_ids.known_class(key)
             if not self._is_old:
-                found = known or named
+                resolved = known or named
             elif isinstance(named, type):
-                found = named
+                resolved = named
             else:
-                found = known or self._redefined(key, module, name.rpartition(".")[2])
-            if not isinstance(found, type):
+                resolved = known or self._redefined(key, module, name.rpartition(".")[2])
+            if not isinstance(resolved, type):
                 if not self._whole.get(key):
                     raise pickle.UnpicklingError(
                         f"this program has no class {names['__module__']}.{name}, and it could not "
                         "be sent with the result: define or import it here"
                     )
-                found = _ClassUnpickler(self._whole[key], self.known).load()
-            self._found[key] = found
+                resolved = _ClassUnpickler(self._whole[key], self.known).load()
+            self._found[key] = resolved
         return self._found[key]
 
     def _redefined(self, key: str, module: str, name: str) -> type | None:
@@ -190,7 +192,7 @@ class _ClassUnpickler(submodules.Unpickler):
         self._known = {id(kind): kind for kind in list(known.values())}
 
     def find_class(self, module: str, name: str, /) -> Any:
-        found = super().find_class(module, name)
+        loaded = super().find_class(module, name)
         if (module, name) != (internals.MODULE, internals.FILL_CLASS):
-            return found
-        return lambda kind, state: kind if id(kind) in self._known else found(kind, state)
+            return loaded
+        return lambda kind, state: kind if id(kind) in self._known else loaded(kind, state)

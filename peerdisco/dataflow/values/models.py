@@ -1,4 +1,4 @@
-"""Dataclasses and pydantic models as plain values, since a column cannot hold such objects."""
+"""Converts dataclasses and pydantic models to plain values that a table column can hold."""
 
 from __future__ import annotations
 
@@ -44,7 +44,10 @@ def as_plain(value: Any) -> Any:
 
 
 def _contain_models(values: Sequence[Any]) -> bool:
-    """Look at one level of nesting at a time, so that a column of scalars costs a single pass."""
+    """Return True if any value, at any depth, is a model or another type that must be converted.
+
+    Each level of nesting is checked in one pass, so a column of scalars is cheap.
+    """
     for _ in range(DEPTH_MAX):
         kinds = types_of(values)
         if any(map(_needs_conversion, kinds)):

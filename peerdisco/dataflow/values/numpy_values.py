@@ -2,35 +2,34 @@
 
 numpy trusts the pickled state of a dtype or an array, including memory addresses. So each dtype is
 rebuilt through the public API and only that one's state is applied, and the size of an array's data
-is checked. Object arrays are filled element by element. Next: `constructors.py`.
+is checked. Object arrays are filled element by element. See also `constructors.py`.
 """
 
 from __future__ import annotations
 
 import re
-from importlib import import_module
 from math import prod
 from typing import Any
 
-from peerdisco.dataflow.values.constructors import Constructor
+import numpy as np
 
-numpy: Any = import_module("numpy")
+from peerdisco.dataflow.values.constructors import Constructor
 
 _CODE = re.compile(r"[?bBhHiuIlLqQefdgFDGSUVMmOc]\d*")
 _UNIT = re.compile(rb"[a-zA-Z]{1,7}")
 
 # numpy's own rebuilding functions, found this way since they have moved between modules.
-_make_scalar: Any = numpy.float64(0).__reduce__()[0]
-_make_array: Any = numpy.zeros(2).__reduce_ex__(5)[0]
-_make_empty: Any = numpy.zeros(2).__reduce_ex__(2)[0]
+_make_scalar: Any = np.float64(0).__reduce__()[0]
+_make_array: Any = np.zeros(2).__reduce_ex__(5)[0]
+_make_empty: Any = np.zeros(2).__reduce_ex__(2)[0]
 
 
 def _type(code: Any, align: int, copy: int) -> Any:  # noqa: ARG001 - a type of its own is always made
-    if code is numpy.record:
-        return numpy.dtype(code, metadata=_UNSET)
+    if code is np.record:
+        return np.dtype(code, metadata=_UNSET)
     if _CODE.fullmatch(code) is None:
-        raise ValueError(f"numpy has no type {code}")
-    return numpy.dtype(code, bool(align), copy=True)
+        raise ValueError(f"unsupported NumPy type: {code}")
+    return np.dtype(code, bool(align), copy=True)
 
 
 _UNSET = {"is": "unset"}
@@ -39,35 +38,35 @@ _UNSET = {"is": "unset"}
 
 def _set_type(dtype: Any, state: tuple[Any, ...]) -> None:
     """Complete a dtype. Arrays may use it already, so it must not grow or gain pointers."""
-    made = _described(dtype, state)
-    size = made.itemsize if dtype.metadata else dtype.itemsize
-    if made.itemsize != size or made.hasobject != dtype.hasobject:
-        raise ValueError(f"{dtype} cannot become {made}")
-    dtype.__setstate__(made.__reduce__()[2])
+    described = _described(dtype, state)
+    size = described.itemsize if dtype.metadata else dtype.itemsize
+    if described.itemsize != size or described.hasobject != dtype.hasobject:
+        raise ValueError(f"{dtype} cannot become {described}")
+    dtype.__setstate__(described.__reduce__()[2])
 
 
 def _described(dtype: Any, state: tuple[Any, ...]) -> Any:
     """Build the dtype that a pickled state describes, through numpy's public API."""
     _, order, base, names, fields, size, _, flags, *units = state
-    made = dtype
+    result = dtype
     if dtype.kind in "mM" and units and units[0] is not None:
         unit, count, *_ = units[0][1]
         if _UNIT.fullmatch(unit) is None:
-            raise ValueError(f"numpy has no time unit {unit}")
-        made = numpy.dtype(f"{dtype.kind}8[{int(count)}{unit.decode()}]")
+            raise ValueError(f"unsupported NumPy time unit: {unit}")
+        result = np.dtype(f"{dtype.kind}8[{int(count)}{unit.decode()}]")
     elif dtype.kind == "V" and base is not None:
-        made = numpy.dtype((_complete(base[0]), base[1]))
+        result = np.dtype((_complete(base[0]), base[1]))
     elif dtype.kind == "V" and names is not None:
-        layout = {
+        layout: Any = {
             "names": list(names),
             "formats": [_complete(fields[name][0]) for name in names],
             "offsets": [fields[name][1] for name in names],
             "itemsize": size,
         }
-        made = numpy.dtype(layout, align=bool(flags & _IS_ALIGNED))
+        result = np.dtype(layout, align=bool(flags & _IS_ALIGNED))
         if dtype.metadata:
-            made = numpy.dtype((numpy.record, made))
-    return made if order == "|" else made.newbyteorder(order)
+            result = np.dtype((np.record, result))
+    return result if order == "|" else result.newbyteorder(order)
 
 
 _IS_ALIGNED = 0x80
@@ -102,13 +101,13 @@ def _set_array(array: Any, state: tuple[Any, ...]) -> None:
         return
     if dtype.names is not None:
         raise ValueError("objects in the fields of an array")
-    objects = numpy.empty(len(data), _complete(dtype))
-    for index, one in enumerate(data):
-        objects[index] = one
-    made = objects.reshape(shape)
+    objects = np.empty(len(data), _complete(dtype))
+    for index, item in enumerate(data):
+        objects[index] = item
+    result = objects.reshape(shape)
     if is_fortran:
-        made = numpy.asfortranarray(made)
-    array.__setstate__(made.__reduce__()[2])
+        result = np.asfortranarray(result)
+    array.__setstate__(result.__reduce__()[2])
 
 
 def _check_size(dtype: Any, shape: tuple[int, ...], data: Any) -> None:
@@ -121,16 +120,16 @@ def _check_size(dtype: Any, shape: tuple[int, ...], data: Any) -> None:
 
 def _text_type(coerce: int, *missing: Any) -> Any:
     options = {"na_object": missing[0]} if missing else {}
-    return numpy.dtypes.StringDType(coerce=bool(coerce), **options)
+    return np.dtypes.StringDType(coerce=bool(coerce), **options)
 
 
 CONSTRUCTORS = {
     "_convert_to_stringdtype_kwargs": Constructor(_text_type),
     "_frombuffer": Constructor(_array),
     "_reconstruct": Constructor(_empty, fill=_set_array),
-    "dtype": Constructor(_type, numpy.dtype, _set_type),
-    "ndarray": Constructor(value=numpy.ndarray),
-    "recarray": Constructor(value=numpy.recarray),
-    "record": Constructor(value=numpy.record),
+    "dtype": Constructor(_type, np.dtype, _set_type),
+    "ndarray": Constructor(value=np.ndarray),
+    "recarray": Constructor(value=np.recarray),
+    "record": Constructor(value=np.record),
     "scalar": Constructor(_scalar),
 }

@@ -6,7 +6,7 @@ import sys
 
 
 def own_modules() -> tuple[str, ...]:
-    """The names of the program's own modules; `__main__` is always among them."""
+    """Return the names of the user's own modules, including `__main__`."""
     cloudpickle = sys.modules.get("cloudpickle")  # if it is not loaded, nothing is registered
     registered = () if cloudpickle is None else cloudpickle.list_registry_pickle_by_value()
     return ("__main__", *sorted(registered))

@@ -3,24 +3,24 @@
 pandas trusts the pickled state of its objects: a code without a category, or a block beyond the
 last column, would make it access memory out of bounds. So each object is first built through the
 public API, which validates its arguments, and the unpickled object takes over the state of that
-twin. Next: `constructors.py`.
+twin. See also `constructors.py`.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
-from importlib import import_module
 from typing import Any
+
+import pandas as pd
 
 from peerdisco.dataflow.values.constructors import Constructor
 
-pandas: Any = import_module("pandas")
-arrays = pandas.arrays
+arrays = pd.arrays
 
 # pandas' own rebuilding functions, found this way since they have moved between modules.
-_make_timestamp: Any = pandas.Timestamp(0).__reduce__()[0]
-_make_timedelta: Any = pandas.Timedelta(0).__reduce__()[0]
-_make_backed: Any = pandas.Categorical([]).__reduce__()[0]
+_make_timestamp: Any = pd.Timestamp(0).__reduce__()[0]
+_make_timedelta: Any = pd.Timedelta(0).__reduce__()[0]
+_make_backed: Any = pd.Categorical([]).__reduce__()[0]
 _make_intervals: Any = arrays.IntervalArray.from_arrays([], []).__reduce__()[0]
 
 _RESOLUTIONS = range(7, 11)
@@ -37,33 +37,33 @@ def _timedelta(value: int, resolution: int = _RESOLUTIONS[-1]) -> Any:
 
 def _index(kind: Any, parts: dict[str, Any]) -> Any:
     name = parts.get("name")
-    if kind is pandas.RangeIndex:
+    if kind is pd.RangeIndex:
         return kind(parts["start"], parts["stop"], parts["step"], name=name)
-    if kind is pandas.MultiIndex:
+    if kind is pd.MultiIndex:
         names = ("levels", "codes", "sortorder", "names")
-        return kind(**{one: parts[one] for one in names}, verify_integrity=True)
-    if kind is pandas.IntervalIndex:
+        return kind(**{key: parts[key] for key in names}, verify_integrity=True)
+    if kind is pd.IntervalIndex:
         return kind.from_arrays(parts["left"], parts["right"], parts["closed"], name=name)
     data = parts["data"]
-    if kind in (pandas.DatetimeIndex, pandas.TimedeltaIndex):
+    if kind in (pd.DatetimeIndex, pd.TimedeltaIndex):
         return kind(data, freq=parts.get("freq", vars(data).get("_freq")), name=name)
     if kind not in _INDEXES:
-        raise ValueError(f"pandas has no index {kind!r:.100}")
+        raise ValueError(f"unsupported pandas index type: {kind!r:.100}")
     return kind(data, dtype=data.dtype, name=name)
 
 
-_INDEXES = (pandas.Index, pandas.CategoricalIndex, pandas.PeriodIndex)
+_INDEXES = (pd.Index, pd.CategoricalIndex, pd.PeriodIndex)
 
 
 def _backed(kind: Any, checksum: int, _: None) -> Any:
     """Create an empty pandas array of a kind that keeps its values in a numpy array."""
     if kind not in _BACKED:
-        raise ValueError(f"pandas has no array {kind!r:.100}")
+        raise ValueError(f"unsupported pandas array type: {kind!r:.100}")
     return _make_backed(kind, checksum, None)
 
 
 _BACKED: dict[Any, Callable[[Any, Any], bool]] = {
-    pandas.Categorical: lambda dtype, values: (
+    pd.Categorical: lambda dtype, values: (
         values.dtype.kind == "i"
         and (not values.size or (values.min() >= -1 and values.max() < len(dtype.categories)))
     ),
@@ -71,11 +71,11 @@ _BACKED: dict[Any, Callable[[Any, Any], bool]] = {
         values.dtype == (f"M8[{dtype.unit}]" if hasattr(dtype, "tz") else dtype)
     ),
     arrays.PeriodArray: lambda dtype, values: (
-        isinstance(dtype, pandas.PeriodDtype) and values.dtype == "i8"
+        isinstance(dtype, pd.PeriodDtype) and values.dtype == "i8"
     ),
     arrays.StringArray: lambda dtype, values: (
-        isinstance(dtype, pandas.StringDtype)
-        and all(type(one) in (str, float, type(pandas.NA), type(None)) for one in values.flat)
+        isinstance(dtype, pd.StringDtype)
+        and all(type(one) in (str, float, type(pd.NA), type(None)) for one in values.flat)
     ),
     arrays.TimedeltaArray: lambda dtype, values: values.dtype == dtype,
 }
@@ -94,7 +94,8 @@ class _Manager:
     """Stands in for pandas' block manager: blocks of columns with their positions, and the axes."""
 
     def __init__(self, blocks: Any = (), axes: Any = ()) -> None:
-        self.blocks, self.axes = blocks, axes
+        self.blocks = blocks
+        self.axes = axes
 
 
 def _set_manager(manager: _Manager, state: tuple[Any, ...]) -> None:
@@ -103,8 +104,8 @@ def _set_manager(manager: _Manager, state: tuple[Any, ...]) -> None:
 
 def _set_series(series: Any, state: dict[str, Any]) -> None:
     (values,), (rows,) = state["_mgr"].blocks, state["_mgr"].axes
-    made = pandas.Series(values, rows, values.dtype, state["_name"])
-    _copy_state(series, made, state)
+    validated = pd.Series(values, rows, values.dtype, state["_name"])
+    _copy_state(series, validated, state)
 
 
 def _set_frame(frame: Any, state: dict[str, Any]) -> None:
@@ -114,15 +115,15 @@ def _set_frame(frame: Any, state: dict[str, Any]) -> None:
         chosen = range(len(names))[places] if isinstance(places, slice) else map(int, places)
         for number, place in enumerate(chosen):
             column = values[number] if values.ndim == 2 else values
-            columns[place] = pandas.Series(column, rows, column.dtype)
-    made = pandas.DataFrame({place: columns[place] for place in range(len(names))}, rows)
-    made.columns = names
-    _copy_state(frame, made, state)
+            columns[place] = pd.Series(column, rows, column.dtype)
+    validated = pd.DataFrame({place: columns[place] for place in range(len(names))}, rows)
+    validated.columns = names
+    _copy_state(frame, validated, state)
 
 
-def _copy_state(blank: Any, made: Any, state: dict[str, Any]) -> None:
-    made.attrs = dict(state.get("attrs", {}))
-    blank.__setstate__(made.set_flags(**state["_flags"]).__getstate__())
+def _copy_state(blank: Any, validated: Any, state: dict[str, Any]) -> None:
+    validated.attrs = dict(state.get("attrs", {}))
+    blank.__setstate__(validated.set_flags(**state["_flags"]).__getstate__())
 
 
 def _as_twin(
@@ -137,19 +138,21 @@ def _as_twin(
 
 
 def _period(_: None, frequency: Any, number: int) -> Any:
-    return pandas.Period(ordinal=number, freq=frequency)
+    return pd.Period(ordinal=number, freq=frequency)
 
 
 def _interval_array(kind: Any, checksum: int, _: None) -> Any:
     if kind is not arrays.IntervalArray:
-        raise ValueError(f"pandas has no intervals {kind!r:.100}")
+        raise ValueError(f"unsupported pandas interval type: {kind!r:.100}")
     return _make_intervals(kind, checksum, None)
 
 
 def _set_intervals(blank: Any, state: tuple[dict[str, Any]]) -> None:
     parts = state[0]
-    made = arrays.IntervalArray.from_arrays(parts["_left"], parts["_right"], parts["_dtype"].closed)
-    vars(blank).update(vars(made))
+    validated = arrays.IntervalArray.from_arrays(
+        parts["_left"], parts["_right"], parts["_dtype"].closed
+    )
+    vars(blank).update(vars(validated))
 
 
 def _masked(kind: Any) -> Constructor:
@@ -166,67 +169,63 @@ def _ignore(made: Any, state: Any) -> None:
 
 def _classes(module: Any, base: Any) -> dict[str, Constructor]:
     """Return constructors for a module's subclasses of `base`, which ignore pickled state."""
-    found = {name: getattr(module, name) for name in dir(module)}
+    members = {name: getattr(module, name) for name in dir(module)}
     return {
         name: Constructor(kind, kind, _ignore)
-        for name, kind in found.items()
+        for name, kind in members.items()
         if isinstance(kind, type) and issubclass(kind, base)
     }
 
 
 CONSTRUCTORS = {
-    **_classes(pandas, pandas.api.extensions.ExtensionDtype),
-    **_classes(pandas.offsets, pandas.offsets.BaseOffset),
+    **_classes(pd, pd.api.extensions.ExtensionDtype),
+    **_classes(pd.offsets, pd.offsets.BaseOffset),
     **{
         kind.__name__: Constructor(value=kind)
         for kind in (
-            pandas.RangeIndex,
-            pandas.MultiIndex,
-            pandas.IntervalIndex,
+            pd.RangeIndex,
+            pd.MultiIndex,
+            pd.IntervalIndex,
             *_INDEXES,
             *_BACKED,
         )
     },
-    "ArrowDtype": _as_twin(
-        pandas.ArrowDtype, lambda state: pandas.ArrowDtype(state["pyarrow_dtype"])
-    ),
+    "ArrowDtype": _as_twin(pd.ArrowDtype, lambda state: pd.ArrowDtype(state["pyarrow_dtype"])),
     "ArrowExtensionArray": _as_twin(arrays.ArrowExtensionArray, _from_arrow),
     "ArrowStringArray": _as_twin(arrays.ArrowStringArray, _from_arrow),
     "BlockManager": Constructor(_Manager),
     "BooleanArray": _masked(arrays.BooleanArray),
     "CategoricalDtype": _as_twin(
-        pandas.CategoricalDtype,
-        lambda state: pandas.CategoricalDtype(state["categories"], state["ordered"]),
+        pd.CategoricalDtype,
+        lambda state: pd.CategoricalDtype(state["categories"], state["ordered"]),
     ),
-    "DataFrame": Constructor(
-        lambda: object.__new__(pandas.DataFrame), pandas.DataFrame, _set_frame
-    ),
-    "DatetimeIndex": Constructor(value=pandas.DatetimeIndex),
+    "DataFrame": Constructor(lambda: object.__new__(pd.DataFrame), pd.DataFrame, _set_frame),
+    "DatetimeIndex": Constructor(value=pd.DatetimeIndex),
     "DatetimeTZDtype": _as_twin(
-        pandas.DatetimeTZDtype, lambda state: pandas.DatetimeTZDtype(state["unit"], state["tz"])
+        pd.DatetimeTZDtype, lambda state: pd.DatetimeTZDtype(state["unit"], state["tz"])
     ),
     "FloatingArray": _masked(arrays.FloatingArray),
     "IntegerArray": _masked(arrays.IntegerArray),
-    "Interval": Constructor(pandas.Interval, pandas.Interval),
+    "Interval": Constructor(pd.Interval, pd.Interval),
     "IntervalArray": Constructor(value=arrays.IntervalArray),
     "IntervalDtype": _as_twin(
-        pandas.IntervalDtype, lambda state: pandas.IntervalDtype(state["subtype"], state["closed"])
+        pd.IntervalDtype, lambda state: pd.IntervalDtype(state["subtype"], state["closed"])
     ),
-    "NA": Constructor(value=pandas.NA),
-    "Period": Constructor(_period, pandas.Period),
-    "Series": Constructor(lambda: object.__new__(pandas.Series), pandas.Series, _set_series),
+    "NA": Constructor(value=pd.NA),
+    "Period": Constructor(_period, pd.Period),
+    "Series": Constructor(lambda: object.__new__(pd.Series), pd.Series, _set_series),
     "SingleBlockManager": Constructor(_Manager, _Manager, _set_manager),
     "StringDtype": _as_twin(
-        pandas.StringDtype,
-        lambda state: pandas.StringDtype(state["storage"]),
-        call=pandas.StringDtype,
+        pd.StringDtype,
+        lambda state: pd.StringDtype(state["storage"]),
+        call=pd.StringDtype,
     ),
-    "TimedeltaIndex": Constructor(value=pandas.TimedeltaIndex),
-    "Timestamp": Constructor(value=pandas.Timestamp),
-    "__nat_unpickle": Constructor(lambda _: pandas.NaT),
+    "TimedeltaIndex": Constructor(value=pd.TimedeltaIndex),
+    "Timestamp": Constructor(value=pd.Timestamp),
+    "__nat_unpickle": Constructor(lambda _: pd.NaT),
     "__pyx_unpickle_IntervalMixin": Constructor(_interval_array, fill=_set_intervals),
     "__pyx_unpickle_NDArrayBacked": Constructor(_backed, fill=_set_backed),
-    "_nat_unpickle": Constructor(lambda _: pandas.NaT),
+    "_nat_unpickle": Constructor(lambda _: pd.NaT),
     "_new_DatetimeIndex": Constructor(_index),
     "_new_Index": Constructor(_index),
     "_new_IntervalIndex": Constructor(_index),

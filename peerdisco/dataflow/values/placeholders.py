@@ -1,7 +1,7 @@
 """Placeholders for objects that a pickle describes but that are not built.
 
 Commands print records whose classes only the job's program has; a placeholder shows such an
-object's contents. Next: `unpickler.py`, which creates them.
+object's contents. See also `unpickler.py`, which creates them.
 """
 
 from __future__ import annotations
@@ -15,14 +15,15 @@ class Named:
     __slots__ = ("module", "name")
 
     def __init__(self, module: str, name: str) -> None:
-        self.module, self.name = module, name
+        self.module = module
+        self.name = name
 
     def __repr__(self) -> str:
         return self.name
 
 
 class Placeholder:
-    """An object as its pickle describes it.
+    """A description of an object in a pickle, used for display when the object is not rebuilt.
 
     Attributes:
         factory: The class or function that would have built it.

@@ -3,7 +3,7 @@
 Data classes, named tuples and enum members are looked up in the modules that the program has
 loaded, including `__main__`; nothing is imported for a pickle. None of their code runs: no
 `__init__`, `__post_init__` or `__setstate__`. The exceptions are `__hash__` and `__eq__`, which
-sets and dictionaries call on their keys. Next: `constructors.py`.
+sets and dictionaries call on their keys. See also `constructors.py`.
 """
 
 from __future__ import annotations
@@ -22,32 +22,32 @@ from peerdisco.dataflow.values.constructors import Constructor
 
 def find_loaded(module: str, name: str) -> Any:
     """Look up a dotted name in a loaded module without running `__getattr__`; None if absent."""
-    found: Any = sys.modules.get(module)
+    target: Any = sys.modules.get(module)
     for part in name.split("."):
-        found = getattr(found, "__dict__", {}).get(part)
-    return found
+        target = getattr(target, "__dict__", {}).get(part)
+    return target
 
 
-def constructor_for(found: Any) -> Constructor | None:
-    """The constructor for a data class, named tuple, enum or enum member; otherwise None."""
-    if isinstance(found, Enum):
-        return Constructor(value=found)
+def constructor_for(target: Any) -> Constructor | None:
+    """Return a safe constructor for a dataclass, named tuple, enum or enum member, or else None."""
+    if isinstance(target, Enum):
+        return Constructor(value=target)
     # `__del__` would run on fields that the data has chosen.
-    if not isinstance(found, type) or lookup(found, "__del__") is not None:
+    if not isinstance(target, type) or lookup(target, "__del__") is not None:
         return None
-    if issubclass(found, Enum):
-        return Constructor(_Members(found).find, found, takes_objects=True)
-    if issubclass(found, tuple) and hasattr(found, "_fields"):
-        fields = _Fields(found)
-        return Constructor(fields.new_tuple, found, fields.fill, takes_objects=True)
-    if dataclasses.is_dataclass(found):
-        fields = _Fields(found)
-        return Constructor(fields.new, found, fields.fill, takes_objects=True)
+    if issubclass(target, Enum):
+        return Constructor(_Members(target).find, target, takes_objects=True)
+    if issubclass(target, tuple) and hasattr(target, "_fields"):
+        fields = _Fields(target)
+        return Constructor(fields.new_tuple, target, fields.fill, takes_objects=True)
+    if dataclasses.is_dataclass(target):
+        fields = _Fields(target)
+        return Constructor(fields.new, target, fields.fill, takes_objects=True)
     return None
 
 
 def lookup(kind: type, name: str) -> Any:
-    """A class attribute, without invoking descriptors."""
+    """Return a class attribute without invoking descriptors, or None if the class has none."""
     return next((vars(base)[name] for base in kind.__mro__ if name in vars(base)), None)
 
 
@@ -125,12 +125,14 @@ class _Fields:
         return dict(zip(names, values, strict=True))
 
     def _set(self, instance: Any, name: str, value: Any) -> None:
-        there = lookup(self._kind, name)
-        if isinstance(there, MemberDescriptorType):
-            there.__set__(instance, value)
-        elif name in self._names or not hasattr(there, "__get__"):
+        class_attribute = lookup(self._kind, name)
+        if isinstance(class_attribute, MemberDescriptorType):
+            class_attribute.__set__(instance, value)
+        elif name in self._names or not hasattr(class_attribute, "__get__"):
             object.__getattribute__(instance, "__dict__")[name] = value
-        elif not isinstance(there, cached_property):  # a cached property is computed again
+        elif not isinstance(
+            class_attribute, cached_property
+        ):  # a cached property is computed again
             raise self._refusal(f"whose {name} hides a method")
 
     def _refusal(self, what: str) -> UnsafeRecord:

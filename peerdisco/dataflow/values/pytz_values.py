@@ -1,16 +1,15 @@
 """Constructors for the time zones of pytz, which pandas 2 uses. Imported on demand.
 
-Zones are looked up among those that this machine has. Next: `constructors.py`.
+Zones are looked up among those that this machine has. See also `constructors.py`.
 """
 
 from __future__ import annotations
 
-from importlib import import_module
 from typing import Any
 
-from peerdisco.dataflow.values.constructors import Constructor, unknown_zone
+import pytz
 
-pytz: Any = import_module("pytz")
+from peerdisco.dataflow.values.constructors import Constructor, unknown_zone
 
 
 def _zone(key: str, *offset: Any) -> Any:
@@ -19,9 +18,9 @@ def _zone(key: str, *offset: Any) -> Any:
         zone = pytz.timezone(key)
     except KeyError:
         raise unknown_zone(key) from None
-    for one in (zone, *getattr(zone, "_tzinfos", {}).values()):
-        if one.__reduce__()[1] == (key, *offset):
-            return one
+    for variant in (zone, *getattr(zone, "_tzinfos", {}).values()):
+        if variant.__reduce__()[1] == (key, *offset):
+            return variant
     raise unknown_zone(f"{key} with the offset {offset}")
 
 

@@ -27,9 +27,10 @@ from peerdisco_common.local_paths import is_windows
 
 
 def loads_trusted(data: bytes) -> object:
-    """Rebuild anything, running whatever code the pickle asks for.
+    """Unpickle any object, running whatever code the pickle contains.
 
-    The bytes have passed their checksum, so a failure is due to a user's class: BadRecord.
+    Raises BadRecord on failure. The bytes have passed their checksum, so a user's class is at
+    fault.
     """
     try:
         return class_ids.loads(data)

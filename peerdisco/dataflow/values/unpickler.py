@@ -75,9 +75,13 @@ class RestrictedUnpickler(pickle._Unpickler):  # noqa: SLF001 - its attributes a
 
     def load(self) -> Any:
         self.read, self.readline = self._file.read, self._file.readline
-        self.stack, self.metastack = [], []
-        self.append, self.proto, self._uncalled = self.stack.append, 0, 0
-        read, dispatch = self.read, self.dispatch
+        self.stack = []
+        self.metastack = []
+        self.append = self.stack.append
+        self.proto = 0
+        self._uncalled = 0
+        read = self.read
+        dispatch = self.dispatch
         while (opcode := read(1)) != pickle.STOP:
             dispatch[opcode[0]](self)
         if (self._uncalled or self._open_definitions) and not self._placeholders:
@@ -85,14 +89,14 @@ class RestrictedUnpickler(pickle._Unpickler):  # noqa: SLF001 - its attributes a
         return self.stack.pop()
 
     def find_class(self, module: str, name: str, /) -> Any:
-        """The value, constructor or placeholder for a name in the pickle."""
+        """Return the value, constructor or placeholder for a global name in the pickle."""
         package, name = known_name(module, name)
         if package == "cloudpickle" and name in _DEFINITIONS:
-            return self._opened(_Definition(name))
+            return self._open_definition(_Definition(name))
         if (package, name) == ("copyreg", "_reconstructor"):
-            return self._known(Constructor(self._reconstruct, takes_objects=True))
+            return self._register(Constructor(self._reconstruct, takes_objects=True))
         if (package, name) == ("builtins", "object"):
-            return self._known(_OBJECT)
+            return self._register(_OBJECT)
         try:
             constructor = find_constructor(module, name) or self._find_in_program(
                 find_loaded(module, name)
@@ -102,7 +106,7 @@ class RestrictedUnpickler(pickle._Unpickler):  # noqa: SLF001 - its attributes a
                 raise
             constructor = None
         if constructor is not None:
-            return self._known(constructor)
+            return self._register(constructor)
         if self._allows_placeholders():
             return Named(module, name)
         raise _refusal(module, name)
@@ -113,8 +117,8 @@ class RestrictedUnpickler(pickle._Unpickler):  # noqa: SLF001 - its attributes a
             self._program_classes[id(found)] = found
         return constructor
 
-    def _known(self, constructor: Constructor) -> Any:
-        """What to push on the stack: the value, or for a function its constructor."""
+    def _register(self, constructor: Constructor) -> Any:
+        """Register a constructor, and return what to push on the stack: its value if it has one."""
         if constructor.value is None:
             self._uncalled += 1
             return constructor
@@ -146,14 +150,14 @@ class RestrictedUnpickler(pickle._Unpickler):  # noqa: SLF001 - its attributes a
         ):
             return self._placeholder(function, arguments)
         try:
-            made = constructor.call(*arguments)
+            result = constructor.call(*arguments)
         except Exception:
             if not self._allows_placeholders():
                 raise
             return Placeholder(function, arguments)
         if constructor.fill is not None:
-            self._unfilled[id(made)] = made, constructor.fill
-        return self._known(made) if type(made) is Constructor else made
+            self._unfilled[id(result)] = result, constructor.fill
+        return self._register(result) if type(result) is Constructor else result
 
     def _placeholder(self, function: Any, arguments: Any) -> Any:
         if self._allows_placeholders():
@@ -173,7 +177,7 @@ class RestrictedUnpickler(pickle._Unpickler):  # noqa: SLF001 - its attributes a
         return Placeholder(function, arguments)
 
     def _is_inert(self, value: Any) -> bool:
-        """Whether a value has none of the program's objects, whose methods a call could run."""
+        """Return True if a value contains no objects of the program's own classes."""
         if type(value) in _COLLECTIONS:
             return all(map(self._is_inert, value)) and (
                 not isinstance(value, dict) or all(map(self._is_inert, value.values()))
@@ -192,7 +196,7 @@ class RestrictedUnpickler(pickle._Unpickler):  # noqa: SLF001 - its attributes a
             self._uncalled -= 1
         return self._call(kind, state if base is tuple else ())
 
-    def _opened(self, definition: _Definition) -> _Definition:
+    def _open_definition(self, definition: _Definition) -> _Definition:
         if not self._open_definitions:
             self._before_definition = len(self.memo), self._uncalled
         self._open_definitions += 1
@@ -217,12 +221,12 @@ class RestrictedUnpickler(pickle._Unpickler):  # noqa: SLF001 - its attributes a
         constructor = self._find_in_program(found)
         if constructor is None and self._placeholders and name == internals.MAKE_ENUM:
             constructor = _enum_placeholder(module, class_name, arguments[3])
-        return Named(module, class_name) if constructor is None else self._known(constructor)
+        return Named(module, class_name) if constructor is None else self._register(constructor)
 
     def _get(self, index: int) -> None:
         value = self.memo[index]
         if type(value) is _Definition:
-            self._opened(value)
+            self._open_definition(value)
         elif type(value) is Constructor:
             self._uncalled += 1
         elif index in self._from_definitions and not self._allows_placeholders():
@@ -243,7 +247,8 @@ class RestrictedUnpickler(pickle._Unpickler):  # noqa: SLF001 - its attributes a
         self.stack[-1] = self._call(self.stack[-1], arguments)
 
     def _load_newobj(self) -> None:
-        arguments, kind = self.stack.pop(), self.stack.pop()
+        arguments = self.stack.pop()
+        kind = self.stack.pop()
         self.append(self._call(kind, arguments))
 
     def _load_newobj_ex(self) -> None:
@@ -256,7 +261,8 @@ class RestrictedUnpickler(pickle._Unpickler):  # noqa: SLF001 - its attributes a
         self.append(self._call(kind, tuple(arguments)))
 
     def _load_build(self) -> None:
-        state, instance = self.stack.pop(), self.stack[-1]
+        state = self.stack.pop()
+        instance = self.stack[-1]
         if type(instance) is Placeholder:
             instance.fill(state)
             return
@@ -269,7 +275,7 @@ class RestrictedUnpickler(pickle._Unpickler):  # noqa: SLF001 - its attributes a
             raise pickle.UnpicklingError(f"a {type(instance).__qualname__} takes no state")
 
     def _target(self, kinds: tuple[type, ...]) -> Any:
-        """The collection on the stack that an opcode adds to."""
+        """Return the collection on top of the stack, after checking that it accepts items."""
         target = self.stack[-1]
         if type(target) in kinds:
             return target
@@ -277,9 +283,10 @@ class RestrictedUnpickler(pickle._Unpickler):  # noqa: SLF001 - its attributes a
             return target.fields if kinds is _DICTS else target.parts
         raise pickle.UnpicklingError(f"cannot add items to a {type(target).__qualname__}")
 
-    def _popped(self) -> list[Any]:
+    def _pop_to_mark(self) -> list[Any]:
         """Pop everything since the last mark from the stack."""
-        items, self.stack = self.stack, self.metastack.pop()
+        items = self.stack
+        self.stack = self.metastack.pop()
         self.append = self.stack.append
         return items
 
@@ -288,19 +295,20 @@ class RestrictedUnpickler(pickle._Unpickler):  # noqa: SLF001 - its attributes a
         self._target(_LISTS).append(value)
 
     def _load_appends(self) -> None:
-        items = self._popped()
+        items = self._pop_to_mark()
         self._target(_LISTS).extend(items)
 
     def _load_setitem(self) -> None:
-        value, key = self.stack.pop(), self.stack.pop()
+        value = self.stack.pop()
+        key = self.stack.pop()
         self._target(_DICTS)[key] = value
 
     def _load_setitems(self) -> None:
-        items = self._popped()
+        items = self._pop_to_mark()
         self._target(_DICTS).update(zip(items[::2], items[1::2], strict=True))
 
     def _load_additems(self) -> None:
-        items = self._popped()
+        items = self._pop_to_mark()
         self._target(_SETS).update(items)
 
     def _load_binget(self) -> None:
@@ -349,8 +357,8 @@ def _enum_placeholder(module: str, name: str, members: dict[str, Any]) -> Constr
     enum = Named(module, name)
 
     def member(value: Any) -> Any:
-        found = (one for one, its_value in members.items() if its_value == value)
-        member_name = next(found, None)
+        matches = (key for key, its_value in members.items() if its_value == value)
+        member_name = next(matches, None)
         if member_name is None:
             return Placeholder(enum, (value,))
         return Named(module, f"{name}.{member_name}")

@@ -1,6 +1,6 @@
-"""Records as the rows of a table, and their values as cells of text and of JSON.
+"""Converts records to table rows, and values to text or JSON cells.
 
-Next: `texts.py` and `parquet.py`, which write them.
+`texts.py` and `parquet.py` write the results.
 """
 
 from __future__ import annotations
@@ -26,14 +26,15 @@ _SIMPLE = NUMBERS | {str, bytes, type(None)}
 
 def chunks_of(records: Iterable[Any]) -> Iterator[list[Any]]:
     """Split records into lists of limited memory."""
-    rest, count = iter(records), 1
+    rest = iter(records)
+    count = 1
     while chunk := list(islice(rest, count)):
         yield chunk
         count = max(1, min(2 * count, CHUNK_BYTES // entry_bytes(chunk, chunk), CHUNK_RECORDS))
 
 
 def row_of(record: Any, columns: Sequence[str]) -> tuple[Any, ...]:
-    """A record as a row of a table with these columns. Raises BadRecord."""
+    """Convert a record to a row with one field for each column. Raises BadRecord."""
     if isinstance(record, str):
         fields = record.removesuffix("\n").split("\t", len(columns) - 1)
         return (*fields, *[None] * (len(columns) - len(fields)))
@@ -47,7 +48,10 @@ def row_of(record: Any, columns: Sequence[str]) -> tuple[Any, ...]:
 
 
 def columns_of(records: Sequence[Any], columns: Sequence[str]) -> Sequence[Sequence[Any]]:
-    """The values of each column in some records, as `row_of` has them. Raises BadRecord."""
+    """Convert records to rows as `row_of` does, and return the values by column.
+
+    Raises BadRecord.
+    """
     if isinstance(records, PairColumns):
         if len(columns) == len(COLUMNS):
             return records.keys, records.values
@@ -62,7 +66,7 @@ def _spread(part: Any) -> Sequence[Any]:
 
 
 def selects(columns: Sequence[str], own: Sequence[str]) -> bool:
-    """Whether `columns` selects a table's `own` columns by name, rather than renaming them."""
+    """Return True if `columns` selects some of a table's `own` columns instead of renaming all."""
     return columns == COLUMNS or set(columns) <= set(own)
 
 
@@ -101,7 +105,7 @@ def texts_of(values: Sequence[Any], missing: str) -> Sequence[str]:
 
 
 def as_text(value: Any) -> str:
-    """A value as a field of a text. Raises BadRecord."""
+    """Format a value as a field of a text or CSV file. Raises BadRecord."""
     if isinstance(value, bytes):
         return value.decode(errors="backslashreplace")
     return str(_without_arrays(value))
@@ -120,7 +124,7 @@ def _without_arrays(value: Any) -> Any:
             return value
         return tuple(items) if isinstance(value, tuple) else items
     if (fields := _fields(value)) is not None:
-        plain = {name: _without_arrays(one) for name, one in fields.items()}
+        plain = {name: _without_arrays(item) for name, item in fields.items()}
         return value if all(map(is_, plain.values(), fields.values())) else plain
     return _without_arrays(_elements(value)) if _is_array(value) else value
 
@@ -132,7 +136,7 @@ def _fields(value: Any) -> dict[Any, Any] | None:
 
 
 def _is_array(value: Any) -> bool:
-    """Whether a value is an array, column or table of any library; numpy scalars are not."""
+    """Return True for an array, column or table of any library, but not for a NumPy scalar."""
     if hasattr(type(value), "to_pylist"):  # arrays of Arrow have no shape
         return True
     shape = getattr(value, "shape", None)
@@ -142,7 +146,9 @@ def _is_array(value: Any) -> bool:
 def _elements(array: Any) -> Any:
     """Convert an array to a list, or a labelled Series to a dict. Raises BadRecord for a table."""
     kind = type(array)  # pandas objects have an attribute for each label
-    method = next((one for one in ("tolist", "to_list", "to_pylist") if hasattr(kind, one)), None)
+    method = next(
+        (name for name in ("tolist", "to_list", "to_pylist") if hasattr(kind, name)), None
+    )
     if method is None or hasattr(kind, "columns"):
         raise BadRecord(
             f"a {kind.__name__} cannot be saved as one field: yield its content as lists or "
@@ -162,7 +168,10 @@ def _elements(array: Any) -> Any:
 
 
 def as_json(value: Any) -> Any:
-    """The closest JSON value: null for NaN and infinity, and text if nothing else fits."""
+    """Convert a value to JSON-compatible types.
+
+    NaN and infinity become None, unknown types strings.
+    """
     if (fields := _fields(value)) is not None:
         value = fields
     elif _is_array(value):
@@ -171,9 +180,9 @@ def as_json(value: Any) -> Any:
         value = value.tolist()
     match value:
         case dict():
-            return {_as_name(key): as_json(one) for key, one in value.items()}
+            return {_as_name(key): as_json(item) for key, item in value.items()}
         case list() | tuple() | set() | frozenset():
-            return [as_json(one) for one in value]
+            return [as_json(item) for item in value]
         case float():
             return value if math.isfinite(value) else None
         case None | int() | str():

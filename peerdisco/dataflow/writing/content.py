@@ -1,4 +1,4 @@
-"""`Content`: records or tables that can be read several times, and how they become one file."""
+"""Writes re-readable records or tables (`Content`) to one text or Parquet file."""
 
 from __future__ import annotations
 
@@ -34,20 +34,22 @@ def write_text(content: Content, writer: TextWriter) -> None:
             writer.add_records(records, content.columns)
     else:
         from peerdisco.dataflow.writing.parquet import common_shape
-        from peerdisco.dataflow.writing.widening import widened
+        from peerdisco.dataflow.writing.widening import concatenate_and_widen
 
         shape = common_shape(chain([first], tables))
         for table in content.tables():
-            writer.add_table(with_columns(widened([shape, table]), content.columns))
+            writer.add_table(with_columns(concatenate_and_widen([shape, table]), content.columns))
     writer.finish()
 
 
 def write_parquet(content: Content, writer: ParquetWriter) -> None:
     """Write content as Parquet, in a new file whenever the types widen. Raises BadRecord."""
-    order, has_tables = ColumnOrder(), False
+    order = ColumnOrder()
+    has_tables = False
     for table in content.tables():
         has_tables = True
         writer.add_table(with_columns(order.table(table, (), ""), content.columns))
-    for records in () if has_tables else chain([[]], chunks_of(content.records)):
-        writer.add_records(records, content.columns)
+    if not has_tables:
+        for records in chain([[]], chunks_of(content.records)):
+            writer.add_records(records, content.columns)
     writer.finish()

@@ -1,6 +1,6 @@
-"""`ExactCsv`: how datasets spell CSV, so that `read` gets the same back; see `texts/csv_exact.py`.
+"""Writes CSV for datasets so that `read` returns the same values. See `texts/csv_exact.py`.
 
-It differs from the CSV of jobs only where that would be read as something else.
+It differs from the CSV of ordinary jobs only where a value would otherwise be misread.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from dataclasses import dataclass, field
 from itertools import chain
 from typing import Any
 
-from peerdisco.dataflow.texts.csv_exact import marked
+from peerdisco.dataflow.texts.csv_exact import mark_header
 from peerdisco.dataflow.writing.cells import NUMBERS, as_text
 from peerdisco.spec.running_task import RUNNING
 
@@ -24,7 +24,7 @@ _WORDS = rf"NA|N/A|n/a|#N/A|null|NULL|None|\\N|(?i:true|false|{_SIGN}(nan|inf|in
 _DIGITS = f"{_SIGN}[.,]?[0-9]([-+.,:/'\u20190-9eEtTzZ]|{_BLANK})*([AaPp][Mm])?"
 _MONTHS = "([0-9]+[- ]+[A-Za-z]+[- ]+|[A-Za-z]+ +[0-9]+, +)[0-9]{4}.*"
 _NO_TEXT = f"{_BLANK}*(|{_WORDS}|{_DIGITS}|{_MONTHS}){_BLANK}*"
-"""Texts that may be taken for null, a number or a time; for Arrow's expressions, and Python's."""
+"""Matches strings that could be misread as null, a number or a time. Valid in Arrow and Python."""
 _IS_NO_TEXT = re.compile(_NO_TEXT)
 _SPECIAL = re.compile(r'[,"\r\n]')
 _SPECIAL_AT_FIRST = re.compile(r'[,;\t|"\r\n]|^\s|\s$')
@@ -34,11 +34,11 @@ _EMPTY = "its empty texts as nulls: write Parquet to keep them"
 
 @dataclass
 class ExactCsv:
-    """The lines of one table.
+    """Formats the header and the rows of one table as exact CSV.
 
     Attributes:
         is_known: Whether readers will know that the file is exact.
-        has_mark: Whether they must learn that from its header.
+        has_mark: Whether the header must carry the mark that identifies the file as exact.
     """
 
     is_known: bool
@@ -48,9 +48,9 @@ class ExactCsv:
 
     @classmethod
     def of_file(cls, tables: Iterable[Any]) -> ExactCsv:
-        """For a file of any name. It gets the mark if it needs one, and its header can have it."""
+        """Create a formatter for a single file, with a marked header if needed and possible."""
         for table in (tables := iter(tables)):
-            if marked(_names(table.column_names)) is None:
+            if mark_header(_names(table.column_names)) is None:
                 _warn_of_changes(table.column_names, chain([table], tables))
                 break
             if _needs_mark(table):
@@ -62,23 +62,26 @@ class ExactCsv:
             self._only_name = columns[0]
             self._warn_of_empty_text()
         names = _names(columns)
-        return ",".join((self.has_mark and marked(names)) or names) + "\n"
+        return ",".join((self.has_mark and mark_header(names)) or names) + "\n"
 
     def rows(self, values: Sequence[Sequence[Any]], cells: Sequence[Sequence[str]]) -> str:
-        """The lines of some columns; `cells` has the text of each of their `values`."""
+        """Format columns as CSV lines. `cells` contains the text of each of the `values`."""
         if self.is_known and len(cells) == 1 and not self._has_empty_text:
             pairs = zip(values[0], cells[0], strict=True)
-            self._has_empty_text = any(one is not None for one, cell in pairs if not cell)
+            self._has_empty_text = any(value is not None for value, cell in pairs if not cell)
             self._warn_of_empty_text()
         special = _SPECIAL if len(cells) > 1 else _SPECIAL_AT_FIRST
         fields = [self._fields(*pair, special) for pair in zip(values, cells, strict=True)]
         lines: Iterable[str] = map(",".join, zip(*fields, strict=True))
         if len(cells) == 1 or not self.is_known:
-            lines = map(_set_off, lines)
+            lines = map(_protect_blank_row, lines)
         return "\n".join([*lines, ""])
 
     def _warn_of_empty_text(self) -> None:
-        """A single column needs `""` for null. The first rows may be made before the header."""
+        """Warn that a single-column file cannot distinguish empty strings from nulls.
+
+        This is checked after both the header and the rows, since either may be formatted first.
+        """
         if self._has_empty_text and self._only_name is not None:
             _warn(self._only_name, _EMPTY)
 
@@ -88,7 +91,7 @@ class ExactCsv:
         if set(map(type, values)) <= NUMBERS:
             return cells
         return [
-            _quoted(cell)
+            _quote(cell)
             if special.search(cell)
             or (self.is_known and type(value) in (str, bytes) and _IS_NO_TEXT.fullmatch(cell))
             else cell
@@ -97,7 +100,7 @@ class ExactCsv:
 
 
 def values_in(column: Any) -> list[Any]:
-    """The values of a column; as texts those for which Python has none that can be read back."""
+    """Convert an Arrow column to Python values, using strings for those that would be misread."""
     import pyarrow as pa
 
     from peerdisco.dataflow.columns.arrays import values_of
@@ -108,33 +111,37 @@ def values_in(column: Any) -> list[Any]:
         coarse = pa.time64("us") if pa.types.is_time(kind) else pa.timestamp("us", kind.tz)
         with suppress(pa.ArrowInvalid):
             return values_of(column.cast(coarse))
-        return [one and _Spelled(one) for one in column.cast(pa.string()).to_pylist()]
+        return [value and _Spelled(value) for value in column.cast(pa.string()).to_pylist()]
     values = values_of(column)
     is_spelled = (pa.types.is_temporal, pa.types.is_decimal)  # Python would print constructors
-    if kind.num_fields and any(check(one) for one in types_within(kind) for check in is_spelled):
+    if kind.num_fields and any(
+        check(value) for value in types_within(kind) for check in is_spelled
+    ):
         encoder = json.JSONEncoder(ensure_ascii=False, default=as_text)
-        return [one if one is None else _Spelled(encoder.encode(one)) for one in values]
+        return [value if value is None else _Spelled(encoder.encode(value)) for value in values]
     return values
 
 
 class _Spelled(str):
-    """The text of a value that is no text."""
+    """The formatted text of a value that is not a string, and so must not be quoted like one."""
 
 
 def _names(columns: Sequence[str]) -> list[str]:
-    return [_quoted(one) if not one or _SPECIAL_AT_FIRST.search(one) else one for one in columns]
+    return [
+        _quote(name) if not name or _SPECIAL_AT_FIRST.search(name) else name for name in columns
+    ]
 
 
-def _quoted(text: str) -> str:
+def _quote(text: str) -> str:
     return '"' + text.replace('"', '""') + '"'
 
 
-def _set_off(line: str) -> str:
+def _protect_blank_row(line: str) -> str:
     """Quote the first field of a blank row, or readers would skip it."""
     if line.replace(",", "").strip():
         return line
     first, comma, rest = line.partition(",")
-    return _quoted(first) + comma + rest
+    return _quote(first) + comma + rest
 
 
 def _needs_mark(table: Any) -> bool:
@@ -153,10 +160,12 @@ def _needs_mark(table: Any) -> bool:
 
 
 def _warn_of_changes(names: Sequence[str], tables: Iterable[Any]) -> None:
-    """Name the columns that a file without the mark does not hold."""
+    """Warn about each column whose values would be misread from a file without the mark."""
     import pyarrow as pa
 
-    empty, like_values, surely_text = set[str](), set[str](), set[str]()
+    empty = set[str]()
+    like_values = set[str]()
+    surely_text = set[str]()
     for table in tables:
         for name, column in zip(names, table.columns, strict=True):
             if _has_empty_text(column):

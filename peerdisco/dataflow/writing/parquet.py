@@ -11,19 +11,19 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import AbstractContextManager, suppress
-from importlib import import_module
 from typing import Any, BinaryIO
+
+import pyarrow as pa
+from pyarrow import parquet
 
 from peerdisco.dataflow.columns.arrays import array_of
 from peerdisco.dataflow.columns.categories import is_ordered
 from peerdisco.dataflow.columns.folders import NOTE
 from peerdisco.dataflow.columns.frames import NULLABLE, batches_of, with_pandas_metadata
-from peerdisco.dataflow.columns.tables import as_table, for_parquet, pa
+from peerdisco.dataflow.columns.tables import as_table, for_parquet
 from peerdisco.dataflow.errors import BadRecord
 from peerdisco.dataflow.writing.cells import columns_of
-from peerdisco.dataflow.writing.widening import widened
-
-parquet: Any = import_module("pyarrow.parquet")
+from peerdisco.dataflow.writing.widening import concatenate_and_widen
 
 GROUP_BYTES = 32 << 20
 """Rows are buffered until they take this much memory, and then written as a row group."""
@@ -45,11 +45,11 @@ class ParquetWriter:
         counts: The records in each file.
         shape: The shape of the last file, which is wide enough for all rows so far.
         narrow: The number of leading files that have a narrower shape.
-        note: What the footers of further files say of their table.
+        note: The table's encoded schema, to be stored in the footers of subsequent files.
     """
 
     def __init__(
-        self, next_file: Callable[[], BinaryIO], bytes_max: float = math.inf, shape: Any = None
+        self, next_file: Callable[[], BinaryIO], bytes_max: float = math.inf, shape: pa.Table = None
     ) -> None:
         self._next_file = next_file
         self._bytes_max = bytes_max
@@ -87,9 +87,9 @@ class ParquetWriter:
         return self._pieces(rows[:half], columns) + self._pieces(rows[half:], columns)
 
     def _joined(self, tables: Sequence[Any]) -> Any:
-        return widened(tables if self.shape is None else [self.shape, *tables])
+        return concatenate_and_widen(tables if self.shape is None else [self.shape, *tables])
 
-    def add_table(self, table: Any) -> None:
+    def add_table(self, table: pa.Table) -> None:
         self._tables.append(table)
         self.buffered_bytes += max(TABLE_BYTES, table.get_total_buffer_size())
         if self.buffered_bytes >= GROUP_BYTES:
@@ -98,12 +98,16 @@ class ParquetWriter:
     def flush(self) -> None:
         if not self._tables:
             return
-        tables, self._tables, self.buffered_bytes = self._tables, [], 0
+        tables = self._tables
+        self._tables = []
+        self.buffered_bytes = 0
         has_order = any(is_ordered(field.type) for field in tables[0].schema)
         # Categories are compared with the shape's only in the form in which they are stored.
-        table = self._joined([_storable(widened(tables) if has_order else self._joined(tables))])
+        table = self._joined(
+            [_storable(concatenate_and_widen(tables) if has_order else self._joined(tables))]
+        )
         shape = shape_of(table)
-        is_wider = self.shape is None or encoded(shape) != encoded(self.shape)
+        is_wider = self.shape is None or encode_shape(shape) != encode_shape(self.shape)
         if is_wider:
             self.shape, self.narrow = shape, len(self.counts)
         try:
@@ -131,7 +135,8 @@ class ParquetWriter:
         self.counts.append(0)
 
     def _end(self) -> None:
-        writer, self._writer = self._writer, None
+        writer = self._writer
+        self._writer = None
         if writer is not None:
             try:
                 writer.close()
@@ -139,8 +144,8 @@ class ParquetWriter:
                 writer.is_open = False
 
 
-def table_of(records: Sequence[Any], columns: Sequence[str]) -> Any:
-    """Records as a table with these columns. Raises BadRecord."""
+def table_of(records: Sequence[Any], columns: Sequence[str]) -> pa.Table:
+    """Convert records to an Arrow table with these columns. Raises BadRecord."""
     return pa.table(list(map(_array, columns, columns_of(records, columns))), names=list(columns))
 
 
@@ -155,11 +160,12 @@ def _array(column: str, values: Sequence[Any]) -> Any:
         ) from error
 
 
-def _repeating(table: Any) -> list[str] | bool:
+def _repeating(table: pa.Table) -> list[str] | bool:
     """Choose the columns to dictionary-encode; trying it on distinct values doubles the time."""
     if table.num_rows < SAMPLE_ROWS or any(field.type.num_fields for field in table.schema):
         return True
-    sample, names = table.slice(0, SAMPLE_ROWS), []
+    sample = table.slice(0, SAMPLE_ROWS)
+    names = []
     for name, column in zip(sample.column_names, sample.columns, strict=True):
         with suppress(pa.ArrowNotImplementedError):
             if not is_ordered(column.type) and len(column.unique()) > DISTINCT_SHARE * SAMPLE_ROWS:
@@ -168,7 +174,7 @@ def _repeating(table: Any) -> list[str] | bool:
     return names
 
 
-def _storable(table: Any) -> Any:
+def _storable(table: pa.Table) -> pa.Table:
     """Prepare a table for Parquet, and mark integer columns with missing values as nullable."""
     try:
         table = for_parquet(table).replace_schema_metadata()
@@ -184,10 +190,13 @@ def _storable(table: Any) -> Any:
 def rewrite(
     sources: Iterable[Callable[[], AbstractContextManager[Any]]],
     target: BinaryIO,
-    shape: Any,
+    shape: pa.Table,
     note: bytes = b"",
 ) -> None:
-    """Write the rows of Parquet files as one with a shape that holds them all. Raises BadRecord."""
+    """Combine Parquet files into one file with the schema of the empty table `shape`.
+
+    Raises BadRecord if the rows do not fit that schema.
+    """
     with parquet.ParquetWriter(target, _stored_schema(shape, note)) as writer:
         for opened in sources:
             with opened() as file:
@@ -197,46 +206,46 @@ def rewrite(
                     writer.write_table(_conformed(table, shape))
 
 
-def _stored_schema(shape: Any, note: bytes) -> Any:
+def _stored_schema(shape: pa.Table, note: bytes) -> Any:
     schema = with_pandas_metadata(shape).schema
     return schema.with_metadata({**(schema.metadata or {}), NOTE: note}) if note else schema
 
 
-def _conformed(table: Any, shape: Any) -> Any:
-    table = widened([shape, table])
+def _conformed(table: pa.Table, shape: pa.Table) -> pa.Table:
+    table = concatenate_and_widen([shape, table])
     # Parquet has no seconds, for example, so what is read back may have another type.
     return table if table.schema == shape.schema else table.cast(shape.schema)
 
 
-def shape_of(table: Any) -> Any:
-    """Return the shape of a table whose chunks have the same categories, holding no row buffers."""
+def shape_of(table: pa.Table) -> pa.Table:
+    """Return an empty table with the same schema and categories, which shares no row buffers."""
     arrays = [
         pa.DictionaryArray.from_arrays(
-            pa.nulls(0, one.type.index_type), one.chunk(0).dictionary, ordered=True
+            pa.nulls(0, column.type.index_type), column.chunk(0).dictionary, ordered=True
         )
-        if is_ordered(one.type) and one.num_chunks
-        else pa.nulls(0, one.type)
-        for one in table.columns
+        if is_ordered(column.type) and column.num_chunks
+        else pa.nulls(0, column.type)
+        for column in table.columns
     ]
     return pa.Table.from_arrays(arrays, schema=table.schema)
 
 
-def common_shape(tables: Iterable[Any]) -> Any:
-    """Return the narrowest shape that fits all tables; there must be one. Raises BadRecord."""
+def common_shape(tables: Iterable[Any]) -> pa.Table:
+    """Return an empty table whose schema fits all given tables (at least one). Raises BadRecord."""
     shapes: list[Any] = []
     for table in tables:
-        shapes = [shape_of(widened([*shapes, table]))]
+        shapes = [shape_of(concatenate_and_widen([*shapes, table]))]
     return shapes[0]
 
 
-def encoded(shape: Any) -> bytes:
-    """A shape as bytes, which are equal for equal shapes."""
+def encode_shape(shape: pa.Table) -> bytes:
+    """Serialize an empty table's schema and categories. Equal shapes give equal bytes."""
     written = pa.BufferOutputStream()
     with pa.ipc.new_stream(written, shape.schema) as stream:
         stream.write_batch(batches_of(shape)[0])
     return bytes(written.getvalue())
 
 
-def decoded(data: bytes) -> Any:
-    """Decode a shape that `encoded` has written."""
+def decode_shape(data: bytes) -> pa.Table:
+    """Decode a shape that `encode_shape` has written."""
     return shape_of(as_table(pa.ipc.open_stream(data).read_all()))

@@ -66,7 +66,10 @@ class TextWriter:
     def add_records(self, records: Sequence[Any], columns: Sequence[str]) -> None:
         has_lines = not isinstance(records, PairColumns) and str in set(map(type, records))
         if self._form == "text" and has_lines:  # lines stay whole, however many fields they have
-            rows = ((one,) if isinstance(one, str) else row_of(one, columns) for one in records)
+            rows = (
+                (record,) if isinstance(record, str) else row_of(record, columns)
+                for record in records
+            )
             lines = ["\t".join(map(as_text, row)) for row in rows]
             self._write(_lines(lines, records), len(records), columns)
         else:
@@ -97,7 +100,7 @@ class TextWriter:
         elif self._form in (JSON, "jsonl"):
             text = "".join(map(_json_line, zip(*values, strict=True), repeat(columns)))
         else:
-            fields = zip(*(texts_of(one, "None") for one in values), strict=True)
+            fields = zip(*(texts_of(column, "None") for column in values), strict=True)
             text = _lines(map("\t".join, fields), zip(*values, strict=True))
         self._write(text, len(values[0]), columns)
 
@@ -107,7 +110,8 @@ class TextWriter:
 
     def _write(self, text: str, count: int, columns: Sequence[str]) -> None:
         if self._file is None or (count and self._size >= self._bytes_max):
-            self._file, self._size = self._next_file(), 0
+            self._file = self._next_file()
+            self._size = 0
             self.counts.append(0)
             if self._form == "csv":
                 names = [self._cells([name]) for name in columns]
@@ -134,7 +138,9 @@ def _lines(given: Iterable[str], records: Iterable[Any]) -> str:
     lines = list(map(str.removesuffix, given, repeat("\n")))
     text = "\n".join([*lines, ""])
     if text.count("\n") != len(lines):
-        record = next(one for one, line in zip(records, lines, strict=True) if "\n" in line)
+        record = next(
+            candidate for candidate, line in zip(records, lines, strict=True) if "\n" in line
+        )
         raise BadRecord(
             f"the record {record!r:.100} has a line end within it, so it would be several "
             "lines of a text: strip the line end, or save as CSV or JSON lines"

@@ -1,7 +1,6 @@
-"""Joins the chunks of a table as if Arrow had seen all their values at once.
+"""Concatenates the chunks of a table with the types that Arrow would infer from all values.
 
-In one array, integers among decimals count with the digits that they have, and not with those of
-their type. Next: `parquet.py`.
+When integers are mixed with decimals, their actual digits determine the precision, not their type.
 """
 
 from __future__ import annotations
@@ -9,23 +8,28 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
+import pyarrow as pa
+from pyarrow import compute
+
 from peerdisco.dataflow.columns.conversion import converted
 from peerdisco.dataflow.columns.nesting import inner_arrays, inner_types, with_inner_types
-from peerdisco.dataflow.columns.tables import compute, joined, pa
+from peerdisco.dataflow.columns.tables import joined
 from peerdisco.dataflow.columns.widening import INTEGER_DIGITS
 
 
-def widened(tables: Sequence[Any]) -> Any:
+def concatenate_and_widen(tables: Sequence[Any]) -> Any:
     """Concatenate tables, widening column types as needed. Raises BadRecord."""
     kinds: dict[str, dict[Any, None]] = {}
     for table in tables:
         for field in table.schema:
             kinds.setdefault(field.name, {})[field.type] = None
-    mixed = {name: list(some) for name, some in kinds.items() if len(some) > 1}
-    return joined((_with_decimals(one, mixed) for one in tables), are_read=False)
+    mixed = {
+        name: list(column_types) for name, column_types in kinds.items() if len(column_types) > 1
+    }
+    return joined((_with_decimals(table, mixed) for table in tables), are_read=False)
 
 
-def _with_decimals(table: Any, mixed: dict[str, list[Any]]) -> Any:
+def _with_decimals(table: pa.Table, mixed: dict[str, list[Any]]) -> Any:
     for place, field in enumerate(table.schema):
         if field.name in mixed:
             kind = _by_digits(table[place].combine_chunks(), mixed[field.name])
@@ -34,23 +38,27 @@ def _with_decimals(table: Any, mixed: dict[str, list[Any]]) -> Any:
     return table
 
 
-def _by_digits(array: Any, others: list[Any]) -> Any:
-    """The type of an array, with decimals in the places of integers that meet any."""
+def _by_digits(array: pa.Array, others: list[Any]) -> Any:
+    """Return an array's type, with integers changed to decimals where `others` have decimals."""
     kind = array.type
     if pa.types.is_integer(kind) and any(map(pa.types.is_decimal, others)):
-        ends = [abs(one) for one in compute.min_max(array).as_py().values() if one is not None]
+        ends = [
+            abs(children)
+            for children in compute.min_max(array).as_py().values()
+            if children is not None
+        ]
         return pa.decimal128(len(str(max(ends))) if ends else INTEGER_DIGITS)
     if not inner_types(kind):
         return kind
-    alike = [_named_types(one) for one in others if one.id == kind.id]
+    alike = [_named_types(children) for children in others if children.id == kind.id]
     inner = [
-        _by_digits(values, [one[name] for one in alike if name in one])
+        _by_digits(values, [children[name] for children in alike if name in children])
         for name, values in zip(_named_types(kind), inner_arrays(array), strict=True)
     ]
     return with_inner_types(kind, inner)
 
 
-def _named_types(kind: Any) -> dict[Any, Any]:
+def _named_types(kind: pa.DataType) -> dict[Any, Any]:
     if pa.types.is_struct(kind):
         return {field.name: field.type for field in kind}
     return dict(enumerate(inner_types(kind)))
