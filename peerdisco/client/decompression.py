@@ -33,7 +33,7 @@ def decompressed(file: BinaryIO, name: str, *, archives: bool = False) -> Iterat
     `archives` is set; then the file is yielded unchanged.
     """
     with spooled(file) as (head, whole), damage_named(name):
-        yield compression.opened(head, whole, name, archives=archives)
+        yield compression.open_decompressed(head, whole, name, archives=archives)
 
 
 @contextmanager

@@ -101,7 +101,7 @@ from peerdisco.dataset.tables.schemas import (
 )
 from peerdisco.dataset.writes.repeating import note_filters
 from peerdisco.errors import BadQuery
-from peerdisco.spec.asynchrony import defined
+from peerdisco.spec.asynchrony import unwrap_callable
 from peerdisco.spec.call_options import CALL_OPTIONS
 from peerdisco.spec.job_options import BadOption
 from peerdisco.spec.option_checks import check_not_async
@@ -790,7 +790,11 @@ class Dataset(DatasetActions):
             elif name == "max_failures":
                 hint = ": a query ends at the first failed row, unless it has max_bad_records"
             raise TypeError(f"{step.method} has no argument {name!r}{hint}")
-        if is_by_row and step.method != "flat_map" and isasyncgenfunction(defined(step.function)):
+        if (
+            is_by_row
+            and step.method != "flat_map"
+            and isasyncgenfunction(unwrap_callable(step.function))
+        ):
             raise BadJob(f"the function of {step.method} cannot yield rows: use flat_map")
         limits = limits_of(step.function, resources) if is_by_row else None
         resources = {k: v for k, v in resources.items() if k in RESOURCES and v is not None}

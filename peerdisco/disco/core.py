@@ -26,7 +26,7 @@ from peerdisco.disco.worker import Params
 from peerdisco.disco.worker.classic import func
 from peerdisco.disco.worker.files import describing
 from peerdisco.disco.worker.task_io import chain_reader, entries
-from peerdisco.worker.streams import chained
+from peerdisco.worker.streams import apply_streams
 from peerdisco_common.urls import RAW
 
 Jobs = Job | str | Iterable[Any]
@@ -281,7 +281,7 @@ def result_iterator(
                 yield from entries(file, url, trusted=trusted)
             else:
                 streams = (*describing(input_stream, reader), reader)
-                yield from chained(streams, file, size, url, params)
+                yield from apply_streams(streams, file, size, url, params)
         except CommError:
             raise  # every node was asked already, so another replica cannot help
         except DataError as error:

@@ -21,7 +21,7 @@ from peerdisco.disco.settings import DiscoSettings, peer_of
 from peerdisco.disco.settings import master as master_of
 from peerdisco.disco.util import iterify
 from peerdisco.disco.worker.files import describing
-from peerdisco.worker.streams import chained
+from peerdisco.worker.streams import apply_streams
 from peerdisco_common.rest.disco_urls import as_disco, disco_tag_url
 from peerdisco_common.rest.messages import TagView
 from peerdisco_common.urls import DISCO, RAW, unwrap_text, wrap_text
@@ -267,7 +267,7 @@ def _text(file: Any, size: int, url: str) -> list[str]:
 
 
 def _read(streams: Any, params: Any, file: Any, size: int, url: str) -> Any:
-    return chained(streams, file, size, url, params)
+    return apply_streams(streams, file, size, url, params)
 
 
 __all__ = [

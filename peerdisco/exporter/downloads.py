@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, BinaryIO, cast
 
 from peerdisco.dataflow import formats
 from peerdisco.dataflow.errors import BadRecord
-from peerdisco.dataflow.texts.streams import joined
+from peerdisco.dataflow.texts.streams import join_blocks
 from peerdisco.dataflow.writing.content import Content, write_parquet, write_text
 from peerdisco.dataflow.writing.formulas import Formulas
 from peerdisco.dataflow.writing.texts import TextWriter
@@ -37,7 +37,7 @@ def download(export: Export, sources: Sources, link: Link) -> None:
     wants_whole_csv = export.form == "csv" and not export.columns
     if not is_table and wants_whole_csv and contents.is_written_csv(export):
         sink = _Sink(link.send, "csv")
-        _write_without_formulas(joined(contents.text_blocks(export, sources)), sink)
+        _write_without_formulas(join_blocks(contents.text_blocks(export, sources)), sink)
     elif not is_table:
         if export.form or export.columns:
             raise BadRecord("it holds no records and no Parquet: leave out `format` and `columns`")

@@ -18,7 +18,7 @@ from peerdisco.dataflow.writing.content import Content
 from peerdisco.exporter.contents import parquet_tables
 from peerdisco.exporter.link import Sources
 from peerdisco.spec.export_messages import Export
-from peerdisco.spec.table_changes import parsed
+from peerdisco.spec.table_changes import parse_part_path
 from peerdisco.spec.table_folders import partition_values
 
 
@@ -51,7 +51,7 @@ class PartsTable:
     def _read_footers(self, deadline: float) -> Iterator[Footer]:
         kinds = set()
         for number, name in enumerate(self._export.parts):
-            part = parsed(name)
+            part = parse_part_path(name)
             assert part is not None
             if part.kind not in kinds or time.monotonic() < deadline:
                 kinds.add(part.kind)

@@ -22,7 +22,7 @@ from peerdisco.dataflow.errors import BadRow
 from peerdisco.dataflow.texts import compression
 from peerdisco.dataflow.texts.csv_rows import TableParser
 from peerdisco.dataflow.texts.decoding import utf8
-from peerdisco.dataflow.texts.streams import joined, peek
+from peerdisco.dataflow.texts.streams import join_blocks, peek
 from peerdisco.dataflow.values import display
 from peerdisco.dataflow.writing.cells import row_of, with_columns
 from peerdisco.dataflow.writing.content import Content
@@ -59,7 +59,7 @@ def preview(export: Export, sources: Sources) -> Preview:
         if form is formats.PARQUET and table.has_more:
             table = _with_row_count(table, sources)
         return replace(table, formats=("csv", "jsonl", *[PARQUET] * bool(find_spec("pyarrow"))))
-    head, file = peek(joined(contents.text_blocks(export, sources)))
+    head, file = peek(join_blocks(contents.text_blocks(export, sources)))
     if export.sources == 1 and image_type(head):
         if next(iter(sources))[0].size > IMAGE_BYTES_MAX:
             return _none(f"the image has more than {IMAGE_BYTES_MAX >> 20} MiB")
@@ -85,12 +85,12 @@ def _of_content(content: Content) -> Preview:
     if (first := next(tables, None)) is None:
         return _table(content.columns, map(row_of, content.records, repeat(content.columns)))
     from peerdisco.dataflow.columns.arrays import values_of
-    from peerdisco.dataflow.writing.widening import widened
+    from peerdisco.dataflow.writing.widening import concatenate_and_widen
 
     some: list[Any] = []
     count = 0
     for one in chain([first], tables):
-        some = [widened([*some, one.slice(0, ROWS_MAX + 1 - count)])]
+        some = [concatenate_and_widen([*some, one.slice(0, ROWS_MAX + 1 - count)])]
         if (count := some[0].num_rows) > ROWS_MAX:
             break
     table = with_columns(some[0], content.columns)

@@ -1,6 +1,6 @@
-"""How peerdisco's own functions set a record aside, in any stage and thread of a running task.
+"""Lets peerdisco's own functions skip a bad record, in any stage or thread of a task.
 
-Not for users, whose maps simply raise. Next: `worker/bad_records.py`.
+This is internal. A user's map function simply raises an exception. See `worker/bad_records.py`.
 """
 
 from __future__ import annotations

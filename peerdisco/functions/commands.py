@@ -18,7 +18,7 @@ from itertools import islice
 from typing import Any, BinaryIO
 
 from peerdisco.dataflow.errors import BadRecord, UnreadableKind
-from peerdisco.dataflow.formats import ReadOptions, identify, unpacked
+from peerdisco.dataflow.formats import ReadOptions, identify, identify_content
 from peerdisco.dataflow.record_stream import Batch
 from peerdisco.dataflow.texts.decoding import utf8
 from peerdisco.dataflow.texts.lines import FRAME_BYTES, LinesWriter
@@ -113,22 +113,22 @@ def line_keys(keys: Sequence[Any]) -> list[str]:
 
 def command_functions(functions: Mapping[str, Any]) -> dict[str, Any]:
     """Return the job options that run a job's `map` and `reduce` shell commands."""
-    found: dict[str, Any] = {}
+    options: dict[str, Any] = {}
     mapping, reducing = functions.get("map"), functions.get("reduce")
     raw = functions.get("encoding") == BYTES
     if isinstance(mapping, Command):
-        found |= {"map": nop_map, "map_reader": MapCommand(mapping, raw=raw)}
+        options |= {"map": nop_map, "map_reader": MapCommand(mapping, raw=raw)}
         if reducing is None and not is_total(functions.get("sort")):
-            found["map_output_stream"] = (text_output_stream,)
+            options["map_output_stream"] = (text_output_stream,)
     if isinstance(reducing, Command):
-        found |= {
+        options |= {
             "reduce": ReduceCommand(reducing, raw=raw),
             "reduce_output_stream": (text_output_stream,),
             "sort": True,
         }
         if mapping is None:
-            found["reduce_reader"] = partial(text_reader, raw=raw)
-    return found
+            options["reduce_reader"] = partial(text_reader, raw=raw)
+    return options
 
 
 def feeds_command(reader: Any) -> bool:
@@ -151,7 +151,7 @@ def _text(file: BinaryIO, name: str, *, raw: bool) -> Iterator[bytes]:
         file = io.BytesIO(file.getvalue().encode())
     given = file
     try:
-        form, file = identify(file) if raw else unpacked(file, name)
+        form, file = identify(file) if raw else identify_content(file, name)
         if not (raw or form.has_records):
             file = form.text(file, ReadOptions(name=name))
     except UnreadableKind:  # an archive or a Parquet file, for a command such as `tar -xO`
@@ -160,8 +160,8 @@ def _text(file: BinaryIO, name: str, *, raw: bool) -> Iterator[bytes]:
         given.seek(0)
         return _text(given, name, raw=True)
     if form.has_records:
-        found = form.records(file, ReadOptions(trusted=True))
-        return _blocks(_line(one if _is_pair(one) else (one, None)) for one in found)
+        stored = form.records(file, ReadOptions(trusted=True))
+        return _blocks(_line(record if _is_pair(record) else (record, None)) for record in stored)
     blocks = iter(partial((file if raw else utf8(file, name=name)).read, BLOCK_BYTES), b"")
     return blocks if raw else _with_plain_ends(blocks)
 

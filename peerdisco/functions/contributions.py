@@ -1,6 +1,6 @@
-"""How peerdisco's own functions pass sizes and small tables to the tasks of later stages.
+"""Lets peerdisco's own functions pass sizes and small tables to the tasks of later stages.
 
-Not for users. Next: `spec/contributions.py`.
+This is internal. `spec/contributions.py` explains contributions.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ def total(name: str) -> int:
     The sizes from this stage are not part of the task's cache key, so the task's outputs must be
     correct for any such sizes.
     """
-    return _told(name).total
+    return _find_summary(name).total
 
 
 def contributions(name: str) -> Iterator[bytes]:
@@ -56,18 +56,22 @@ def contributions(name: str) -> Iterator[bytes]:
 
     Raises ConnectionError if the data cannot be fetched.
     """
-    told = _told(name)
+    summary = _find_summary(name)
     prefetched = _facts().prefetched
-    if (name, told.version) in prefetched:
-        yield prefetched.pop((name, told.version))
+    if (name, summary.version) in prefetched:
+        yield prefetched.pop((name, summary.version))
         return
-    for place in range(told.count):
-        found = RUNNING.ask(Wanted(name, told.version, place).key)
+    for place in range(summary.count):
+        results = RUNNING.ask(Wanted(name, summary.version, place).key)
         # The contributions of one task arrive together, and a star join needs all of them.
-        for other in _facts().contributed if told.count == 1 else ():
-            if other.name != name and other.version == told.version and MARK + other.name in found:
-                prefetched[other.name, other.version] = found[MARK + other.name]
-        yield found[MARK + name]
+        for other in _facts().contributed if summary.count == 1 else ():
+            if (
+                other.name != name
+                and other.version == summary.version
+                and MARK + other.name in results
+            ):
+                prefetched[other.name, other.version] = results[MARK + other.name]
+        yield results[MARK + name]
 
 
 def contributions_version() -> Hashable:
@@ -75,11 +79,15 @@ def contributions_version() -> Hashable:
 
     The key is equal in tasks that receive the same data under every name.
     """
-    return tuple((one.name, one.version) for one in _facts().contributed if one.count)
+    return tuple(
+        (summary.name, summary.version) for summary in _facts().contributed if summary.count
+    )
 
 
-def _told(name: str) -> Contributed:
-    return next((one for one in _facts().contributed if one.name == name), Contributed(name, 0))
+def _find_summary(name: str) -> Contributed:
+    return next(
+        (summary for summary in _facts().contributed if summary.name == name), Contributed(name, 0)
+    )
 
 
 def _facts() -> TaskFacts:

@@ -1,4 +1,4 @@
-"""`increment_counter`, which counts for the running task. Next: `spec/counters.py`."""
+"""`increment_counter`, which adds to a counter of the running task. See `spec/counters.py`."""
 
 from __future__ import annotations
 

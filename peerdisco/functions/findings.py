@@ -1,6 +1,6 @@
-"""How peerdisco's own functions have a stage run again, knowing what it has found.
+"""Lets peerdisco's own functions rerun a stage with facts that its tasks have discovered.
 
-Not for users. Next: `spec/findings.py`.
+This is internal. `spec/findings.py` explains findings.
 """
 
 from __future__ import annotations

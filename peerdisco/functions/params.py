@@ -1,4 +1,4 @@
-"""`Params`: what the functions of a job share, as attributes."""
+"""`Params`, the namespace that holds the parameters of a job's functions."""
 
 from __future__ import annotations
 

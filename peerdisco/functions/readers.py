@@ -1,4 +1,4 @@
-"""Readers for `map_reader`: what a file of some format holds, as entries. `csv_reader` is another.
+"""Readers for the `map_reader` option, which yield the entries of JSON, Parquet and other files.
 
 A reader is a function that gets a binary file, its size, its name and the job's parameters, and
 yields entries. `functools.partial` sets the options of these readers.

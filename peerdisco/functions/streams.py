@@ -18,9 +18,9 @@ from typing import Any, BinaryIO
 from peerdisco.dataflow.record_stream import Batch, RecordWriter
 from peerdisco.dataflow.records import chain_reader
 from peerdisco.dataflow.snapshot_records import snapshot
-from peerdisco.dataflow.texts.compression import gunzipped
+from peerdisco.dataflow.texts.compression import open_gzip
 from peerdisco.dataflow.texts.decoding import MARKS, line_decoder, utf8
-from peerdisco.dataflow.texts.streams import joined
+from peerdisco.dataflow.texts.streams import join_blocks
 
 BATCH_RECORDS = 2048
 
@@ -48,7 +48,7 @@ disco_input_stream = chain_reader
 def gzip_reader(stream: BinaryIO, size: int, url: str, params: Any) -> Any:
     """Decompress a gzip input stream. An uncompressed stream is returned unchanged."""
     del params
-    return gunzipped(stream), size, url
+    return open_gzip(stream), size, url
 
 
 def gzip_line_reader(stream: BinaryIO, size: int, url: str, params: Any) -> Iterator[str]:
@@ -66,7 +66,7 @@ def utf8_lines(file: Iterable[Any]) -> Iterator[Any]:
     for first in lines:
         whole = chain((first,), lines)
         is_marked = isinstance(first, bytes) and first.startswith(tuple(MARKS))
-        return iter(utf8(joined(whole))) if is_marked else whole
+        return iter(utf8(join_blocks(whole))) if is_marked else whole
     return lines
 
 

@@ -1,4 +1,4 @@
-"""What the functions of a job may ask about the task that runs them, and its side results."""
+"""Gives a job's functions access to the running task's metadata and to side results."""
 
 from __future__ import annotations
 
@@ -134,7 +134,7 @@ def values_with(prefix: str) -> tuple[bytes, ...]:
     assert facts is not None
     version = facts.jobname, facts.stage, facts.put_version, prefix
     if facts.put_version is None or (values := _known_values.use(version)) is None:
-        found = RUNNING.ask(prefix + ANY)
-        values = tuple(sorted({found[key] for key in found if key.startswith(prefix)}))
+        results = RUNNING.ask(prefix + ANY)
+        values = tuple(sorted({results[key] for key in results if key.startswith(prefix)}))
         _known_values[version] = values
     return values

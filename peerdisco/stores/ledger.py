@@ -13,7 +13,7 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import NamedTuple
 
-from peerdisco.spec.table_changes import parsed
+from peerdisco.spec.table_changes import parse_part_path
 from peerdisco.spec.written_output import SUCCESS, WRITES
 from peerdisco.stores.store import Store
 
@@ -56,7 +56,7 @@ def read_ledger(store: Store) -> Ledger:
     removed = {path for some in records.values() for path in some}
     ledger = Ledger(records, [], [], [])
     for path in paths:
-        if (part := parsed(path)) is None:
+        if (part := parse_part_path(path)) is None:
             ledger.others.append(path)
         elif path not in removed:
             counts = f"{part.mark}-{part.write}" in records if part.write else path in listed

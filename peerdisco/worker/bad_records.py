@@ -1,6 +1,6 @@
-"""`BadRecords`: what one task sets aside, and the map that goes on after a record has failed.
+"""Tracks the records that a task skips under `max_bad_records`, and lets a map continue.
 
-Readers reach it as their `RowWatcher`. The job's totals are judged in
+Readers report to `BadRecords` through the `RowWatcher` interface. The job's totals are checked in
 `coordination/state/bad_records.py`.
 """
 
@@ -18,7 +18,7 @@ from peerdisco.spec.bad_records import LISTED_MAX, SetAside, TooManyBadRecords, 
 from peerdisco.spec.masking import Mask
 from peerdisco.worker.failed_record import record_text, without_addresses
 from peerdisco.worker.failure import add_note, is_fault_of_record, last_line
-from peerdisco.worker.inputs.early_ends import watched
+from peerdisco.worker.inputs.early_ends import watch_early_end
 from peerdisco.worker.inputs.entries import Entries
 from peerdisco.worker.inputs.position import Place, rows_in
 from peerdisco.worker.loading import MAP, Function
@@ -27,9 +27,9 @@ from peerdisco_common.places import file_place
 from peerdisco_common.rest.bad_records import BadRecordView
 
 CHARACTERS_MAX = 500
-"""Where the text, the error and the file name of a listed record are cut."""
+"""The length at which the text, error message and file name of a bad record are truncated."""
 IN_ERROR_MAX = 10
-"""How many records the error of a task with too many names, since a failed task stores no list."""
+"""How many bad records a task's error message lists, since a failed task stores no list."""
 FIRST_CHUNK_RECORDS = 32
 """A map's records for one entry are measured only from this many on."""
 NOT_HELD = (
@@ -70,7 +70,7 @@ class BadRecords:
         line: int = 0,
         row: int = 0,
     ) -> None:
-        """See `peerdisco/functions/bad_records.py`."""
+        """Skip and count a bad record, or raise `error` if the record may not be skipped."""
         if not (self.skips and is_fault_of_record(error, self._retry_on)):
             raise error
         if isinstance(error, BadRow):
@@ -78,7 +78,7 @@ class BadRecords:
         self._add(error, record, Place(file, line, row, count))
 
     def guarded(self, function: Function, take: Take, held_bytes_max: int) -> Function:
-        """Wrap a map, so that what it yields for an entry is held back until it has succeeded."""
+        """Wrap a map function so that a call's output is withheld until the call succeeds."""
         warn = self._entries().warn
 
         def guarded_map(entry: Any, params: Any) -> Any:
@@ -86,7 +86,9 @@ class BadRecords:
                 returned = function(entry, params)
                 if type(returned) is list or not hasattr(returned, "__iter__"):
                     return returned  # it cannot fail any more, or is a mistake of the program
-                return _held(iter(watched(MAP, warn, returned)), take, held_bytes_max)
+                return _buffer_records(
+                    iter(watch_early_end(MAP, warn, returned)), take, held_bytes_max
+                )
             except Exception as error:
                 if not is_fault_of_record(error, self._retry_on):
                     raise
@@ -98,26 +100,33 @@ class BadRecords:
     def _add(self, error: Exception, record: object, given: Place) -> None:
         self.count += given.rows
         if len(self.listed) < LISTED_MAX:
-            file, line, row, _ = self._completed(given)
+            file, line, row, _ = self._complete_place(given)
             message = without_addresses(_message(error))  # so that each attempt lists the same
             text = record_text(record, CHARACTERS_MAX + 1)
             self._list(
-                SetAside(_cut(file), int(line), int(row), given.rows, _cut(text), _cut(message))
+                SetAside(
+                    _truncate(file),
+                    int(line),
+                    int(row),
+                    given.rows,
+                    _truncate(text),
+                    _truncate(message),
+                )
             )
         if problem := over_count(self._limit, self.count):
             too_many = TooManyBadRecords(f"{problem}. The last error: {_message(error)}")
             too_many.add_note(listing(self.listed))
             raise too_many from error
 
-    def _list(self, one: SetAside) -> None:
-        """Keep the order of a file's lines, though a reader of tables is ahead of the functions."""
+    def _list(self, record: SetAside) -> None:
+        """Insert a bad record in line order, since table readers run ahead of functions."""
         later = takewhile(
-            lambda other: other.file == one.file and 0 < one.line < other.line,
+            lambda other: other.file == record.file and 0 < record.line < other.line,
             reversed(self.listed),
         )
-        self.listed.insert(len(self.listed) - len(list(later)), one)
+        self.listed.insert(len(self.listed) - len(list(later)), record)
 
-    def _completed(self, given: Place) -> Place:
+    def _complete_place(self, given: Place) -> Place:
         entries = self._entries()
         current = Place() if entries.are_records else entries.place
         if given.file or given.line or given.row:
@@ -128,10 +137,10 @@ class BadRecords:
 
 
 def listing(listed: Sequence[SetAside | BadRecordView]) -> str:
-    """The first bad records, for an error."""
+    """Format the first few bad records as lines for an error message."""
     lines = (
-        f"  {file_place(one.file, one.line, one.row, one.count) or 'a record'}: {one.error}"
-        for one in listed[:IN_ERROR_MAX]
+        f"  {file_place(bad.file, bad.line, bad.row, bad.count) or 'a record'}: {bad.error}"
+        for bad in listed[:IN_ERROR_MAX]
     )
     return "\n".join(["The first bad records:", *lines])
 
@@ -140,36 +149,38 @@ def _message(error: Exception) -> str:
     return str(error) if isinstance(error, BadRow) else last_line(error)
 
 
-def _cut(text: str) -> str:
+def _truncate(text: str) -> str:
     text = Mask.current.apply(text)
     is_long = len(text) > CHARACTERS_MAX
     return escape_surrogates(f"{text[: CHARACTERS_MAX - 3]}..." if is_long else text)
 
 
-def _held(records: Iterator[Any], take: Take, bytes_max: int) -> Iterable[Any]:
-    """Snapshots of all records; beyond `bytes_max`, the rest follows as it is made."""
+def _buffer_records(records: Iterator[Any], take: Take, bytes_max: int) -> Iterable[Any]:
+    """Copy records into a list up to `bytes_max`, and stream the rest without buffering."""
     held: list[Any] = []
-    count, size = FIRST_CHUNK_RECORDS, 0
+    count = FIRST_CHUNK_RECORDS
+    size = 0
     while size <= bytes_max:
         chunk = take(records, count)
         before = len(held)
         held += zip(chunk.keys, chunk.values, strict=True) if type(chunk) is PairColumns else chunk
         if len(held) - before < count:
             return held
-        count, size = min(2 * count, CHUNK_RECORDS), size + _bytes_of(chunk)
-    return chain(held, _not_held(records))
+        count = min(2 * count, CHUNK_RECORDS)
+        size = size + _bytes_of(chunk)
+    return chain(held, _stream_remainder(records))
 
 
 def _bytes_of(chunk: Sequence[Any]) -> int:
-    if all(issubclass(type(one), ManyRecords) for one in chunk):
-        return sum(ENTRY_BYTES + one.table.nbytes for one in chunk)
+    if all(issubclass(type(record), ManyRecords) for record in chunk):
+        return sum(ENTRY_BYTES + record.table.nbytes for record in chunk)
     try:
         return len(chunk) * entry_bytes(*columns(chunk))
     except BadRecord:  # the collector reports it
         return len(chunk) * ENTRY_BYTES
 
 
-def _not_held(records: Iterator[Any]) -> Iterator[Any]:
+def _stream_remainder(records: Iterator[Any]) -> Iterator[Any]:
     try:
         yield from records
     except Exception as error:

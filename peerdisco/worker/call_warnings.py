@@ -1,7 +1,7 @@
-"""Hands the warnings of calls to their task, which reports them for the program to show.
+"""Captures the Python warnings of a user's function, so that its task can report them.
 
 The worker's warning filters still apply, and a call that records or logs its warnings keeps them.
-Next: `peerdisco/spec/call_warnings.py`.
+`peerdisco/spec/call_warnings.py` defines the format of the reports.
 """
 
 from __future__ import annotations
@@ -39,7 +39,8 @@ def reported_in(reported: dict[str, None]) -> Iterator[None]:
 
 def intercept() -> None:
     """Replace `warnings.showwarning`, so that the warnings of calls go to their task."""
-    show_as_usual, pid = warnings.showwarning, os.getpid()
+    show_as_usual = warnings.showwarning
+    pid = os.getpid()
 
     def show(
         message: Warning | str,
@@ -51,14 +52,14 @@ def intercept() -> None:
     ) -> None:
         reported = _Current.reported if file is None and os.getpid() == pid else None
         if reported is None or not _report(
-            reported, _described(str(message), category, filename, lineno)
+            reported, _describe_warning(str(message), category, filename, lineno)
         ):
             show_as_usual(message, category, filename, lineno, file, line)
 
     warnings.showwarning = show
 
 
-def _described(message: str, category: type[Warning], file: str, line: int) -> CallWarning:
+def _describe_warning(message: str, category: type[Warning], file: str, line: int) -> CallWarning:
     frames = (frame for frame, _ in walk_stack(None) if frame.f_code.co_filename == file)
     module = next((str(frame.f_globals.get("__name__", "")) for frame in frames), "")
     name = f"{category.__module__}.{category.__name__}".removeprefix("builtins.")

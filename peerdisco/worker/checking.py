@@ -1,7 +1,7 @@
 """`CheckTask`: the checks that a node needs from a worker before it restores stored outputs.
 
 It calls none of the job's functions. Files are opened here since one that hangs must not block the
-node, and fsspec is loaded only in workers. Next: `runner/restore_or_run.py`.
+node, and fsspec is loaded only in workers. See also `runner/restore_or_run.py`.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from peerdisco.worker.tasks import Task
 
 
 class CheckTask(Task):
-    """Notes the present versions of its inputs, or takes over or discards parts in a folder."""
+    """Checks input versions, or reuses or discards output files, without running the job's code."""
 
     def steps(self) -> Generator[None, None, list[Segment]]:
         assert self._request.check is not None

@@ -1,6 +1,6 @@
-"""The environment of a task's functions: files, side results, profile and reports.
+"""Provides the context in which a task's functions run: files, side results and profiling.
 
-Next: `tasks.py` and `stages.py`, which run the functions.
+`tasks.py` and `stages.py` run the functions.
 """
 
 from __future__ import annotations
@@ -72,7 +72,7 @@ class TaskContext:
         self.counters: Counters = ()
         task = request.assignment
         steps = functions.spec.stages[task.stage : task.stage + 1] if functions.spec else ()
-        scans = not task.stage or any(one.inputs for one in steps)
+        scans = not task.stage or any(stage.inputs for stage in steps)
         may_repeat = supports(task.wire, Feature.FINDINGS) and scans and not task.batch
         self._facts = TaskFacts(
             jobname=task.job,
@@ -91,7 +91,7 @@ class TaskContext:
             contributed=task.contributed,
             put_version=task.put_version,
             has_items=task.batch is not None,
-            calls={one.step: one for step in steps for one in step.calls},
+            calls={limits.step: limits for step in steps for limits in step.calls},
             retries=functions.spec.options.retries if functions.spec else None,
             retry_on=functions.options.retry_on,
             functions=functions,
@@ -100,12 +100,15 @@ class TaskContext:
 
     @property
     def findings(self) -> Findings:
-        """What the task has reported; nothing if it only samples, since the real maps follow."""
+        """The findings that the task has reported.
+
+        A sampling task has none, as the real maps follow.
+        """
         is_sampling = self._request.assignment.sample_keys
         return () if is_sampling else tuple(sorted(self._facts.reported or ()))
 
     def counted(self) -> Counters:
-        """The counters now, also within a step. Raises OverflowError."""
+        """Return the task's current counters, even during a step. Raises OverflowError."""
         return counters.reported(self._facts.counts)
 
     def add_inputs(self, inputs: Sequence[LocalInput]) -> None:
@@ -148,17 +151,22 @@ class TaskContext:
 
     def observed(self, task: Task) -> Observed:
         """Return the input versions and task attributes that the finished task has depended on."""
-        facts, assignment = self._facts, self._request.assignment
+        facts = self._facts
+        assignment = self._request.assignment
         asked = set(facts.asked)
         if facts.programs:
             texts = [*map(os.fsencode, facts.programs), *self._scripts]
-            named = (one for one in VARIABLES if any(one.encode() in text for text in texts))
+            named = (
+                task_input
+                for task_input in VARIABLES
+                if any(task_input.encode() in text for text in texts)
+            )
             asked.update(map(VARIABLES.__getitem__, named))
         if self._profile is not None:  # the profile's key contains the task's number
             asked.add("taskid")
         # The key of a task has the names of the job's inputs, but not those of kept outputs.
         is_grouped = not assignment.reads_job_inputs
-        reads_kept = is_grouped or any(one.digest for one in assignment.inputs)
+        reads_kept = is_grouped or any(task_input.digest for task_input in assignment.inputs)
         if reads_kept and ("urls" in asked or (is_grouped and "inputs" in asked)):
             asked.add("jobname")
         if not reads_kept:
@@ -177,7 +185,7 @@ class TaskContext:
         kept = self._facts.side_results
         if self._profile is not None:
             key = PROFILE_KEY.format(stage=self._facts.stage, task=self._facts.taskid)
-            kept[key] = _encoded(self._profile)
+            kept[key] = _encode_profile(self._profile)
         if not (kept or bad):
             return None
         path = f"{self._request.output_directory}/side-results"
@@ -212,7 +220,7 @@ class TaskContext:
             importlib.invalidate_caches()  # some of them may be modules
 
 
-def _encoded(profile: cProfile.Profile) -> bytes:
+def _encode_profile(profile: cProfile.Profile) -> bytes:
     """Encode a profile's statistics in the layout of `pstats`, without the callers."""
     profile.create_stats()
     stats: Any = profile.stats

@@ -37,10 +37,10 @@ def describe_record(
         for call, mapper in product(calls, maps):
             if mapper is not None and call.tb_frame.f_code is _code_of(mapper):
                 entry = next(iter(inspect.signature(mapper).parameters))
-                return f"{entry} = {_shortened(call.tb_frame.f_locals[entry])}"
+                return f"{entry} = {_format_value(call.tb_frame.f_locals[entry])}"
         values = calls[0].tb_frame.f_locals
         return ", ".join(
-            f"{name} = {_shortened(values[name])}"
+            f"{name} = {_format_value(values[name])}"
             for name in dict.fromkeys(loop_variables(calls[0]))
             if name in values and not isinstance(values[name], Iterator)
         )
@@ -48,23 +48,23 @@ def describe_record(
 
 
 def record_text(record: object, characters_max: int) -> str:
-    """The beginning of a line, without its end; or a shortened `repr` of any other record."""
+    """Return the start of a line without its line ending, or a short `repr` of any other record."""
     if isinstance(record, bytes):
         record = record[: 4 * characters_max].decode(errors="backslashreplace")
     if isinstance(record, str):
         return record[:characters_max].removesuffix("\n").removesuffix("\r")
     with suppress(Exception):  # the user's objects may fail in any way
-        return _shortened(record)
+        return _format_value(record)
     return f"<{type(record).__name__}>"
 
 
 def without_addresses(text: str) -> str:
-    """A text without the memory addresses of objects."""
+    """Remove memory addresses, as in `<Foo at 0x1234>`, from a string."""
     return _ADDRESS.sub(">", text)
 
 
 def _code_of(function: Any) -> object:
-    """The code of a callable, which may be decorated, bound, a partial or an object; or None."""
+    """Return the code object of a function, method, partial or callable object, or None."""
     function = function.func if isinstance(function, partial) else function
     if isinstance(function, PerProcess):
         function = function.method or function
@@ -72,8 +72,8 @@ def _code_of(function: Any) -> object:
     return getattr(function, "__code__", None) or getattr(function.__call__, "__code__", None)
 
 
-def _shortened(value: object) -> str:
-    """A value in one line of limited length, without addresses, which differ between attempts."""
+def _format_value(value: object) -> str:
+    """Format a value as one short line, without memory addresses, which differ between attempts."""
     short = reprlib.Repr()
     short.maxlevel = 3
     short.maxstring = short.maxother = short.maxlong = VALUE_CHARACTERS_MAX

@@ -73,7 +73,7 @@ def explain(
     functions: Functions | None = None,
     sources: Iterable[bytes] = (),
 ) -> TaskError:
-    """The TaskError for an exception that ended a task.
+    """Convert the exception that ended a task to a `TaskError`.
 
     `url` and `record` are the task's position in its input. `place` names the worker, in the last
     line of the traceback. `functions` are those of the job, if they could be loaded, and
@@ -114,7 +114,7 @@ def explain(
 
 
 def add_note(error: BaseException, note: str) -> None:
-    """Add a note unless it is there: the same exception may have been raised before."""
+    """Add a note to an exception, unless an earlier raise has already added the same note."""
     notes = vars(error).setdefault("__notes__", [])  # its class may be frozen
     if isinstance(notes, list) and note not in notes:
         notes.append(note)
@@ -126,7 +126,7 @@ def note_missing_module(error: BaseException, functions: Functions | None, task:
     spec = functions.spec if functions else None
     if not isinstance(cause, ModuleNotFoundError) or not cause.name or spec is None:
         return
-    is_listed = any(one.module == cause.name for one in spec.libraries)
+    is_listed = any(library.module == cause.name for library in spec.libraries)
     if is_listed or "." not in cause.name:  # else the library is there
         note = import_note(cause.name, spec.libraries, task.node, spec.environment, task.installer)
         add_note(error, note)
@@ -150,25 +150,31 @@ def traceback_of(error: BaseException, sources: Iterable[bytes]) -> str:
 
 
 def is_transient(error: BaseException, retry_on: tuple[type[Exception], ...]) -> bool:
-    """Whether the same call may succeed later: the network and devices recover, code does not."""
+    """Return True if retrying may succeed, as after a network error or an error in `retry_on`."""
     is_system_error = isinstance(error, OSError) and not isinstance(error, PERMANENT_OS_ERRORS)
     return is_system_error or isinstance(error, retry_on)
 
 
 def retry_pause_s(retry: int) -> float:
-    """The pause before a call's retry with this number, from 0."""
+    """Return the delay in seconds before a call's retry. Retries are numbered from 0."""
     return RETRY_PAUSES_S[min(retry, len(RETRY_PAUSES_S) - 1)]
 
 
 def blame_record(error: Exception, is_bad_record: bool) -> None:
-    """Decide `is_fault_of_record` for an error, from how the job's other calls have fared."""
+    """Mark an exception as caused, or not caused, by its record.
+
+    `is_fault_of_record` obeys this.
+    """
     vars(error)[_IS_BAD_RECORD] = is_bad_record
 
 
 def is_fault_of_record(error: Exception, retry_on: tuple[type[Exception], ...]) -> bool:
-    """Whether an error would be the same on any node at any time, so that skipping is right."""
+    """Return True if an error is caused by the record itself, so that skipping it is safe."""
     codes = (frame.f_code for frame, _ in traceback.walk_tb(error.__traceback__))
-    if any(one.co_qualname in _OF_THE_TASK and one.co_filename.startswith(_OURS) for one in codes):
+    if any(
+        member.co_qualname in _OF_THE_TASK and member.co_filename.startswith(_OURS)
+        for member in codes
+    ):
         return False
     if _IS_BAD_RECORD in vars(error):
         return bool(vars(error).pop(_IS_BAD_RECORD))
@@ -180,14 +186,17 @@ def is_fault_of_record(error: Exception, retry_on: tuple[type[Exception], ...]) 
     if isinstance(error, of_job | DataError | TimedOut) or _follows_outage(error):
         return False
     if isinstance(error, ExceptionGroup) and not all(
-        is_fault_of_record(one, retry_on) for one in error.exceptions
+        is_fault_of_record(member, retry_on) for member in error.exceptions
     ):
         return False
     return _kind_of(error) is ErrorKind.USER and not is_transient(error, retry_on)
 
 
 def _follows_outage(error: BaseException) -> bool:
-    """Whether an error or one of its causes is an outage; `raise ValueError from` overrules it."""
+    """Return True if an error or one of its causes is an outage, such as a lost connection.
+
+    An explicit `raise ValueError(...) from error` ends the search.
+    """
     for _ in range(CAUSES_MAX):
         if isinstance(error, OUTAGES):
             return True
@@ -211,7 +220,7 @@ def _kind_of(error: BaseException) -> ErrorKind:
 
 
 def _needs_no_type_name(error: BaseException) -> bool:
-    """Whether the message is complete by itself; a user's error needs the name of its type."""
+    """Return True for peerdisco's own errors, whose messages are clear without the type's name."""
     ours = (
         CorruptRecords | InputError | UnreadableKind | BadRow | BadRecord | BadFunctions | BadPack
     )
@@ -219,7 +228,7 @@ def _needs_no_type_name(error: BaseException) -> bool:
 
 
 def last_line(error: BaseException) -> str:
-    """The type and the first line of the message, as in a traceback."""
+    """Return an exception's type and the first line of its message, with credentials masked."""
     kind = type(error)
     is_plain = kind.__module__ in ("builtins", "__main__")
     name = kind.__qualname__ if is_plain else f"{kind.__module__}.{kind.__qualname__}"
@@ -231,7 +240,7 @@ def last_line(error: BaseException) -> str:
 
 
 def _raised_by_us(error: BaseException) -> bool:
-    """Whether peerdisco made the call that failed, as on a full disk, and not the user's code."""
+    """Return True if the failing call was made by peerdisco, and not by the user's code."""
     for frame in reversed(traceback.extract_tb(error.__traceback__)):
         if frame.filename.startswith(_OURS):
             return True
@@ -252,14 +261,17 @@ def _user_traceback(error: BaseException) -> str:
 
 
 def _record_line(error: BaseException, functions: Functions) -> str:
-    """The line of a traceback that shows the record; empty if no variable holds it."""
-    calls, trace = [], error.__traceback__
+    """Return a traceback line that shows the failed record, or an empty string if it is unknown."""
+    calls = []
+    trace = error.__traceback__
     while trace is not None:
         if not trace.tb_frame.f_code.co_filename.startswith(_HIDDEN):
             calls.append(trace)
         trace = trace.tb_next
     options = functions.options
-    shown = describe_record(calls, [one.map for one in (options, *options.by_input.values())])
+    shown = describe_record(
+        calls, [input_options.map for input_options in (options, *options.by_input.values())]
+    )
     return f"  (record: {escape_surrogates(mask_credentials(shown))})\n" if shown else ""
 
 
@@ -316,16 +328,20 @@ def _loadable_or_none(value: Any) -> Any:
 
 
 def plain_attributes(attributes: dict[str, Any]) -> dict[str, Any]:
-    """An exception's numbers and short texts, which its message may need, as of urllib's."""
+    """Return only the attributes of an exception that are numbers or short strings.
+
+    Some exceptions, such as urllib's, need these to format their message.
+    """
     return {
-        name: one
-        for name, one in attributes.items()
-        if type(one) in (int, float) or (type(one) is str and len(one) <= MESSAGE_CHARACTERS_MAX)
+        name: value
+        for name, value in attributes.items()
+        if type(value) in (int, float)
+        or (type(value) is str and len(value) <= MESSAGE_CHARACTERS_MAX)
     }
 
 
 class LimitedBuffer(io.BytesIO):
-    """Refuses a large pickle before all of it is copied, since it may fill most of the memory."""
+    """A buffer that raises ValueError as soon as it would exceed a size limit."""
 
     def __init__(self, bytes_max: int) -> None:
         super().__init__()

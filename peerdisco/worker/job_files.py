@@ -23,7 +23,7 @@ _REASONS = {
 
 @contextmanager
 def creating(name: str) -> Iterator[None]:
-    """Raises BadFunctions if the block fails over a file's name; a full disk stays an OSError."""
+    """Convert errors caused by a bad file name to BadFunctions. Other errors pass unchanged."""
     try:
         yield
     except (OSError, ValueError) as error:  # ValueError: a null byte or a lone surrogate

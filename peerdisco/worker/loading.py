@@ -2,7 +2,7 @@
 
 Packs are cached for a job's next tasks, but unpickled again for every task. Otherwise, changes that
 a function makes to its globals or classes would affect later tasks in this worker; only a
-persistent process wants that (`persistent.py`). Next: `tasks.py`, which calls the functions.
+persistent process wants that (`persistent.py`). See also `tasks.py`, which calls the functions.
 """
 
 from __future__ import annotations
@@ -128,14 +128,15 @@ class WorkerOptions:
         known = _fields_in(named, cls)
         if (stages := known.get(STAGES)) is not None:
             known[STAGES] = {
-                name: StageOptions(**_fields_in(one, StageOptions)) for name, one in stages.items()
+                name: StageOptions(**_fields_in(options, StageOptions))
+                for name, options in stages.items()
             }
         inputs = known.get("by_input", {})
-        known["by_input"] = {name: cls.from_mapping(one) for name, one in inputs.items()}
+        known["by_input"] = {name: cls.from_mapping(options) for name, options in inputs.items()}
         return cls(**known)
 
     def stage(self, name: str) -> StageOptions:
-        """The options of a stage, of a pipeline or a classic job. Raises BadFunctions."""
+        """Return the options of a stage of a pipeline or a map-reduce job. Raises BadFunctions."""
         if self.output and name == COMMIT:
             return StageOptions()
         if self.stages is not None:
@@ -158,12 +159,12 @@ class WorkerOptions:
 
 def _fields_in(named: Mapping[str, Any], kind: type[Any]) -> dict[str, Any]:
     fields = kind.__dataclass_fields__
-    return {name: one for name, one in named.items() if name in fields and one is not None}
+    return {name: value for name, value in named.items() if name in fields and value is not None}
 
 
 @dataclass(frozen=True, slots=True)
 class Functions:
-    """A job as one task has loaded it: its options, and its parameters, which are still pickled.
+    """The loaded functions and options of a job. The parameters stay pickled until requested.
 
     Attributes:
         spec: The pack's spec without its inputs, which may be many.
@@ -181,13 +182,13 @@ class Functions:
     kept: dict[type, Any] = field(default_factory=dict, compare=False)
 
     def params(self) -> Any:
-        """A fresh copy of the job's parameters, or empty ones. Raises BadFunctions."""
-        params = _loaded("parameters", self.loader, self.payload.params, self.payload)
+        """Unpickle a fresh copy of the job's parameters. Raises BadFunctions."""
+        params = _unpickle("parameters", self.loader, self.payload.params, self.payload)
         return Params() if params is None else params
 
 
 class FunctionCache:
-    """The most recently used job packs. `loader` makes one for each task, given the pack's path."""
+    """Caches recently used job packs. `loader` creates an unpickler for each task from a path."""
 
     def __init__(self, files: Files, loader: Callable[[str], Loader] | None = None) -> None:
         self._files = files
@@ -206,7 +207,7 @@ class FunctionCache:
         return functions
 
     def load(self, pack_id: str, path: str) -> Functions:
-        """The functions of a pack. Raises OSError, BadPack, and BadFunctions."""
+        """Unpickle the functions of a job pack. Raises OSError, BadPack and BadFunctions."""
         slot = (pack_id, path)
         if (prepared := self._prepared.pop(slot, None)) is not None:
             return prepared
@@ -228,7 +229,7 @@ class _Pickled:
 
     def load(self, loader: Loader) -> Functions:
         try:
-            named = _loaded("functions", loader, self.payload.functions, self.payload)
+            named = _unpickle("functions", loader, self.payload.functions, self.payload)
         except BadFunctions as error:
             if self.cloudpickle == cloudpickle.__version__:
                 raise
@@ -254,7 +255,7 @@ def _read(files: Files, path: str) -> _Pickled:
     )
 
 
-def _loaded(what: str, loader: Loader, data: bytes, payload: jobpack.Payload) -> Any:
+def _unpickle(what: str, loader: Loader, data: bytes, payload: jobpack.Payload) -> Any:
     try:
         return loader.load(data, payload.modules)
     except Exception as error:

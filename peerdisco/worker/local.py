@@ -48,11 +48,17 @@ from peerdisco.spec.bad_records import (
     over_share,
 )
 from peerdisco.spec.column_orders import order_warnings
-from peerdisco.spec.contributions import MARK, Gathered, Wanted, gathered, told
-from peerdisco.spec.counters import summed
-from peerdisco.spec.findings import BYTES_MAX, TOO_LARGE, Findings, joined, size_of
+from peerdisco.spec.contributions import (
+    MARK,
+    Gathered,
+    Wanted,
+    group_contributions,
+    summarize_contributions,
+)
+from peerdisco.spec.counters import sum_counters
+from peerdisco.spec.findings import BYTES_MAX, TOO_LARGE, Findings, merge_findings, size_of
 from peerdisco.spec.running_task import RUNNING, CallHost
-from peerdisco.spec.sampling import keys_per_task, sampled
+from peerdisco.spec.sampling import choose_sample_inputs, keys_per_task
 from peerdisco.spec.written_output import is_writing
 from peerdisco.worker.bad_records import listing
 from peerdisco.worker.context import TaskContext
@@ -72,7 +78,7 @@ HERE = "this process"
 
 
 class Setting(Enum):
-    """How much of a worker process a task finds."""
+    """Which parts of a worker process's environment are provided to a task that runs locally."""
 
     WORKER = "its own working directory, the ready-made functions as builtins, and shell commands"
     DISCREET = "only the side results of other tasks, and a folder for temporary files"
@@ -122,7 +128,8 @@ class LocalRunner:
         self._persistent: Persistent | None = None
         self._split_copies: dict[str, Path] = {}
         """The local copy of each split file, which all of its splits read."""
-        self._sample_keys, self._ranges = 0, ""
+        self._sample_keys = 0
+        self._ranges = ""
         self._column_orders: dict[str, int] = {}
         self.side_results: dict[str, bytes] = {}
         self.counters: dict[int, dict[str, int]] = {}
@@ -146,9 +153,13 @@ class LocalRunner:
         """Sample the inputs to find the key ranges, if the job needs them. Call before its maps."""
         if not self._spec.by_ranges:
             return
-        chosen = sampled(inputs)
+        chosen = choose_sample_inputs(inputs)
         self._sample_keys = keys_per_task(self._spec.partitions, len(chosen))
-        samples = [made for at, one in enumerate(chosen) for made in self.run(0, at, 0, [one])]
+        samples = [
+            output
+            for number, sample_input in enumerate(chosen)
+            for output in self.run(0, number, 0, [sample_input])
+        ]
         self.run(1, 0, 0, samples)
         self._sample_keys = 0
         self.counters.clear()
@@ -158,16 +169,18 @@ class LocalRunner:
         self._tallies.clear()
 
     def repeats(self) -> bool:
-        """Call after each stage. If it has to run again, this forgets its first round."""
+        """Return True if the last stage must run again, and if so discard its first round."""
         if not self._reported:
             return False
-        self.findings, self._reported = joined([self.findings, self._reported]), {}
+        self.findings = merge_findings([self.findings, self._reported])
+        self._reported = {}
         if size_of(self.findings) > BYTES_MAX:
             raise ValueError(TOO_LARGE)
-        stage, name = self._stage, self._spec.stages[self._stage].name
+        stage = self._stage
+        name = self._spec.stages[self._stage].name
         self.repeated.add(stage)
-        self._bad_records = [one for one in self._bad_records if one.stage != name]
-        self.contributions = [one for one in self.contributions if one[0] != stage]
+        self._bad_records = [entry for entry in self._bad_records if entry.stage != name]
+        self.contributions = [entry for entry in self.contributions if entry[0] != stage]
         self.side_results = dict(self._put_before)
         for sums in (
             self.counters,
@@ -180,11 +193,13 @@ class LocalRunner:
         return True
 
     def contributions_before(self, stage: int) -> dict[str, Gathered]:
-        return gathered((one[1:] for one in self.contributions if one[0] < stage), self._marks)
+        return group_contributions(
+            (entry[1:] for entry in self.contributions if entry[0] < stage), self._marks
+        )
 
     def use_ranges(self, url: str) -> None:
-        """In place of `sample`, take the ranges that a cluster has found."""
-        self._ranges = self._staged(Input((url,)), self._folder / "ranges").path
+        """Use the key ranges that a cluster has already computed, instead of calling `sample`."""
+        self._ranges = self._stage_input(Input((url,)), self._folder / "ranges").path
 
     def run(
         self,
@@ -201,9 +216,10 @@ class LocalRunner:
         self._attempts += 1
         if stage != self._stage:
             self._stage, self._put_before = stage, dict(self.side_results)
-        own = gathered(one[1:] for one in self.contributions if one[0] == stage)
-        totals = {name: one.total for name, one in own.items()}
-        spec, home = self._spec, f"task-{self._attempts}"
+        own = group_contributions(entry[1:] for entry in self.contributions if entry[0] == stage)
+        totals = {name: group.total for name, group in own.items()}
+        spec = self._spec
+        home = f"task-{self._attempts}"
         assignment = Assignment(
             job=spec.name,
             pack="",
@@ -223,12 +239,9 @@ class LocalRunner:
             is_alone=is_alone,
             share=share,
             is_repeated=stage in self.repeated,
-            contributed=told(self.contributions_before(stage), totals),
+            contributed=summarize_contributions(self.contributions_before(stage), totals),
         )
-        staged = tuple(
-            replace(self._staged(one, self._folder / f"{home}-input-{place}"), name=one.name)
-            for place, one in enumerate(inputs)
-        )
+        staged = self._stage_inputs(inputs, home)
         if self._persistent is not None and not self._persistent.serves(spec.name, stage):
             self._persistent = None
         work_directory = self._persistent.work_directory if self._persistent else f"{home}/work"
@@ -249,10 +262,18 @@ class LocalRunner:
             segments = self._run(request)
         if spec.stages[stage].calls:  # its objects were closed
             self._persistent = None
-        return [
-            Input(((self._folder / one.path).as_uri(),), one.label, one.size, number, one.records)
-            for one in segments
-        ]
+        return [self._as_input(segment, number) for segment in segments]
+
+    def _stage_inputs(self, inputs: Sequence[Input], home: str) -> tuple[LocalInput, ...]:
+        staged = []
+        for number, task_input in enumerate(inputs):
+            local = self._stage_input(task_input, self._folder / f"{home}-input-{number}")
+            staged.append(replace(local, name=task_input.name))
+        return tuple(staged)
+
+    def _as_input(self, segment: Segment, producer: int) -> Input:
+        url = (self._folder / segment.path).as_uri()
+        return Input((url,), segment.label, segment.size, producer, segment.records)
 
     @property
     def bad_records(self) -> BadRecordList:
@@ -260,7 +281,7 @@ class LocalRunner:
         return BadRecordList(records=tuple(self._bad_records), total=total)
 
     def check_bad_records(self, stage: int, *, is_complete: bool) -> None:
-        """Raises TooManyBadRecords where a coordinator would end the job."""
+        """Raise TooManyBadRecords in the cases where a coordinator would fail the job."""
         if self._reported:  # this round does not count
             return
         problem = over_count(self._spec.options.max_bad_records, self.bad_records.total)
@@ -297,18 +318,22 @@ class LocalRunner:
             self._warn(warning)
         stage = request.assignment.stage
         self._reported.update(dict.fromkeys(context.findings))
-        self.counters[stage] = summed([*self.counters.get(stage, {}).items(), *context.counters])
+        self.counters[stage] = sum_counters(
+            [*self.counters.get(stage, {}).items(), *context.counters]
+        )
         self.records_in[stage] = self.records_in.get(stage, 0) + task.records_in
         self.records_out[stage] = self.records_out.get(stage, 0) + task.records_out
         self.bytes_in[stage] = self.bytes_in.get(stage, 0) + sum(
             local.size for local in request.inputs
         )
         given = request.assignment.inputs if request.assignment.is_scan or not stage else ()
-        tally, source = self._tallies.setdefault(stage, {}), given[0].name if given else None
+        tally = self._tallies.setdefault(stage, {})
+        source = given[0].name if given else None
         add_to(tally, source, bad_records_in(context.counters), task.records_in)
         listed = task.bad_records.listed[: LISTED_MAX - len(self._bad_records)]
-        name, number = request.assignment.stage_name, request.assignment.task
-        self._bad_records += (one.view(name, number) for one in listed)
+        name = request.assignment.stage_name
+        number = request.assignment.task
+        self._bad_records += (record.view(name, number) for record in listed)
         if self._sample_keys:
             self._ranges = context.side_results.url if context.side_results else ""
         elif context.side_results is not None:
@@ -318,7 +343,7 @@ class LocalRunner:
     def _keep(self, stage: int, put: SideResults) -> None:
         with self._files.open_read(put.url) as file:
             records = read_records(file, trusted=True)
-            self.side_results.update(one for one in records if not one[0].startswith(MARK))
+            self.side_results.update(pair for pair in records if not pair[0].startswith(MARK))
         if put.contributed:  # versions are hashes of URLs, which must follow from the contents
             with (self._folder / put.url).open("rb") as file:
                 url = file_digest(file, "sha256").hexdigest()
@@ -359,37 +384,42 @@ class LocalRunner:
         url = self.contributions_before(self._stage)[wanted.name].urls[wanted.place]
         if url not in self._files_of:  # a task in the cluster has made it
             copy_path = self._folder / f"contributions-{len(self._files_of)}"
-            self._files_of[url] = self._staged(Input((url,)), copy_path).path
+            self._files_of[url] = self._stage_input(Input((url,)), copy_path).path
         with (self._folder / self._files_of[url]).open("rb") as file:
             return dict(read_records(file))
 
-    def _staged(self, one: Input, copy_path: Path) -> LocalInput:
+    def _stage_input(self, task_input: Input, copy_path: Path) -> LocalInput:
         """Make an input readable for the task, as `runner/staging.py` does on a node."""
-        url = one.urls[0]
+        url = task_input.urls[0]
         if url.startswith(RAW):
-            return LocalInput(url, InputKind.TEXT, text=raw_text(url), origin=one.origin)
+            return LocalInput(url, InputKind.TEXT, text=raw_text(url), origin=task_input.origin)
         if is_foreign(url):
-            return LocalInput(url, InputKind.LINES, origin=one.origin, split=one.split)
-        kind = InputKind.RECORDS if one.producer >= 0 else InputKind.LINES
+            return LocalInput(
+                url, InputKind.LINES, origin=task_input.origin, split=task_input.split
+            )
+        kind = InputKind.RECORDS if task_input.producer >= 0 else InputKind.LINES
         if not (url.startswith(FILE) and (path := Path(file_path(url))).exists()):
             assert self._fetch is not None
-            path = self._split_copies.setdefault(url, copy_path) if one.split else copy_path
+            path = self._split_copies.setdefault(url, copy_path) if task_input.split else copy_path
             if path == copy_path:
-                with self._fetch(one.urls) as source, path.open("wb") as target:
+                with self._fetch(task_input.urls) as source, path.open("wb") as target:
                     shutil.copyfileobj(source, target)
         size = path.stat().st_size
-        return LocalInput(url, kind, str(path), size=size, origin=one.origin, split=one.split)
+        return LocalInput(
+            url, kind, str(path), size=size, origin=task_input.origin, split=task_input.split
+        )
 
 
 def live_functions(functions: Mapping[str, Any]) -> Functions:
-    """Wraps the program's own function objects and options, which never went through a pack."""
+    """Wrap the program's own function objects and options as `Functions`, without pickling."""
     options = WorkerOptions.from_mapping(functions)
     return Functions(options, Payload(b"", b""), _ParamsCopier(functions.get("params")))
 
 
 def _position(request: RunTask, task: Task, error: Exception) -> str:
-    """The task and the record that it is reading, for a note on an exception."""
-    assignment, entries = request.assignment, task.entries
+    """Describe the task and the record that it is reading, for a note on an exception."""
+    assignment = request.assignment
+    entries = task.entries
     place = f"in {assignment.stage_name} task {assignment.task}"
     if not entries.url:
         return place

@@ -94,7 +94,7 @@ class LocalInput(Message, frozen=True, array_like=True, gc=False):
 
 
 class Check(Message, frozen=True, array_like=True):
-    """What a worker does in place of a task whose outputs are stored; see `checking.py`.
+    """Asks a worker to check or clean up stored outputs instead of running the task.
 
     Attributes:
         manifest: Lists the parts in a folder to take over; without one the task only observes.
@@ -111,7 +111,7 @@ IN_FOLDER = "folder "
 
 
 class Observed(Message, frozen=True, array_like=True):
-    """What a worker has seen a task depend on; see `runner/stamps.py`.
+    """The input versions and task attributes that a task depended on. See `runner/stamps.py`.
 
     Attributes:
         versions: The versions of the inputs that the task has opened, by their URLs.
@@ -177,13 +177,13 @@ class Progress(Message, frozen=True, array_like=True, tag="progress"):
 
 
 class Waiting(Message, frozen=True, array_like=True, tag="waiting"):
-    """The task now waits for exactly these of the jobs that its process has submitted."""
+    """Reports which of the jobs submitted by the task's process the task is now waiting for."""
 
     jobs: tuple[str, ...]
 
 
 class Completed(Message, frozen=True, array_like=True, tag="completed"):
-    """The task is over.
+    """Reports that a task has ended, with its outcome and whether its process can be reused.
 
     Attributes:
         outcome: Finished, whose output URLs are paths in the output directory, or Failed.
@@ -249,7 +249,7 @@ class InputsArrived(Message, frozen=True, array_like=True):
 
 
 class ExtentWanted(Message, frozen=True, array_like=True, tag="extent"):
-    """The task waits for a stream's bytes from an offset on; with `keep` it reads them later.
+    """Asks the node for a stream's bytes from an offset. With `keep`, the task reads them later.
 
     Attributes:
         size: If set, only this many bytes are fetched, and nothing ahead.
@@ -272,22 +272,22 @@ Response = InterimResponse | Completed
 
 
 def decode_request(frame: bytes) -> RunTask:
-    """The request in a frame. Raises BadMessage."""
+    """Decode a node's request from a frame. Raises BadMessage."""
     return decode(frame, RunTask)
 
 
 def decode_response(frame: bytes) -> Response:
-    """The response in a frame. Raises BadMessage."""
+    """Decode a worker's response from a frame. Raises BadMessage."""
     return decode(frame, Response)  # type: ignore[arg-type]  # a union is a type to msgspec, not to mypy
 
 
 def waits_for_node(frame: bytes) -> bool:
-    """Whether a frame of `Service.handle` needs the node's response before the next one."""
+    """Return True if the worker needs the node's reply to this frame before it can continue."""
     return frame[1:].startswith((encode("inputs"), encode("extent")))
 
 
 def escape_surrogates(text: str) -> str:
-    """The text with its lone surrogates escaped, since these cannot be encoded as UTF-8."""
+    """Escape the lone surrogates in a string, which cannot be encoded as UTF-8."""
     return text.encode("utf-8", "backslashreplace").decode()
 
 

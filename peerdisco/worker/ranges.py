@@ -30,10 +30,10 @@ def encoded_bounds(bounds: Any) -> bytes:
         writer.write(Batch(bounds, [None] * len(bounds), None))
     else:
         from peerdisco.dataflow.columns.columns import uncopied
-        from peerdisco.dataflow.columns.stored import encoded
+        from peerdisco.dataflow.columns.stored import encode_table
 
         writer = RecordWriter(file, TABLES_MAGIC)
-        writer.write(encoded(uncopied(bounds, (), "")))
+        writer.write(encode_table(uncopied(bounds, (), "")))
     writer.finish()
     return file.getvalue()
 
@@ -64,7 +64,10 @@ class Ranges:
 
     @property
     def of_tables(self) -> Any:
-        """The bounds for tables; None if there are none. Raises BadRecord."""
+        """The range bounds as a table, or None if there are none.
+
+        Raises BadRecord for pair bounds.
+        """
         if self._keys:
             raise BadRecord(MIXED)
         return self._table

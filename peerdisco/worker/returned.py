@@ -19,7 +19,7 @@ _SINCE = "(checked everywhere since 0.3.0)"
 
 
 def check_has_run(name: str, returned: Any, remedy: str) -> None:
-    """Raises BadFunctions if the call has only made a generator or a coroutine."""
+    """Raise BadFunctions if a call has returned a generator or a coroutine instead of running."""
     if iscoroutine(returned):
         returned.close()  # or Python would warn that it was never awaited
     if iscoroutine(returned) or isasyncgen(returned):

@@ -53,16 +53,20 @@ class SamplingTask(Task):
         return collector.finish()
 
     def _read_sample(self) -> Generator[None, None, float]:
-        """Map ever fewer entries; return the ratio of the input's size to the part read.
+        """Sample keys, and return the ratio of the input's size to the part that was read.
 
         The beginning of the input is enough unless its keys drift, as sorted ones do.
         """
-        entries, function, wanted = self.entries, self._map_function(), self._assignment.sample_keys
+        entries = self.entries
+        function = self._map_function()
+        wanted = self._assignment.sample_keys
         gauge = entries.gauge = Gauge()
         self._initialize(self._options.map_init, entries.stream)
-        share, may_stop = 0.0, True
+        share = 0.0
+        may_stop = True
         while True:
-            start, stride = entries.count, min(1 + entries.count // wanted, STRIDE_MAX)
+            start = entries.count
+            stride = min(1 + entries.count // wanted, STRIDE_MAX)
             # Take few entries at first, since each may be a whole table.
             count = min(1 + start // ENTRIES_PER_STEP, ENTRIES_PER_STEP)
             group = islice(entries.stream, 0, count * stride, stride)
@@ -71,7 +75,8 @@ class SamplingTask(Task):
             if entries.count == start:
                 return 1.0
             # Files are read in blocks, so the entries so far fill the blocks before the newest one.
-            before, share = share, gauge.share
+            before = share
+            share = gauge.share
             keys = len(self._sample or ())
             is_enough = keys >= wanted or (keys >= KEYS_MIN and before >= READ_SHARE)
             if may_stop and is_enough and 0 < before < share:
@@ -94,8 +99,8 @@ class SamplingTask(Task):
             from peerdisco.dataflow.columns.ranges import WEIGHT, TableKeys
 
             sample = KeySample(TableKeys(), 0)
-            for one in self.entries.tables():
-                sample.extend(one.table.select(one.keys), one.table[WEIGHT].to_pylist())
+            for table in self.entries.tables():
+                sample.extend(table.table.select(table.keys), table.table[WEIGHT].to_pylist())
                 yield
         else:
             sample = KeySample(PairKeys(), 0)

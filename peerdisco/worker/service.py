@@ -139,7 +139,8 @@ class Service:
         attempt = _Attempt(request, self._functions, files, self._task_for, kept)
         self.progress = lambda: attempt.progress(timing())
         cpu_start = self._cpu_clock()
-        steps, reported = 0, self._clock()
+        steps = 0
+        reported = self._clock()
         try:
             _check_bundles(request, files)
             yield from files.wait_for_all()
@@ -180,7 +181,7 @@ class Service:
         lasts = self.persistent is not None
         again = lasts or not attempt.is_isolated
         spans = self.persistent is not None and self.persistent.stage is None
-        inline = {one.path: one.data for one in segments if one.data}
+        inline = {segment.path: segment.data for segment in segments if segment.data}
         yield Completed(
             finished,
             again,
@@ -193,7 +194,7 @@ class Service:
         )
 
     def _start_timing(self, request: RunTask) -> Callable[[], Timing | None]:
-        """Return a function that says where the task's time has gone so far, if that is known."""
+        """Start timing a task, and return a function that reports its timing so far, or None."""
         if (usage := self._usage) is None:
             return lambda: None
         stopwatch = RUNNING.stopwatch = Stopwatch(self._clock, Phase.FUNCTIONS)
@@ -219,7 +220,7 @@ class Service:
 
 
 def _check_bundles(request: RunTask, files: InputStreams) -> None:
-    """Raises OSError unless the nodes have sent as many records as the coordinator expects."""
+    """Raise OSError unless the task has received as many records as the coordinator expects."""
     bundled = request.assignment.bundled
     if bundled is not None and files.bundled_records != bundled.records:
         raise OSError(f"the task got {files.bundled_records} records instead of {bundled.records}")
@@ -303,13 +304,23 @@ class _Attempt:
         """Write an index if the job needs one, and return the outputs and its digest, or ""."""
         assignment = self._request.assignment
         if not assignment.indexed:
-            outputs = (Output(s.label, s.path, s.size, s.records, s.by_url) for s in segments)
+            outputs = (
+                Output(output.label, output.path, output.size, output.records, output.by_url)
+                for output in segments
+            )
             return tuple(outputs), ""
         directory = self._request.output_directory
         segments = in_one_file(self._files, directory, segments)
         index = encode_index(
-            (one.label, one.offset, one.size, one.records, one.checksum, one.by_url)
-            for one in segments
+            (
+                segment.label,
+                segment.offset,
+                segment.size,
+                segment.records,
+                segment.checksum,
+                segment.by_url,
+            )
+            for segment in segments
         )
         if index:
             with self._files.open_write(f"{directory}/{INDEX}") as file:

@@ -132,7 +132,7 @@ class StageTask(Task):
         return result
 
     def _calls(self, state: Any) -> Iterator[tuple[int, Sequence[LocalInput]]]:
-        """The label and inputs of each call of `process`, in the order given by `input_hook`."""
+        """Yield the label and inputs for each call of `process`, in `input_hook` order."""
         labelled: dict[int, list[LocalInput]] = {}
         ignores_labels = hasattr(type(self._stage.process), "peerdisco_ignores_labels")
         is_range = self._stage.reads_range or ignores_labels
@@ -153,7 +153,8 @@ class StageTask(Task):
         # An input that nothing has begun to read stays open, since it may be read later.
         if self.entries.url:
             self.entries.close()
-        before, self.entries = self.entries, self._read(inputs)
+        before = self.entries
+        self.entries = self._read(inputs)
         self.entries.warnings, self.entries.bytes_in = before.warnings, before.bytes_in
         if not self._assignment.reads_job_inputs:  # only those may mix tables and pairs
             self.entries.shuffled = before.shuffled
@@ -228,13 +229,15 @@ class StageTask(Task):
     def _write_added(self) -> None:
         if self._tables is not None:
             raise BadRecord(f"{EITHER}; got a pair after Columns")
-        added, self._added, self._added_count = self._added, defaultdict(list), 0
+        added = self._added
+        self._added = defaultdict(list)
+        self._added_count = 0
         records = list(chain.from_iterable(added.values()))
         if self._direct is not None:
             self.collect(records, self._direct)
             return
-        for label, some in added.items():
-            self._written.add(label, some)
+        for label, pairs in added.items():
+            self._written.add(label, pairs)
         try:
             size = entry_bytes(*columns(records))
         except BadRecord as error:
@@ -306,9 +309,10 @@ class Interface:
     def partitioned_output(
         self, partitions: int | None = None, *, sparse: bool = False
     ) -> LabelOutput:
-        """Return an output that partitions by key into so many labels, or else the job's.
+        """Return an output that partitions records by key, by default into the job's `partitions`.
 
-        Each label gets each table, even without rows; with `sparse`, only label 0 does.
+        Every partition receives each table's schema, even without rows. With `sparse`, only
+        partition 0 does.
         """
         if partitions is None and not (partitions := self.partitions):
             raise BadRecord("partitioned_output needs a number, or a job with partitions='auto'")

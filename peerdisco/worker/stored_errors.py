@@ -102,7 +102,10 @@ def _mask(text: str, secrets: list[str]) -> str:
 
 
 def _sent_secrets(error: BaseException | None) -> list[str]:
-    """The keys in the request headers of an error and its causes; a server may echo them."""
+    """Return the secrets in the request headers of an error and its causes.
+
+    Servers may echo them.
+    """
     secrets = []
     for _ in range(DEPTH_MAX):
         if error is None:
@@ -235,15 +238,15 @@ class _Cleaner:
         body = _mask(body.decode("latin-1"), self._secrets).encode("latin-1")
         library = "" if self._as_plain_data else type(response).__module__.partition(".")[0]
         if library.startswith("httpx"):
-            made = sys.modules[library].Response(status, content=body, request=request)
-            made.headers.update(headers)  # only now, or it would decompress the body again
-            return made
+            replacement = sys.modules[library].Response(status, content=body, request=request)
+            replacement.headers.update(headers)  # only now, or it would decompress the body again
+            return replacement
         if library == "requests":
-            made = sys.modules[library].Response()
-            made.headers.update(headers)
-            vars(made).update(status_code=status, url=url, request=request, _content=body)
-            vars(made).update(reason=response.reason, encoding=response.encoding)
-            return made
+            replacement = sys.modules[library].Response()
+            replacement.headers.update(headers)
+            vars(replacement).update(status_code=status, url=url, request=request, _content=body)
+            vars(replacement).update(reason=response.reason, encoding=response.encoding)
+            return replacement
         text = body[:PLAIN_BODY_BYTES_MAX].decode(errors="replace")
         return SimpleNamespace(
             status_code=status, status=status, url=url, headers=headers, text=text, request=request

@@ -34,7 +34,7 @@ Reader = Callable[..., Any]
 def reader_of(
     streams: Sequence[Reader], reader: Reader | None, encoding: str | None = None
 ) -> Reader | None:
-    """One reader for a chain of input streams and the reader after them."""
+    """Combine a chain of input streams and a reader into one reader, or None if there are none."""
     own = [stream for stream in (*streams, reader) if stream not in (None, task_input_stream)]
     if not own:
         return None
@@ -43,34 +43,38 @@ def reader_of(
         return own[0]
 
     def read(file: Any, size: int, url: str, params: Any) -> Iterable[Any]:
-        made = chained(own, file, size, url, params)
+        result = apply_streams(own, file, size, url, params)
         raw = encoding == BYTES
         # Disco's streams may return objects that have `read`, but yield entries of their own.
-        is_file = isinstance(made, io.BufferedReader | io.BytesIO) if raw else hasattr(made, "read")
-        return _entries(made, url, raw=raw) if is_file else made
+        is_file = (
+            isinstance(result, io.BufferedReader | io.BytesIO) if raw else hasattr(result, "read")
+        )
+        return _entries(result, url, raw=raw) if is_file else result
 
     return read
 
 
-def chained(streams: Iterable[Reader | None], file: Any, size: int, url: str, params: Any) -> Any:
+def apply_streams(
+    streams: Iterable[Reader | None], file: Any, size: int, url: str, params: Any
+) -> Any:
     """Apply input streams to a file in turn, and return the last one's entries or file."""
     for stream in filter(None, streams):
-        made: Any = call_reader(built(stream), file, size, url, params)
-        if isinstance(made, tuple):
-            file, size, url = made if len(made) == 3 else (made[0], size, made[1])
+        result: Any = call_reader(built(stream), file, size, url, params)
+        if isinstance(result, tuple):
+            file, size, url = result if len(result) == 3 else (result[0], size, result[1])
         else:
-            file = made
+            file = result
     return file
 
 
 def _entries(file: BinaryIO, url: str, *, raw: bool) -> Iterator[Any]:
-    """The entries of a file that no stream has converted: records, or the lines of a text."""
+    """Iterate over the records or text lines of a file that no input stream has converted."""
     form, file = identify(file)
     return form.records(file, ReadOptions(name=url, trusted=True, raw=raw, terminated=True))
 
 
 def has_own_format(options: WorkerOptions) -> bool:
-    """Whether a stage of the job writes anything but record streams."""
+    """Return True if any stage of the job has output streams, which may write their own format."""
     stages = (options.stages or {}).values()
     classic = options.map_output_stream or options.reduce_output_stream
     return bool(classic) or any(stage.output_stream for stage in stages)
@@ -99,12 +103,12 @@ class OwnSegments(SegmentWriter):
 
     def finish(self, batches: Mapping[int, Iterable[Batch | Framed]]) -> list[Segment]:
         """Write the segments, then pass their records through the job's streams."""
-        return [self._converted(segment) for segment in super().finish(batches)]
+        return [self._convert(segment) for segment in super().finish(batches)]
 
-    def _converted(self, segment: Segment) -> Segment:
+    def _convert(self, segment: Segment) -> Segment:
         path = f"{self._target}/{segment.label}"
         file = CountedFile(self._files.open_write(path))
-        out = self._opened(file, segment.label, path)
+        out = self._open_streams(file, segment.label, path)
         with self._files.open_read(segment.path) as records:
             for key, value in read_records(records, trusted=True):
                 if (returned := out.add(key, value)) is not None:
@@ -115,12 +119,12 @@ class OwnSegments(SegmentWriter):
         self._files.remove(segment.path)
         return Segment(segment.label, path, file.size, segment.records, opaque=True)
 
-    def _opened(self, stream: Any, label: int, url: str) -> Any:
+    def _open_streams(self, stream: Any, label: int, url: str) -> Any:
         for function in map(built, self._streams):
             if function is task_output_stream:
                 continue
-            made = function(stream, label, url, *optional_params(function, self._params))
-            stream, url = made if isinstance(made, tuple) else (made, url)
+            result = function(stream, label, url, *optional_params(function, self._params))
+            stream, url = result if isinstance(result, tuple) else (result, url)
         if not hasattr(stream, "add"):
             raise BadFunctions(
                 f"the last output stream must return an object with add(key, value); "

@@ -42,7 +42,7 @@ from peerdisco.spec.job_options import is_total
 from peerdisco.spec.written_output import is_folder, shown
 from peerdisco.util import takes_out
 from peerdisco.worker.bad_records import BadRecords
-from peerdisco.worker.inputs.early_ends import all_watched, watched
+from peerdisco.worker.inputs.early_ends import chain_and_watch, watch_early_end
 from peerdisco.worker.inputs.entries import Entries, EntryCounter
 from peerdisco.worker.inputs.key_kinds import KeyKinds
 from peerdisco.worker.inputs.named_inputs import NamedInputs
@@ -93,7 +93,7 @@ class Task:
         self._params = functions.params()
         self._spec = functions.spec
         given = self._assignment.inputs
-        labels = [one.label for one in given] or [
+        labels = [task_input.label for task_input in given] or [
             self._assignment.label if local.label is None else local.label
             for local in request.inputs
         ]
@@ -191,7 +191,7 @@ class Task:
         raise BadFunctions(f"stage {self._assignment.stage_name!r} is neither map nor reduce")
 
     def place_of(self, error: BaseException) -> str:
-        """The line or rows at which a function has raised; empty if `entries.position` says all."""
+        """Describe the line or rows of an error, or return "" if the record number suffices."""
         frames = (frame.f_code.co_qualname for frame, _ in traceback.walk_tb(error.__traceback__))
         if any(name in _WRITERS for name in frames):
             return ""
@@ -202,7 +202,8 @@ class Task:
     def add_inputs(self, arrived: InputsArrived) -> None:
         """Take inputs that became available while the task ran."""
         self.arrived += zip(arrived.labels, arrived.inputs, strict=True)
-        self.lacks_inputs, self.is_waiting = not arrived.is_last, False
+        self.lacks_inputs = not arrived.is_last
+        self.is_waiting = False
 
     def _wait_for_more(self) -> Iterator[None]:
         self.is_waiting = True
@@ -240,13 +241,14 @@ class Task:
         return reader_of(stage.input_stream, stage.reader, self._encoding_for(name))
 
     def _read(self, inputs: Sequence[LocalInput]) -> Entries:
-        encoding, reader = self._options.encoding, None
+        encoding = self._options.encoding
+        reader = None
         if self.named.readers:
             inputs = [
-                with_unknown_format([one])[0]
-                if one.name and self._stage_for(one.name).input_stream
-                else one
-                for one in inputs
+                with_unknown_format([local_input])[0]
+                if local_input.name and self._stage_for(local_input.name).input_stream
+                else local_input
+                for local_input in inputs
             ]
         else:
             reader = self._reader_for("")
@@ -279,10 +281,11 @@ class Task:
         self._initialize(self._options.map_init, self.entries.stream)
         results = EntryCounter()
         while True:
-            start, done = self.entries.count, results.count
+            start = self.entries.count
+            done = results.count
             group = islice(self.entries.stream, ENTRIES_PER_STEP)
             returned = results.through(map(function, group, repeat(self._params)))
-            yield from self._collect(all_watched(MAP, self._warn, returned), collector)
+            yield from self._collect(chain_and_watch(MAP, self._warn, returned), collector)
             entries = self.entries.count - start
             if results.count - done != entries:
                 raise BadRecord("map raised StopIteration, which would silently end its input")
@@ -303,7 +306,7 @@ class Task:
         records = self._grouped()
         self._initialize(self._options.reduce_init, records)
         if not takes_out(function):
-            returned = watched(REDUCE, self._warn, function(records, self._params))
+            returned = watch_early_end(REDUCE, self._warn, function(records, self._params))
             yield from self._collect(iter(returned), collector)
         else:
             out = Out(self, collector, self._bare_collector)
@@ -314,7 +317,7 @@ class Task:
         return collector.finish()
 
     def _grouped(self) -> ReduceInput:
-        """The current entries as a reduce or a `process` function gets them."""
+        """Wrap the current entries in the object that a reduce or `process` function receives."""
         self._groups += 1  # a stage may read the parts of several calls side by side
         directory = f"{self._request.output_directory}/input-{self._groups}"
         memory = self._request.memory_bytes_max
@@ -382,9 +385,11 @@ class Task:
         self.entries.warnings[warning] = None
 
     def _map_collector(self) -> Collector:
-        options, params = self._options, self._params
+        options = self._options
+        params = self._params
         memory = self._request.memory_bytes_max
-        job, labels = self._assignment, self._map_labels()
+        job = self._assignment
+        labels = self._map_labels()
         pairs: Collector
         if self._direct is not None:
             pairs = self._direct
@@ -399,7 +404,7 @@ class Task:
                 params,
                 relabels=self._is_total,
                 check=self.copier.check_buffer,
-                watch=partial(watched, "combiner", self._warn),
+                watch=partial(watch_early_end, "combiner", self._warn),
             )
         else:
             pairs = RunCollector(
@@ -408,7 +413,8 @@ class Task:
         return EitherCollector(pairs, self._map_tables)
 
     def _map_labels(self) -> Labels:
-        job, options = self._assignment, self._options
+        job = self._assignment
+        options = self._options
         if self._is_total:
             return self._ranges.of_pairs
         partition = None if options.partition is None else built(options.partition)
@@ -476,7 +482,7 @@ def _required(stage: str, function: Function | None) -> Function:
 
 
 class Out:
-    """The `out` of a reduce with three arguments."""
+    """The `out` argument of a three-argument reduce function, which writes result records."""
 
     def __init__(self, task: Task, collector: Collector, bare: Callable[[], Collector]) -> None:
         self._task = task
@@ -506,7 +512,7 @@ class Out:
 
 
 def _check_store(output: str) -> None:
-    """Refuse, before the job's work, a folder into which its commit could move no part."""
+    """Raise BadFunctions early if the output's store cannot move files, as the commit requires."""
     from peerdisco.stores.urls import cannot_move  # most jobs write no folder
 
     if is_folder(output) and cannot_move(output):

@@ -55,7 +55,7 @@ from peerdisco.messages import Block, Library
 from peerdisco.program.by_value import ByValue
 from peerdisco.program.libraries import Imports, libraries_of
 from peerdisco.program.modules import as_libraries
-from peerdisco.spec.asynchrony import defined
+from peerdisco.spec.asynchrony import unwrap_callable
 from peerdisco.spec.call_limits import CallLimits
 from peerdisco.spec.call_options import CALL_OPTIONS, MAP_OPTIONS
 from peerdisco.spec.job_options import OPTIONS, BadOption, checked
@@ -156,7 +156,7 @@ class ItemJob:
         `iterables` from which the items come, to name an item in a message.
         Raises TypeError, BadJob, the errors of `Job.run`, and what `items` raises.
         """
-        if isasyncgenfunction(defined(function)):
+        if isasyncgenfunction(unwrap_callable(function)):
             raise BadJob("the function of a map cannot yield: let it return a list")
         limits = limits_of(function, options)
         options = {

@@ -39,7 +39,7 @@ from peerdisco.messages import WHOLE, Grouping, Input, JobSpec
 from peerdisco.node.coordination.state.grouping import InputGroup, TaskOutput, group, group_inputs
 from peerdisco.node.coordination.state.kept_outputs import node_of, output_address
 from peerdisco.spec.bad_records import TooManyBadRecords
-from peerdisco.spec.counters import visible
+from peerdisco.spec.counters import sum_user_counters
 from peerdisco.spec.file_groups import group_files
 from peerdisco.spec.job_options import AUTO, is_total
 from peerdisco.spec.sampling import STAGE_NAMES
@@ -175,7 +175,7 @@ class InlineJob:
             inputs=len(inputs),
             bad_records=self._bad_records.total,
             stages=tuple(stages),
-            counters=visible(pair for one in stages for pair in one.counters.items()),
+            counters=sum_user_counters(pair for one in stages for pair in one.counters.items()),
             results=tuple((url,) for url in self._outputs[-1]),
             side_results=self._write_side_results(runner.side_results),
             findings=runner.findings,
@@ -231,7 +231,7 @@ def _describe_stage(
         records_out=runner.records_out.get(stage, 0),
         bytes_in=runner.bytes_in.get(stage, 0),
         bytes_out=sum(output.size for labelled in outputs.values() for output in labelled),
-        counters=visible(runner.counters.get(stage, {}).items()),
+        counters=sum_user_counters(runner.counters.get(stage, {}).items()),
         description=step.description,
         decided=decided(spec.stages, stage, runner.contributions_before),
         repeated=stage in runner.repeated,

@@ -25,7 +25,7 @@ from peerdisco.client.storage.upload import upload
 from peerdisco.client.tagging.tagnames import WRITE_TOKEN_VARIABLE, default_token
 from peerdisco.client.warnings import warn
 from peerdisco.messages import Grouping, Input, JobSpec, StageSpec
-from peerdisco.spec.table_changes import REPLACE, Misfit, Write, parsed
+from peerdisco.spec.table_changes import REPLACE, Misfit, Write, parse_part_path
 from peerdisco.spec.table_folders import PARQUET, partition_folders
 from peerdisco.spec.written_output import (
     COMMIT,
@@ -103,7 +103,7 @@ def _check_tag(cluster: Cluster, output: str) -> None:
             ", but a job cannot hold a token, since every user can read it. Without one, write to "
             "another tag, and move its blobs: DDFS().put(tag, DDFS().blobs(other))"
         )
-    if not all(file and parsed(file.name) for file in files):
+    if not all(file and parse_part_path(file.name) for file in files):
         raise BadJob(
             f"the output {output} has data that is not the output of a job, which would be lost: "
             f"name another tag, or delete this one first (peerdisco ddfs rm {tag_name(output)})"
@@ -184,7 +184,7 @@ def is_external(entry: object) -> bool:
     if not os.path.isabs(place) or place.startswith(attempt.folder):
         return place.startswith(FILE) or is_foreign(place)
     is_table = any(os.path.exists(f"{place}/{marker}") for marker in (WRITES, SUCCESS))
-    return is_table or parsed(os.path.basename(place)) is not None
+    return is_table or parse_part_path(os.path.basename(place)) is not None
 
 
 def committed_parts(folder: str) -> list[str]:
@@ -199,7 +199,7 @@ def parts_by_table(names: Iterable[str]) -> dict[str, list[str]]:
     has_ledger = cache(lambda root: WRITES in _files(root)[0])
     tables: dict[str, list[str]] = {}
     for name in names:
-        if part := parsed(name.rpartition("/")[2]):
+        if part := parse_part_path(name.rpartition("/")[2]):
             *outer, innermost = _possible_roots(name)
             root = next(filter(has_ledger, outer if part.write else ()), innermost)
             path = name.removeprefix(root)
@@ -256,7 +256,7 @@ def _warn_of_uncommitted(folder: str, paths: Sequence[str]) -> None:
         return
     # A job that is committing, or has failed at it, still has its temporary folder.
     marks = _files(f"{folder.rstrip('/') or '.'}/{TEMPORARY}/")[0]
-    unowned = [path for path in paths if (part := parsed(path)) and part.mark not in marks]
+    unowned = [path for path in paths if (part := parse_part_path(path)) and part.mark not in marks]
     still_uncommitted = set(_ledger(folder).uncommitted) if unowned else set()
     if copied := [path for path in unowned if path in still_uncommitted]:
         warn(
@@ -278,7 +278,7 @@ def _uncommitted(names: Iterable[str]) -> set[str]:
     dropped = set()
     uncommitted: dict[str, list[str]] = {}
     for name in names:
-        if not ((part := parsed(name.rpartition("/")[2])) and part.write):
+        if not ((part := parse_part_path(name.rpartition("/")[2])) and part.write):
             continue
         for root in _possible_roots(name):
             if WRITES in files(root):
@@ -318,7 +318,7 @@ def only_committed(found: Sequence[L], named: Container[L]) -> list[L]:
         elif _RECORD.search(name):
             continue
         elif (
-            (part := parsed(file))
+            (part := parse_part_path(file))
             and not part.write
             and listed(folder)
             and file not in listed(folder)

@@ -28,7 +28,7 @@ from peerdisco.client.storage.upload import upload
 from peerdisco.client.transport.forking import PICKLING
 from peerdisco.client.warnings import warn
 from peerdisco.messages import JobSpec, Library, Need
-from peerdisco.spec.library_notes import described
+from peerdisco.spec.library_notes import describe_libraries
 from peerdisco.spec.option_checks import SAME
 from peerdisco.spec.wire_versions import Feature
 from peerdisco.worker.process.main_shim import PACK_VARIABLE, is_in_task
@@ -207,8 +207,8 @@ class Packages:
         libraries = [one for one in libraries if one.name not in WORKERS_NEED]
         if lacking := lacking_in(self.lock, libraries):
             raise BadJob(
-                f"the job's functions need {described(lacking)}, which its packages do not "
-                'include, and the libraries of the nodes are not used: add that, or pass "same"'
+                f"the job's functions need {describe_libraries(lacking)}, which its packages do "
+                'not include, and the libraries of the nodes are not used: add that, or pass "same"'
             )
 
     def _store(self, job: str, resolution: Resolution) -> None:

@@ -29,7 +29,7 @@ from peerdisco.client.storage.chunks import CHUNK_BYTES, LINE_BYTES_MAX, too_lon
 from peerdisco.client.storage.sources import UploadSource
 from peerdisco.dataflow.formats import PLAIN, identify
 from peerdisco.dataflow.reader_kinds import Dialect, needs_size
-from peerdisco.dataflow.snapshot_records import copied
+from peerdisco.dataflow.snapshot_records import deep_copy
 from peerdisco.dataflow.texts import streams
 from peerdisco.dataflow.texts.compression import DAMAGE_ERRORS
 from peerdisco.dataflow.texts.csv_parts import BEGINNING_BYTES, Layout
@@ -261,7 +261,7 @@ def _for_reader(
     size = 0
     if source.path is not None and file.seekable() and needs_size(chunking.reader):
         text = converted(file)
-        size = file.seek(0, io.SEEK_END) if text is file else streams.measured(text)
+        size = file.seek(0, io.SEEK_END) if text is file else streams.measure_size(text)
         file.seek(0)
     return converted(file), size
 
@@ -276,7 +276,7 @@ def _records(
             length = _size(record)
             if length > limit:
                 break
-            yield copied(record), length  # the reader may change it before it is written
+            yield deep_copy(record), length  # the reader may change it before it is written
             number += 1
         else:
             return

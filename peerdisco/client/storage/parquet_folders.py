@@ -7,7 +7,7 @@ import time
 from collections.abc import Callable
 from typing import NamedTuple
 
-from peerdisco.spec.table_changes import parsed
+from peerdisco.spec.table_changes import parse_part_path
 from peerdisco_common.bounded import BoundedDict
 from peerdisco_common.rest.file_names import file_name, is_file
 from peerdisco_common.rest.messages import TagView
@@ -33,7 +33,7 @@ def folder_of(tag: TagView, entries: list[list[str]], spelled: Callable[[str], s
     files: dict[str, list[str]] = {}
     for entry in entries:
         given = file.name if is_file(entry) and (file := file_name(entry)) else ""
-        is_part = parsed(given) is not None  # it may lie in the folders of its partitions
+        is_part = parse_part_path(given) is not None  # it may lie in the folders of its partitions
         name = spelled(given.removeprefix("./") if is_part else given)
         is_hidden = name.startswith(("_", "."))  # pyarrow skips these
         if not name.endswith(EXTENSION) or is_hidden or name in files:

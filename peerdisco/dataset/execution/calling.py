@@ -15,7 +15,7 @@ from typing import Any
 
 import pyarrow as pa
 
-from peerdisco.dataflow.snapshot_records import copied
+from peerdisco.dataflow.snapshot_records import deep_copy
 from peerdisco.dataset.plan.python_steps import Reject, RowFunction, check_flat_map_result
 from peerdisco.dataset.sql.engine import BATCH_ROWS
 from peerdisco.functions import bad_records
@@ -150,8 +150,8 @@ class LimitedCalls:
     def _calls(self, rows: Iterable[Any]) -> Iterator[Call]:
         for row in rows:
             # The previous step may mutate the row while later rows are being read.
-            snapshot = copied(row)
-            yield Call(partial(copied, (snapshot,)), (snapshot, self._place()))
+            snapshot = deep_copy(row)
+            yield Call(partial(deep_copy, (snapshot,)), (snapshot, self._place()))
 
 
 def call_each(step: RowFunction, arguments: Iterable[Any], reject: Reject) -> Iterator[Any]:

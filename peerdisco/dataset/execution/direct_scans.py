@@ -18,7 +18,7 @@ from typing import Any, BinaryIO, NamedTuple
 import pyarrow as pa
 from pyarrow import types
 
-from peerdisco.dataflow.columns.footers import footer_of, parsed
+from peerdisco.dataflow.columns.footers import footer_of, parse_footer
 from peerdisco.dataflow.columns.parquet import row_groups
 from peerdisco.dataflow.columns.statistics import has_misordered_decimals, may_hold
 from peerdisco.dataset.execution.source_files import SourceFiles
@@ -93,7 +93,7 @@ def _scan(
     bounds: Sequence[tuple[str, str, Any]],
     ending: ExitStack,
 ) -> DirectScan | None:
-    layout = parsed(footers[0]).schema
+    layout = parse_footer(footers[0]).schema
     if not _has_exact_columns(layout, schema):
         return None
     names = set(schema.names)
@@ -102,7 +102,7 @@ def _scan(
     condition = ""
     needed_files = []
     for (local, file), footer in zip(opened, footers, strict=True):
-        metadata = parsed(footer)
+        metadata = parse_footer(footer)
         if not metadata.schema.equals(layout) or has_misordered_decimals(metadata):
             return None
         number, count = (local.split.number, local.split.count) if local.split else (0, 1)

@@ -11,7 +11,7 @@ from itertools import pairwise
 import pyarrow as pa
 from pyarrow import compute, parquet, types
 
-from peerdisco.dataflow.columns.folders import folder_of, note_of, noted
+from peerdisco.dataflow.columns.folders import decode_note, folder_of, note_of
 from peerdisco.dataflow.columns.tables import for_parquet
 from peerdisco.dataflow.errors import BadRecord
 from peerdisco.dataset.tables.evolution import Evolution, fit_rows
@@ -62,7 +62,7 @@ class Layout:
         """
         stored = _as_stored(visible_schema(schema), lowercase_names(self.partition_by))
         if self.target:
-            table, keys = noted(self.target)
+            table, keys = decode_note(self.target)
             evolved = table if UNKNOWN in schema.names else self.evolution.apply(table, stored)
             return self.target if evolved == table else note_of(evolved, keys)
         fields = [find_field(stored, name) for name in self.partition_by]
@@ -87,7 +87,7 @@ class Layout:
         Yields the folder, the file metadata and the non-partition columns of each run.
         """
         note = self.note(table.schema, has_rows=bool(len(table)))
-        schema, keys = noted(note)
+        schema, keys = decode_note(note)
         table = fit_rows(table, schema, self.evolution) if self.target else conformed(table, schema)
         others = table.drop_columns(list(keys))
         ends = {0, len(table)}

@@ -13,7 +13,7 @@ import numpy as np
 import pyarrow as pa
 from pyarrow import compute
 
-from peerdisco.dataflow.columns.hashing import grouped
+from peerdisco.dataflow.columns.hashing import group_rows
 from peerdisco.dataflow.columns.ranges import table_labels
 from peerdisco.dataset.execution.spool import deserialize_table, serialize_table
 from peerdisco.dataset.plan.exchanges import Ranges
@@ -77,7 +77,7 @@ def split_into_ranges(
         if not len(table):
             yield 0, table
             continue
-        order, ends = grouped(table_labels(bounds, table.select([KEY])), len(bounds) + 1)
+        order, ends = group_rows(table_labels(bounds, table.select([KEY])), len(bounds) + 1)
         ordered = table.take(order)
         for label, (start, end) in enumerate(pairwise([0, *ends])):
             if start < end:

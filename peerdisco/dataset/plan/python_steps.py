@@ -15,7 +15,7 @@ import pyarrow as pa
 from pyarrow import compute
 
 from peerdisco.dataflow.errors import shown
-from peerdisco.dataflow.snapshot_records import copied
+from peerdisco.dataflow.snapshot_records import deep_copy
 from peerdisco.dataset.plan.sql_steps import KEY, Keys, Partitioning, Step
 from peerdisco.dataset.sql.engine import BATCH_ROWS
 from peerdisco.dataset.tables.batches import FORMATS, Batch
@@ -251,7 +251,7 @@ def check_flat_map_result(result: Any) -> Iterable[Any]:
 
 def _all_or_none(result: Iterable[Any], row: Any, reject: Reject) -> Iterator[Any]:
     try:
-        yield from [copied(output) for output in result] if are_allowed() else result
+        yield from [deep_copy(output) for output in result] if are_allowed() else result
     except Exception as error:
         reject(error, row)
 

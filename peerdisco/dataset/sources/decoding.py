@@ -12,7 +12,7 @@ from typing import Any
 
 import pyarrow as pa
 
-from peerdisco.dataflow.snapshot_records import copied
+from peerdisco.dataflow.snapshot_records import deep_copy
 from peerdisco.functions.bad_records import count_entry_as
 
 
@@ -47,4 +47,4 @@ def items(whole: Sequence[Any], entries: Iterator[str]) -> Iterator[Any]:
     for entry in entries:
         part = whole[slice(*map(int, entry.split("-")))]
         count_entry_as(len(part))
-        yield from [part] if isinstance(part, pa.Table) else map(copied, part)
+        yield from [part] if isinstance(part, pa.Table) else map(deep_copy, part)

@@ -12,7 +12,7 @@ from peerdisco.client.errors import BadInput
 from peerdisco.dataflow.errors import BadRow
 from peerdisco.dataset.sources.files import File, inspect_files
 from peerdisco.spec.splits import MAGIC, footer_size
-from peerdisco.spec.table_changes import parsed
+from peerdisco.spec.table_changes import parse_part_path
 from peerdisco_common.range_file import reading_at
 from peerdisco_common.rest.file_names import is_written_part, upload_stamp
 from peerdisco_common.urls import BLOB
@@ -58,7 +58,7 @@ def _schema_id(file: File) -> tuple[str, str] | None:
     # Only blobs are immutable. Another tool can rewrite any other file and keep its name.
     if isinstance(file.place, Path) or not file.place[0].startswith(BLOB):
         return None
-    part = parsed(file.name.rpartition("/")[2])
+    part = parse_part_path(file.name.rpartition("/")[2])
     if part is None:
         return None
     if is_written_part(file.place):

@@ -15,8 +15,8 @@ from peerdisco.client.jobs.records import Records
 from peerdisco.dataflow.columns import is_table
 from peerdisco.dataflow.columns.arrays import values_of
 from peerdisco.dataflow.columns.json_types import JSON
-from peerdisco.dataflow.columns.tables import as_table, copied
-from peerdisco.dataflow.snapshot_records import copied as snapshot
+from peerdisco.dataflow.columns.tables import as_table, copy_table
+from peerdisco.dataflow.snapshot_records import deep_copy as snapshot
 from peerdisco.dataset.plan.python_steps import Read
 from peerdisco.dataset.sources import decoding
 from peerdisco.dataset.sources.declared import Columns, declared_schema
@@ -51,7 +51,7 @@ def items_source(items: Iterable[Any], schema: Columns | None, tasks: int) -> So
     if is_table(items) and not isinstance(items, Records):
         if is_pandas_frame(items):
             return _source_from_frame(items, schema, tasks)
-        return _build_source(copied(as_table(items)), tasks)
+        return _build_source(copy_table(as_table(items)), tasks)
     # Iterating over a data frame yields its column names. `dir` does not make a lazy frame compute.
     if {"columns", "dtypes"}.issubset(dir(items)):
         raise TypeError(
@@ -100,7 +100,7 @@ def _has_objects(values: Any) -> bool:
 def _source_from_frame(frame: Any, schema: Columns | None, tasks: int) -> Source:
     declared = () if schema is None else declared_schema(schema)
     json_columns = [field.name for field in declared if field.type in (JSON, pa.string())]
-    table = copied(from_traced_frame(frame, json_columns))
+    table = copy_table(from_traced_frame(frame, json_columns))
     documents = copy_document_columns(frame, table)
 
     def with_documents(names: Collection[str]) -> Source:

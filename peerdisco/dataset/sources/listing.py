@@ -19,7 +19,7 @@ from peerdisco.client.jobs.inputs import Input, ProtectedEntry, find_inputs
 from peerdisco.client.jobs.output import committed_parts, parts_by_table
 from peerdisco.client.tagging.tagnames import default_token, istag, parse_tag
 from peerdisco.dataset.sources.files import pin_files
-from peerdisco.spec.table_changes import parsed
+from peerdisco.spec.table_changes import parse_part_path
 from peerdisco.spec.written_output import is_tag, shown
 from peerdisco_common.rest.file_names import file_name
 from peerdisco_common.urls import FILE, TAG, file_path, is_foreign
@@ -190,7 +190,7 @@ def _as_url(location: object) -> Any:
 
 
 def _is_table(entries: Entries) -> bool:
-    return all(file and parsed(file.name) for file in map(file_name, entries))
+    return all(file and parse_part_path(file.name) for file in map(file_name, entries))
 
 
 def _paths_in(entries: Entries) -> frozenset[str]:

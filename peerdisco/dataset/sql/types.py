@@ -21,10 +21,10 @@ from pyarrow import compute, types
 from peerdisco.dataflow.columns.conversion import converted
 from peerdisco.dataflow.columns.json_types import JSON, object_of
 from peerdisco.dataflow.columns.nesting import (
+    build_nested,
     inner_arrays,
     inner_types,
     is_extension,
-    nested,
     with_inner_arrays,
     with_inner_types,
 )
@@ -123,7 +123,7 @@ def to_duckdb_array(array: Any) -> Any:
     if original == JSON:
         return pa.ExtensionArray.from_storage(target, array.storage)
     if is_hidden(original):
-        return nested(target, [array.view(_storage_type(original))], array.is_null())
+        return build_nested(target, [array.view(_storage_type(original))], array.is_null())
     if is_extension(original):
         return to_duckdb_array(array.storage)
     return with_inner_arrays(array, list(map(to_duckdb_array, inner_arrays(array))), target)

@@ -23,7 +23,7 @@ from peerdisco.dataflow.columns.conversion import converted
 from peerdisco.dataflow.columns.frames import to_frame
 from peerdisco.dataflow.columns.json_types import JSON, has_json
 from peerdisco.dataflow.columns.nesting import inner_arrays, inner_types, types_within
-from peerdisco.dataflow.columns.tables import as_table, copied
+from peerdisco.dataflow.columns.tables import as_table, copy_table
 from peerdisco.dataflow.errors import shown
 from peerdisco.dataset.tables.former_json import mark_former_json
 from peerdisco.dataset.tables.rows import (
@@ -155,7 +155,7 @@ class BatchOriginals:
             table = pa.table(
                 {column_name(name): infer_array(name, values) for name, values in named.items()}
             )
-            yield copied(self._restore_nulls_and_zones(table, renamed))
+            yield copy_table(self._restore_nulls_and_zones(table, renamed))
         elif hasattr(result, "to_frame"):
             raise BadQuery(
                 "a Series may be a row or a column: return [series.to_dict()] for one row, with "
@@ -169,7 +169,7 @@ class BatchOriginals:
         elif getattr(result, "shape", None) != (0, 0):
             is_frame = type(result).__name__ == "DataFrame"
             table = convert_frame(result, self.recover_frame(result) if is_frame else {})
-            yield copied(self._restore_nulls_and_zones(table))
+            yield copy_table(self._restore_nulls_and_zones(table))
 
     def recover_frame(self, frame: Any) -> dict[str, Any]:
         """Return exact Arrow arrays for the columns that converting a data frame would change."""

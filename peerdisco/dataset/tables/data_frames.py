@@ -18,7 +18,7 @@ from peerdisco.dataflow.columns.conversion import Misfit, array_as
 from peerdisco.dataflow.columns.frames import to_frame
 from peerdisco.dataflow.columns.json_types import JSON
 from peerdisco.dataflow.columns.nesting import types_within
-from peerdisco.dataflow.snapshot_records import copied
+from peerdisco.dataflow.snapshot_records import deep_copy
 from peerdisco.dataset.tables.batches import (
     BatchOriginals,
     convert_frame,
@@ -93,7 +93,7 @@ def from_traced_frame(frame: Any, json_columns: Collection[str]) -> pa.Table:
 def copy_document_columns(frame: Any, table: pa.Table) -> dict[str, list[Any]]:
     """Copy the Python objects of the frame's columns that have become structs."""
     return {
-        name: copied(frame[name].tolist())
+        name: deep_copy(frame[name].tolist())
         for name in _list_object_columns(frame)
         if any(map(pa.types.is_struct, types_within(table[name].type)))
     }

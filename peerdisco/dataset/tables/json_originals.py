@@ -26,7 +26,7 @@ import pyarrow as pa
 from peerdisco.dataflow.columns.arrays import is_missing
 from peerdisco.dataflow.columns.json_types import JSON, JsonText, exact_number, verbatim_values
 from peerdisco.dataflow.columns.nesting import types_within
-from peerdisco.dataflow.snapshot_records import copied
+from peerdisco.dataflow.snapshot_records import deep_copy
 from peerdisco.dataflow.values.models import without_models
 from peerdisco.native import types_of
 
@@ -92,7 +92,7 @@ def compare_with_original(value: Any, original: Original) -> ReturnedJson:
     """Find out whether a function has changed a value, and how to store the value exactly."""
     verbatim = original.verbatim
     is_changed = repr(value) != original.printed
-    value = copied(value)  # The function may reuse the object.
+    value = deep_copy(value)  # The function may reuse the object.
     if is_changed:
         (value,) = without_models([value])
     is_text = isinstance(verbatim, JsonText)

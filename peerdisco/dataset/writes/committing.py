@@ -23,7 +23,13 @@ from peerdisco.dataset.sources.listing import Listing
 from peerdisco.dataset.writes.request import Request
 from peerdisco.errors import BadQuery
 from peerdisco.messages import TableChange, TableSnapshot
-from peerdisco.spec.table_changes import CONFLICT, REPLACE_PARTITIONS, Misfit, Write, parsed
+from peerdisco.spec.table_changes import (
+    CONFLICT,
+    REPLACE_PARTITIONS,
+    Misfit,
+    Write,
+    parse_part_path,
+)
 from peerdisco.spec.wire_versions import Feature
 from peerdisco.spec.written_output import is_folder, shown
 
@@ -101,12 +107,14 @@ def note_own_write(job: Job, request: Request, listings: Sequence[Listing]) -> N
         return
     write = Write(job.name, TableChange(request.mode))
     present = {
-        path: part for path in parts_in(job.cluster, request.target) if (part := parsed(path))
+        path: part
+        for path in parts_in(job.cluster, request.target)
+        if (part := parse_part_path(path))
     }
     own = {path: part for path, part in present.items() if part.mark == write.mark}
     if not own:  # Another write has already replaced these files.
         return
-    earlier = {path: part.folder for path in read if (part := parsed(path))}
+    earlier = {path: part.folder for path in read if (part := parse_part_path(path))}
     own_folders = {part.folder for part in own.values() if not part.keeps_columns}
     replaced = write.replaced(earlier.values(), own_folders)
     kept = {path for path, folder in earlier.items() if folder not in replaced}

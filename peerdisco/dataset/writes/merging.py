@@ -26,7 +26,7 @@ from peerdisco.client.errors import BadJob, WriteConflict
 from peerdisco.client.job import Job
 from peerdisco.client.resolve import Peer
 from peerdisco.client.warnings import warn
-from peerdisco.dataflow.columns.folders import noted
+from peerdisco.dataflow.columns.folders import decode_note
 from peerdisco.dataset.execution.folders import Layout
 from peerdisco.dataset.execution.running import Result
 from peerdisco.dataset.plan.binding import build_node
@@ -50,7 +50,7 @@ from peerdisco.dataset.writes.table import Table
 from peerdisco.errors import BadQuery
 from peerdisco.functions.readers import parquet_reader
 from peerdisco.messages import TableSnapshot
-from peerdisco.spec.table_changes import in_partitions, parsed
+from peerdisco.spec.table_changes import in_partitions, parse_part_path
 from peerdisco.spec.written_output import is_tag
 
 COMMITS_MAX = 8
@@ -91,7 +91,7 @@ def merge(
 
 def _new_schema(request: Request, layout: Layout, rows: pa.Schema) -> pa.Schema:
     """Check the columns of the new rows, and return the table's schema after the write."""
-    schema, _ = noted(layout.note(rows, has_rows=False))
+    schema, _ = decode_note(layout.note(rows, has_rows=False))
     if UNKNOWN in rows.names and not layout.target:
         return schema
     if request.condition is not None:
@@ -245,7 +245,7 @@ class _Merge:
 
         `changed` contains the files that were added or removed since the query read the table.
         """
-        parts = {path: part for path in sorted(changed) if (part := parsed(path))}
+        parts = {path: part for path in sorted(changed) if (part := parse_part_path(path))}
         folders = in_partitions(
             (part.folder for part in parts.values()), ["/".join(match.folders(table))]
         )

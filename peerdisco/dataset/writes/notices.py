@@ -13,13 +13,13 @@ from peerdisco.client.jobs.output import parts_in
 from peerdisco.client.resolve import Peer, connect
 from peerdisco.client.tagging.tagnames import default_token
 from peerdisco.client.warnings import warn
-from peerdisco.dataflow.columns.folders import noted
+from peerdisco.dataflow.columns.folders import decode_note
 from peerdisco.dataset.execution.folders import Layout
 from peerdisco.dataset.sources.listing import Listing
 from peerdisco.dataset.tables.evolution import missing_columns
 from peerdisco.dataset.writes.request import Request
 from peerdisco.errors import CommError
-from peerdisco.spec.table_changes import APPEND, REPLACE, parsed
+from peerdisco.spec.table_changes import APPEND, REPLACE, parse_part_path
 from peerdisco.spec.written_output import is_tag, shown
 from peerdisco_common.urls import tag_name
 
@@ -35,7 +35,7 @@ def warn_if_temporary(request: Request, peer: Peer) -> None:
 
 def warn_of_missing_columns(target: str, layout: Layout, rows: pa.Schema) -> None:
     """Warn if the new rows lack columns of the table."""
-    missing = missing_columns(noted(layout.target)[0], rows) if layout.target else []
+    missing = missing_columns(decode_note(layout.target)[0], rows) if layout.target else []
     if missing:
         warn(
             f"the rows lack {', '.join(map(repr, missing))}, which {shown(target)} has. The "
@@ -63,7 +63,7 @@ def may_have_forgotten_mode(cluster: Cluster, request: Request) -> bool:
     if request.is_mode_given:
         return False
     try:
-        parts = [part for part in map(parsed, parts_in(cluster, request.target)) if part]
+        parts = [part for part in map(parse_part_path, parts_in(cluster, request.target)) if part]
     except (BadInput, BadJob):  # perhaps only the nodes can list the folder
         return False
     if len({part.mark for part in parts}) > 1:

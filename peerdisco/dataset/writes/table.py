@@ -11,7 +11,7 @@ import pyarrow as pa
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import BadJob
 from peerdisco.client.jobs.output import parts_in
-from peerdisco.dataflow.columns.folders import NOTE, note_of, noted
+from peerdisco.dataflow.columns.folders import NOTE, decode_note, note_of
 from peerdisco.dataflow.columns.footers import metadata_of
 from peerdisco.dataflow.columns.value_ranges import columns_with_large_values, empty_columns
 from peerdisco.dataset.execution.folders import Layout
@@ -22,7 +22,7 @@ from peerdisco.dataset.tables.uniting import unite_files
 from peerdisco.dataset.writes.request import Request
 from peerdisco.errors import BadQuery
 from peerdisco.messages import TableChange
-from peerdisco.spec.table_changes import kind_of, parsed
+from peerdisco.spec.table_changes import kind_of, parse_part_path
 from peerdisco.spec.written_output import PARQUET, shown, without_credentials
 
 FOOTERS_AT_ONCE = 256
@@ -44,7 +44,7 @@ class Table:
         self._cluster = cluster
         self._target = target
         places = parts_in(cluster, target)
-        self.parts = {path: part for path in places if (part := parsed(path))}
+        self.parts = {path: part for path in places if (part := parse_part_path(path))}
         self.files = {path: File(places[path], path, places[path]) for path in self.parts}
         other = next((path for path in self.parts if not path.endswith(PARQUET)), None)
         if other:
@@ -56,7 +56,9 @@ class Table:
         notes = map(_note_in, self.footers(samples.values()))
         self._notes = dict(zip(samples, notes, strict=True))
         self.note = self._unite_notes() if self.parts else b""
-        self.schema, self.partition_by = noted(self.note) if self.note else (pa.schema([]), ())
+        self.schema, self.partition_by = (
+            decode_note(self.note) if self.note else (pa.schema([]), ())
+        )
 
     @property
     def paths_with_rows(self) -> list[str]:
@@ -104,7 +106,7 @@ class Table:
         )
         if rows is not None:
             layout.note(rows, has_rows=False)
-        equal = [kind for kind, note in self._notes.items() if noted(note)[0] == self.schema]
+        equal = [kind for kind, note in self._notes.items() if decode_note(note)[0] == self.schema]
         has_evolved = len(equal) < len(self._notes)
         may_evolve = layout.rules is not None or has_untyped_values(self.schema)
         return layout, TableChange(
@@ -160,7 +162,7 @@ class Table:
         return tuple(empty) if has_rows else ()
 
     def _unite_notes(self) -> bytes:
-        schemas, partitionings = zip(*map(noted, self._notes.values()), strict=True)
+        schemas, partitionings = zip(*map(decode_note, self._notes.values()), strict=True)
         problem = f"the parts of {shown(self._target)} differ in their columns"
         if len(set(partitionings)) > 1:
             raise BadJob(f"{problem}: replace it")
@@ -169,7 +171,7 @@ class Table:
         except BadQuery as error:
             raise BadJob(f"{problem}: {error}") from None
         # Another version of pyarrow might encode the same schema as other bytes.
-        stored = (note for note in self._notes.values() if noted(note)[0] == schema)
+        stored = (note for note in self._notes.values() if decode_note(note)[0] == schema)
         return next(stored, note_of(schema, partitionings[0]))
 
     def _empty_columns_by_kind(self) -> list[set[str]]:

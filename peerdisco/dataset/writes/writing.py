@@ -21,7 +21,7 @@ from peerdisco.client.errors import BadJob
 from peerdisco.client.job import Job
 from peerdisco.client.jobs.output import check_target
 from peerdisco.client.resolve import Peer
-from peerdisco.dataflow.columns.folders import noted
+from peerdisco.dataflow.columns.folders import decode_note
 from peerdisco.dataset.execution.folders import Layout
 from peerdisco.dataset.execution.running import Run, pin_listings
 from peerdisco.dataset.plan.nodes import Node, has_unsampled_column, is_from_csv, walk
@@ -156,7 +156,7 @@ def _equivalent_kinds(cluster: Cluster, target: str, note: bytes) -> tuple[str, 
 
     Files from concurrent appends carry that ID, and are compatible with this write.
     """
-    schema, partition_by = noted(note)
+    schema, partition_by = decode_note(note)
     with suppress(BadJob):  # a table that takes no appends can still be replaced
         table = Table(cluster, target)
         if set(table.schema) == set(schema) and table.partition_by == partition_by:

@@ -7,9 +7,9 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import Any, BinaryIO
 
 from peerdisco.dataflow.errors import CorruptRecords
-from peerdisco.dataflow.formats import NETSTRINGS, RECORD_STREAM, ReadOptions, unpacked
+from peerdisco.dataflow.formats import NETSTRINGS, RECORD_STREAM, ReadOptions, identify_content
 from peerdisco.dataflow.netstrings import read_netstrings
-from peerdisco.dataflow.texts.streams import peek, rewound
+from peerdisco.dataflow.texts.streams import peek, rewind
 from peerdisco.disco.opening import open_input
 from peerdisco.errors import CommError, DataError
 from peerdisco.functions import (
@@ -23,7 +23,7 @@ from peerdisco.functions import (
     task_output_stream,
 )
 from peerdisco.functions.streams import PlainStream
-from peerdisco.worker.streams import chained
+from peerdisco.worker.streams import apply_streams
 
 
 def chain_reader(
@@ -56,7 +56,7 @@ def entries(stream: BinaryIO, url: str = "", *, trusted: bool) -> Iterator[Any]:
     """Iterate over a file's records or lines; `trusted` is as for `peerdisco.result_iterator`."""
     if isinstance(stream, io.TextIOBase):  # a `raw://` URL is opened as text
         return iter(stream)
-    form, file = unpacked(stream, url)
+    form, file = identify_content(stream, url)
     head, file = peek(file)
     if NETSTRINGS.matches(head):
         return old_netstr_reader(file, None, url)
@@ -89,7 +89,7 @@ def old_netstr_reader(
     `head` contains any bytes that were already read from the stream. Corrupt data raises DataError.
     """
     del size
-    file = rewound(head, stream) if head else stream
+    file = rewind(head, stream) if head else stream
     try:
         yield from read_netstrings(file)
     except CorruptRecords as error:
@@ -129,7 +129,7 @@ class StreamCombiner:
         if fd is None:
             fd = _created(url) if task_output_stream in streams else open_input(url)
         size = getattr(fd, "size", 0) if size is None else size
-        self.fds = [fd, chained(streams, fd, size, url, params)]
+        self.fds = [fd, apply_streams(streams, fd, size, url, params)]
 
     def __iter__(self) -> Iterator[Any]:
         return iter(self.fds[-1])

@@ -25,7 +25,7 @@ from peerdisco.node.api.storage.tags import ENTRY_BYTES, TagsApi
 from peerdisco.node.coordination import Coordination
 from peerdisco.node.coordination.state.messages import DoneBatch, DoneRequest
 from peerdisco.spec.export_messages import IMAGE_BYTES_MAX, IMAGE_HEAD_BYTES, Export, image_type
-from peerdisco.spec.table_changes import parsed
+from peerdisco.spec.table_changes import parse_part_path
 from peerdisco.spec.written_output import COMMIT, EXTENSIONS, FORMATS, is_part
 from peerdisco_common.background import each
 from peerdisco_common.bounded import BoundedDict
@@ -418,7 +418,7 @@ def _build_listing(entries: Sequence[Sequence[str]], attributes: Mapping[str, st
 def _are_parts_of_one_output(files: Sequence[StoredFile]) -> bool:
     """Return True if a tag's files together form one job's output, plus any later appends."""
     names = [file.content_name for file in files]
-    parts = [part for name in names if (part := parsed(name))]
+    parts = [part for name in names if (part := parse_part_path(name))]
     marks = {part.mark for part in parts if not part.write}
     extensions = {name.rpartition(".")[2] for name in names}
     return len(parts) == len(names) and len(marks) <= 1 and len(extensions) == 1

@@ -16,7 +16,7 @@ from typing import NamedTuple
 
 from peerdisco.node.schedules.state import Hold
 from peerdisco.spec import run_logs
-from peerdisco.spec.table_changes import parsed
+from peerdisco.spec.table_changes import parse_part_path
 from peerdisco.spec.written_output import is_tag
 from peerdisco_common.rest.file_names import file_name
 from peerdisco_common.urls import tag_name
@@ -189,5 +189,5 @@ class Undo:
 def _has_rows(entry: Urls) -> bool:
     """Return False if a tag entry is the empty file that only preserves a table's columns."""
     file = file_name(entry)
-    part = parsed(file.name) if file else None
+    part = parse_part_path(file.name) if file else None
     return part is None or not part.keeps_columns

@@ -12,9 +12,9 @@ from sys import getsizeof
 from typing import Any
 
 from peerdisco.dataflow.remembered import Pickled
-from peerdisco.dataflow.snapshot_records import copied
+from peerdisco.dataflow.snapshot_records import deep_copy
 from peerdisco.program.per_process import built
-from peerdisco.spec.asynchrony import defined, is_async, is_per_process
+from peerdisco.spec.asynchrony import is_async, is_per_process, unwrap_callable
 from peerdisco.spec.call_limits import RESULT_BYTES_MAX
 from peerdisco.spec.counters import Counters
 from peerdisco.spec.running_task import CALL_COUNTS, CallHost
@@ -164,7 +164,7 @@ class Callee:
         if self._built is not None:
             return
         instance = function = self.function
-        if is_per_process(function) and defined(function) and not is_async(function):
+        if is_per_process(function) and unwrap_callable(function) and not is_async(function):
             instance = await self.host.in_thread(partial(built, function))
         elif is_per_process(function):
             instance = built(function)
@@ -205,7 +205,7 @@ class Callee:
         if not (self.remembers or self.pickles):
             # Copy the value if possible, because the next call may mutate it.
             with suppress(Exception):
-                value = copied(value)
+                value = deep_copy(value)
             call.value_bytes = estimate_size(value)
             call.value = value
             return b""

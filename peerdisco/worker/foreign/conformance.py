@@ -130,7 +130,8 @@ class _CaseRun:
                 for replicas in self._case.inputs
             ]
             inputs = WorkerInputs([] if self._case.later else given, complete=not self._case.later)
-            master, outputs = f"127.0.0.1:{server.port}", list[ForeignOutput]()
+            master = f"127.0.0.1:{server.port}"
+            outputs = list[ForeignOutput]()
             facts = {**common_task_fields(self._data, self._home, master), **task}
             conversation = _Recorded(facts, inputs, lambda _: None, outputs.append)
             self.transcript = conversation.transcript
@@ -145,8 +146,8 @@ class _CaseRun:
                         worker.send(conversation.release())
                     if time.monotonic() > end:
                         return f"it has not finished after {timeout_s:.0f} seconds"
-                found = OutputLocations(self._data, self._home, HOST, master, server.address)
-                _check_outputs(outputs, found)
+                locations = OutputLocations(self._data, self._home, HOST, master, server.address)
+                _check_outputs(outputs, locations)
             except WorkerError as error:
                 return self._failed(str(error), "the node would try the task again")
             except WorkerFatal as error:
@@ -165,7 +166,7 @@ class _CaseRun:
 
 
 def _check_outputs(outputs: Sequence[ForeignOutput], places: OutputLocations) -> None:
-    """Raises WorkerError for a file that a node could not read; URLs are not fetched."""
+    """Raise WorkerError if a node could not read an output file. URLs are not fetched."""
     for output in outputs:
         try:
             if isinstance(places.find(output.location), Path):

@@ -26,7 +26,7 @@ _RANGE = re.compile(r"bytes=([0-9]+)-([0-9]*)")
 
 
 def file_url(path: Path) -> str:
-    """The URL of a file, with as few escapes as possible, since many workers do not decode them."""
+    """Return a file's URL with minimal escaping, since many workers do not decode them."""
     return FILE + quote(str(path), safe="/@:+=,~")
 
 
@@ -74,11 +74,11 @@ class InputServer(ThreadingHTTPServer):
         self._socket_owners.close()
 
     def file(self, path: str) -> Path | None:
-        """The file that a request names."""
+        """Return the served file that a request path names, or None if there is no such file."""
         name = unquote(urlsplit(path).path).removeprefix(self.prefix)
         is_ours = path.startswith(self.prefix) and name not in ("", ".", "..") and "/" not in name
-        found = self.directory / name
-        return found if is_ours and "\0" not in name and found.is_file() else None
+        served = self.directory / name
+        return served if is_ours and "\0" not in name and served.is_file() else None
 
 
 @contextmanager

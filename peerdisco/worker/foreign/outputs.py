@@ -1,4 +1,4 @@
-"""What a foreign worker names as its outputs, and where their bytes are.
+"""Resolves the output locations that a foreign worker reports, and opens them.
 
 Nothing is read before the worker is done: it may name a file that it still writes, as in Disco.
 """
@@ -44,7 +44,10 @@ class OutputLocations:
     user: WorkerUser | None = None
 
     def find(self, location: str) -> Path | str:
-        """The file that a location means, or the URL to read. Raises ValueError."""
+        """Resolve an output location to a local path or a URL.
+
+        Raises ValueError if it is invalid.
+        """
         own = f"{DISCO}{self.host}/disco/"
         if location.startswith(own):
             return self.data / unquote(location.removeprefix(own))
@@ -68,7 +71,10 @@ class OutputLocations:
         return self.home / location
 
     def open(self, location: str) -> Any:
-        """The bytes at a location, as a file. Raises ValueError, OSError and HTTPException."""
+        """Open an output location as a binary file.
+
+        Raises ValueError, OSError and HTTPException.
+        """
         place = self.find(location)
         if isinstance(place, str):
             if place.startswith(RAW):

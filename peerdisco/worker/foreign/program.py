@@ -59,7 +59,8 @@ class ForeignWorker:
         *,
         own_group: bool = False,
     ) -> None:
-        line, output = f"exec {command}", subprocess.STDOUT
+        line = f"exec {command}"
+        output = subprocess.STDOUT
         self._process = start_shell(
             line, environment, stderr=output, user=user, own_group=own_group
         )
@@ -125,7 +126,10 @@ class ForeignWorker:
                 return
 
     def _read(self, timeout_s: float) -> bytes | None:
-        """The program's next output; empty when it has ended, and None after the timeout."""
+        """Read the program's next output.
+
+        Return empty bytes at its end, and None after the timeout.
+        """
         assert self._process.stdout
         if not select.select([self._process.stdout], [], [], timeout_s)[0]:
             return None
@@ -151,16 +155,17 @@ class ForeignWorker:
         return self._start_problem() or (f"{crash} Last words: {words}" if words else crash)
 
     def _start_problem(self) -> str:
-        """Why the shell could not start the program, if that is known."""
+        """Return the reason why the shell could not start the program, or an empty string."""
         if self._frames.count:
             return ""
         words = shlex.shlex(self._command, posix=True)
-        words.whitespace_split, words.commenters = True, ""
+        words.whitespace_split = True
+        words.commenters = ""
         problem = interpreter_problem(next(words, ""))
         return problem and f"Worker cannot start: {problem}"
 
     def _output_tail(self) -> str:
-        """The program's output from the start of the invalid frame on."""
+        """Collect the program's output from the start of an invalid frame, for an error message."""
         end = time.monotonic() + OUTPUT_TAIL_S
         text = self._frames.rest()
         while (left := end - time.monotonic()) > 0 and len(text) < OUTPUT_TAIL_BYTES:

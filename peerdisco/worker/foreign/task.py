@@ -107,7 +107,8 @@ class ForeignTask(Task):
             self._locations = OutputLocations(
                 self._data, self._home, self._host, self._master(), self._server.address, self._user
             )
-            known, segments = WorkerInputs(complete=False), list[Segment]()
+            known = WorkerInputs(complete=False)
+            segments = list[Segment]()
             yield from self._announce_inputs(known)
             conversation = Conversation(self._facts(), known, _print_as_events, self._record_output)
             os.chdir(self._home)
@@ -146,7 +147,10 @@ class ForeignTask(Task):
         self.arrived, inputs.complete = [], not self.lacks_inputs
 
     def _replicas(self, local: LocalInput, id_: int) -> tuple[str, ...]:
-        """The URLs of an input. A `raw://` URL comes first: some workers read no other."""
+        """Copy an input for the worker, and return its URLs.
+
+        A `raw://` URL comes first, because some workers read only the first URL.
+        """
         is_raw = local.kind is InputKind.TEXT
         if not (is_raw or local.path or local.data):  # only the worker knows this URL's scheme
             return (local.url,)
@@ -172,7 +176,9 @@ class ForeignTask(Task):
     def _facts(self) -> dict[str, object]:
         """Build the response to the worker's TASK message."""
         task = self._assignment
-        grouping = next(one.grouping for one in self._pack.stages if one.name == task.stage_name)
+        grouping = next(
+            stage.grouping for stage in self._pack.stages if stage.name == task.stage_name
+        )
         return {
             "taskid": task.task,
             **common_task_fields(self._data, self._home, self._master()),
@@ -184,7 +190,7 @@ class ForeignTask(Task):
         }
 
     def _master(self) -> str:
-        """The node's address if the worker may use it, else that of the input server."""
+        """Return the node's address if the worker may use it, or else the input server's."""
         is_reachable = self._user is None and self._request.client.startswith("127.")
         return self._request.client if is_reachable else f"127.0.0.1:{self._server.port}"
 
@@ -228,7 +234,7 @@ def _unreadable(output: ForeignOutput, reason: object) -> WorkerError:
 
 
 def common_task_fields(data: Path, home: Path, master: str) -> dict[str, object]:
-    """The fields of the response to TASK that all stages share; `master` is `HOST:PORT`."""
+    """Return the fields of the TASK response that all stages share. `master` is `HOST:PORT`."""
     port = int(master.rpartition(":")[2])
     return {
         "master": f"http://{master}",
@@ -246,15 +252,15 @@ def unpack(data: bytes, home: Path, worker: str) -> str:
         home.mkdir(parents=True)
     try:
         with Zip(BytesIO(data)) as files:
-            size = sum(one.file_size for one in files.infolist())
+            size = sum(member.file_size for member in files.infolist())
             if size > HOME_BYTES_MAX:
                 raise BadFunctions(f"the job's files take more than {HOME_BYTES_MAX >> 30} GiB")
             with (home / "jobfile").open("wb") as file:  # any file on this disk will do
                 check_space(file.fileno(), size)
-            for one in files.infolist():
-                with creating(one.filename):
-                    place = Path(files.extract(one, home))
-                if place.is_file() and (one.external_attr >> 16) & 0o111:
+            for member in files.infolist():
+                with creating(member.filename):
+                    place = Path(files.extract(member, home))
+                if place.is_file() and (member.external_attr >> 16) & 0o111:
                     place.chmod(0o755)
     except UNREADABLE as error:
         raise BadFunctions(f"the job home of the pack is not a readable zip: {error}") from None

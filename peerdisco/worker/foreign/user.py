@@ -29,7 +29,7 @@ class WorkerUser(NamedTuple):
     extra_groups: tuple[int, ...]
 
     def variable(self) -> dict[str, str]:
-        """The environment of processes that start workers as this user."""
+        """Return the environment variable that tells a task process to run workers as this user."""
         return {VARIABLE: " ".join(map(str, (self.user, self.group, *self.extra_groups)))}
 
     def grant_access(self, home: Path, inputs: Path) -> None:
@@ -65,6 +65,6 @@ class WorkerUser(NamedTuple):
 
 
 def chosen_user() -> WorkerUser | None:
-    """The user that the node has configured for foreign workers, if any."""
+    """Return the user that the node has configured for foreign workers, or None."""
     ids = [int(number) for number in os.environ.get(VARIABLE, "").split()]
     return WorkerUser(ids[0], ids[1], tuple(ids[2:])) if ids else None

@@ -1,1 +1,1 @@
-"""From the inputs of a task to the records that its function gets."""
+"""Reads the inputs of a task, and converts them to the records that its function receives."""

@@ -14,21 +14,21 @@ from pathlib import PurePath
 from typing import Any
 
 _NAMES = ("accumulate", "dropwhile", "filterfalse", "groupby", "islice", "starmap", "takewhile")
-_PASSING = frozenset({map, filter, zip, enumerate, *(getattr(itertools, one) for one in _NAMES)})
+_PASSING = frozenset({map, filter, zip, enumerate, *(getattr(itertools, name) for name in _NAMES)})
 """Iterators that pass on the `StopIteration` of a function that they, or their sources, call."""
 
 Warn = Callable[[str], None]
 
 
-def watched(name: str, warn: Warn, records: Iterable[Any]) -> Iterable[Any]:
+def watch_early_end(name: str, warn: Warn, records: Iterable[Any]) -> Iterable[Any]:
     """Pass on the records that the job's function `name` has returned; warn if they end early."""
     return _watching(name, warn, iter(records)) if type(records) in _PASSING else records
 
 
-def all_watched(name: str, warn: Warn, returned: Iterator[Iterable[Any]]) -> Iterator[Any]:
-    """Chain the records of many calls, as `watched` does, with no Python step per record."""
+def chain_and_watch(name: str, warn: Warn, returned: Iterator[Iterable[Any]]) -> Iterator[Any]:
+    """Chain the records of many calls, and warn if any of them ends early."""
     runs = (
-        map(partial(watched, name, warn), run) if kind in _PASSING else run
+        map(partial(watch_early_end, name, warn), run) if kind in _PASSING else run
         for kind, run in itertools.groupby(returned, type)
     )
     return itertools.chain.from_iterable(itertools.chain.from_iterable(runs))

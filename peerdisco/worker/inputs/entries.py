@@ -1,6 +1,6 @@
-"""From the inputs of a task to the entries that its function sees, counted on the way.
+"""Converts the inputs of a task to the entries that its function receives, and counts them.
 
-What a map function gets, as an entry:
+What a map function receives as one entry depends on the input:
 
 - of a text, also of one that is compressed or in a chunk, each line as `str` *with* its newline;
   `dataflow/texts/decoding.py` describes encodings, line ends and bytes that do not decode;
@@ -57,13 +57,13 @@ from peerdisco.dataflow.snapshot_records import take_chunk
 from peerdisco.dataflow.texts.compression import is_damage, wants_compressed
 from peerdisco.dataflow.texts.csv_parts import header_of
 from peerdisco.dataflow.texts.decoding import origin_of, utf8
-from peerdisco.dataflow.texts.streams import READ_BYTES, measured
+from peerdisco.dataflow.texts.streams import READ_BYTES, measure_size
 from peerdisco.functions.commands import feeds_command
 from peerdisco.program.per_process import built
 from peerdisco.spec.input_versions import CHANGED, FileChanged, InputVersions, checksum, unchanged
 from peerdisco.spec.job_options import BYTES
 from peerdisco.util import call_reader
-from peerdisco.worker.inputs.early_ends import watched
+from peerdisco.worker.inputs.early_ends import watch_early_end
 from peerdisco.worker.inputs.gauge import Gauge
 from peerdisco.worker.inputs.key_kinds import KeyKinds
 from peerdisco.worker.inputs.named_inputs import NamedInputs
@@ -94,7 +94,7 @@ Read = Callable[[LocalInput, FileFormat, BinaryIO], Iterator[Any]]
 
 
 class EntryCounter:
-    """Counts the items of an iterator that runs in C."""
+    """Counts the items that pass through an iterator, without running Python code per item."""
 
     def __init__(self) -> None:
         self._left = repeat(True, COUNT_MAX)
@@ -106,7 +106,7 @@ class EntryCounter:
 
     @property
     def records(self) -> int:
-        """The count, with the rows of each table in its place."""
+        """The number of records so far, counting each row of a table as one record."""
         return self.count + self._further_rows
 
     def note_table(self, rows: int) -> None:
@@ -114,11 +114,11 @@ class EntryCounter:
         self._further_rows += rows - 1
 
     def note_rows(self, rows: int) -> None:
-        """Count rows that belong to no item."""
+        """Count rows that were read without passing through the iterator."""
         self._further_rows += rows
 
     def add(self, count: int) -> None:
-        """Count items that passed elsewhere; iterators made earlier stop counting."""
+        """Add to the count. Iterators that `through` returned earlier stop being counted."""
         self._left = repeat(True, length_hint(self._left) - count)
 
     def through(self, items: Iterator[Any]) -> Iterator[Any]:
@@ -127,7 +127,7 @@ class EntryCounter:
 
 
 class Entries:
-    """The inputs of one task as one stream.
+    """Presents all inputs of one task as a single stream of entries, and tracks the position.
 
     Attributes:
         stream: All entries, counted.
@@ -171,8 +171,10 @@ class Entries:
         self.pinned: Place | None = None
         """The place that errors are about, if the task has read ahead of it."""
         self.gauge: Gauge | None = None
-        self._opening = self._opened(self._entries)
-        self.stream = self._counter.through(chain.from_iterable(self._followed(self._opening)))
+        self._opening = self._open_each(self._entries)
+        self.stream = self._counter.through(
+            chain.from_iterable(self._track_position(self._opening))
+        )
 
     def _decode_as(self, encoding: str | None) -> None:
         self._is_raw = encoding == BYTES
@@ -189,7 +191,7 @@ class Entries:
 
     @property
     def place(self) -> Place:
-        """Where the last entry is in its file."""
+        """The file and the line or row of the most recent entry."""
         if self.pinned is not None:
             return self.pinned
         place = self._position.of_entry(self.position + 1) if self.url else Place()
@@ -202,12 +204,12 @@ class Entries:
         return place
 
     def numbering(self) -> tuple[str, str, Callable[..., int] | int]:
-        """See `ReduceInput.numbering`."""
+        """Return the current input's URL, file name and first line or row. See `ReduceInput`."""
         place = self._position.of_entry(1)
         return self.url, place.file, self._position.line or place.line or place.row
 
     def follow(self, name: str, line: Callable[[], int] | None) -> None:
-        """See `RowWatcher`. A function may use a reader for other files, too."""
+        """Register a reader's line-number function, if that reader is reading the current input."""
         if name == self._position.name:
             self._position.line = line
 
@@ -221,12 +223,15 @@ class Entries:
 
     @property
     def are_records(self) -> bool:
-        """Whether all inputs come from a stage before, in its usual format."""
+        """Whether all inputs are record streams that were written by the previous stage."""
         return all(local.kind is InputKind.RECORDS and not local.name for local in self._inputs)
 
     def are_tables(self) -> bool:
-        """Peek whether the previous stage wrote tables. Continue with `tables` or `batches`."""
-        self._opening = self._opened(self._stored)
+        """Return True if the previous stage wrote tables.
+
+        Afterwards, call `tables` or `batches`.
+        """
+        self._opening = self._open_each(self._stored)
         stored = chain.from_iterable(self._opening)
         first = list(islice(stored, 1))
         self._begun = chain(first, stored)
@@ -254,8 +259,10 @@ class Entries:
             if local.name == name:
                 self._opening.close()
                 self._named.enter([local])
-                self._opening = self._opened(self._entries, [local])
-                yield self._counter.through(chain.from_iterable(self._followed(self._opening)))
+                self._opening = self._open_each(self._entries, [local])
+                yield self._counter.through(
+                    chain.from_iterable(self._track_position(self._opening))
+                )
 
     def reader_of(self, name: str) -> Reader | None:
         """Return the reader of a named input."""
@@ -302,20 +309,20 @@ class Entries:
         return origin_of(self._position.name)[0]
 
     def batches(self) -> Iterator[Batch]:
-        """All inputs as batches of records, for sorting. `count` does not include them."""
+        """Iterate over all inputs as batches of records, which are not added to `count`."""
         if self._begun is not None:
-            return chain.from_iterable(batches_in(one, self._order) for one in self._begun)
+            return chain.from_iterable(batches_in(stored, self._order) for stored in self._begun)
         is_tiny = self.stored_bytes < TINY_BYTES * len(self._inputs)
         is_wide = is_tiny and self.are_records and self._inputs[0].label is not None
-        self._opening = self._joined() if is_wide else self._opened(self._batches)
+        self._opening = self._read_tiny_inputs() if is_wide else self._open_each(self._batches)
         return chain.from_iterable(self._opening)
 
     def tables(self, *, counted: bool = True) -> Iterator[Columns]:
         """Yield all inputs as tables. `counted` adds their rows to `count`."""
         if self._begun is None:
-            self._opening = self._opened(self._tables)
-        for one in self._begun or chain.from_iterable(self._opening):
-            table = table_of(one) if isinstance(one, Batch) else one
+            self._opening = self._open_each(self._tables)
+        for stored in self._begun or chain.from_iterable(self._opening):
+            table = table_of(stored) if isinstance(stored, Batch) else stored
             if self._on_table:
                 self._on_table(table.table, table.keys, table.name, table.join)
             if counted:
@@ -331,13 +338,14 @@ class Entries:
     def _reads_row_groups(self) -> bool:
         return kind_of(self._reader) is ReaderKind.ROW_GROUPS
 
-    def _followed(self, opened: Iterator[Iterator[Any]]) -> Iterator[Iterator[Any]]:
+    def _track_position(self, opened: Iterator[Iterator[Any]]) -> Iterator[Iterator[Any]]:
         for entries in opened:
             yield from self._position.through(entries, self._counter.note_table)
 
-    def _joined(self) -> Generator[Iterator[Batch], None, None]:
-        """The batches of thousands of tiny outputs, without the cost of opening each."""
-        inputs, others = iter(self._inputs), list[LocalInput]()
+    def _read_tiny_inputs(self) -> Generator[Iterator[Batch], None, None]:
+        """Yield the batches of many tiny inputs together, avoiding the overhead of reading each."""
+        inputs = iter(self._inputs)
+        others = list[LocalInput]()
 
         def pairs() -> Iterator[bytes]:
             for local in inputs:
@@ -356,12 +364,15 @@ class Entries:
                 self._is_record_stream(self._inputs[0], RECORD_STREAM)
             if not others:
                 return
-            yield from self._opened(self._batches, [others.pop()])
+            yield from self._open_each(self._batches, [others.pop()])
 
-    def _opened(
+    def _open_each(
         self, read: Read, inputs: Sequence[LocalInput] = ()
     ) -> Generator[Iterator[Any], None, None]:
-        """The contents of each input in turn; each is closed when the next is opened."""
+        """Open each input in turn, and yield an iterator over its content.
+
+        Each closes before the next.
+        """
         for local in inputs or self._inputs:
             self._input_began = self.count
             self.url, self._position = local.url, Position(_name(local))
@@ -397,12 +408,12 @@ class Entries:
     def _tables(self, local: LocalInput, form: FileFormat, file: BinaryIO) -> Iterator[Columns]:
         if self._is_record_stream(local, form):
             stored = read_tables(file, trusted=True)
-            return (one.renamed(local.name or one.name) for one in stored)
-        made = tables_of(self._entries(local, form, file))
-        return (one.renamed(one.name or local.name) for one in made)
+            return (table.renamed(local.name or table.name) for table in stored)
+        tables = tables_of(self._entries(local, form, file))
+        return (table.renamed(table.name or local.name) for table in tables)
 
     def _is_record_stream(self, local: LocalInput, form: FileFormat) -> bool:
-        """Whether the batches of an input can be used as they are stored.
+        """Return True if an input is a record stream whose batches can be used as they are stored.
 
         Raises BadRecord if the previous stage wrote both tables and pairs. These are partitioned by
         different hashes, so equal keys may be in different partitions.
@@ -444,13 +455,14 @@ class Entries:
     def _read_by_user(
         self, reader: Reader, local: LocalInput, form: FileFormat, file: BinaryIO
     ) -> Iterator[Any]:
-        name, kind = _name(local), kind_of(reader)
+        name = _name(local)
+        kind = kind_of(reader)
         if local.split and kind is ReaderKind.ROW_GROUPS:
             reader = partial(reader, split=(local.split.number, local.split.count))
 
         def read(file: IO[Any], size: int) -> Iterator[Any]:
             returned = call_reader(built(reader), file, size, name, self._params)
-            entries = iter(watched("the reader", self.warn, returned))
+            entries = iter(watch_early_end("the reader", self.warn, returned))
             self._position.read_by(reader, file)
             if self.gauge is None or kind is not ReaderKind.ROW_GROUPS:
                 return entries
@@ -460,7 +472,8 @@ class Entries:
             return read(io.StringIO(local.text), len(local.text))
         if kind is ReaderKind.STORED:
             return read(file, local.size)
-        stored_size, content = _length(file), file
+        stored_size = _length(file)
+        content = file
         if form.is_compressed:
             header = partial(self._header_of, reader, name) if kind is ReaderKind.FILES else None
             options = ReadOptions(name=name, archives=True, random_access=True, header_of=header)
@@ -476,7 +489,7 @@ class Entries:
                 return content
             return utf8(content, self._encoding, name=name, warn=self.warn, stored=is_chunk)
 
-        size = _measured(text()) if needs_size(reader) else 0
+        size = _measure_text(text()) if needs_size(reader) else 0
         if is_chunk or content is file:
             return read(text(), size)
         read_file = partial(read, file, stored_size)
@@ -512,7 +525,7 @@ class Entries:
 
 
 def open_input(files: Files, local: LocalInput, remote: RemoteInputs | None = None) -> BinaryIO:
-    """The bytes of an input; `remote` opens those that the node did not. Raises InputError."""
+    """Open an input as a binary file, using `remote` for URLs. Raises InputError."""
     if local.kind is InputKind.TEXT:
         return io.BytesIO(local.text.encode())
     if local.data:
@@ -536,15 +549,15 @@ def open_input(files: Files, local: LocalInput, remote: RemoteInputs | None = No
 def _one_version(
     local: LocalInput, file: BinaryIO, versions: InputVersions, may_grow: bool
 ) -> Iterator[BinaryIO]:
-    """Give the file to read. Raises InputError if it has changed, before or during the block."""
+    """Yield the file to read, and raise InputError if it changes before or during the block."""
     try:
         if is_local := local.url.startswith(FILE):
             versions.note_file(local.url, file)
         watched_file = unchanged(file, _name(local), may_grow=may_grow)
         with watched_file if is_local else nullcontext(file) as checked:
             if local.split and local.split.checksum:
-                found = checksum(reading_at(checked), _length(checked), local.split.validator)
-                if found != local.split.checksum:
+                actual = checksum(reading_at(checked), _length(checked), local.split.validator)
+                if actual != local.split.checksum:
                     raise InputError(f"cannot read {_name(local)}: {CHANGED}")
                 checked.seek(0)
             yield checked
@@ -556,7 +569,7 @@ def _one_version(
 
 
 def _size(local: LocalInput, file: BinaryIO) -> int:
-    """How many bytes an input has, as stored; 0 if that is unknown."""
+    """Return the stored size of an input in bytes, or 0 if it is unknown."""
     if local.size or not (local.path or local.text or local.data):
         return local.size
     try:
@@ -566,7 +579,7 @@ def _size(local: LocalInput, file: BinaryIO) -> int:
 
 
 def _length(file: BinaryIO) -> int:
-    """The size of a seekable file, which is left at its start."""
+    """Return the size of a seekable file, and rewind it to its start."""
     size = file.seek(0, io.SEEK_END)
     file.seek(0)
     return size
@@ -576,10 +589,13 @@ def _name(local: LocalInput) -> str:
     return local.origin or local.url
 
 
-def _measured(text: BinaryIO) -> int:
-    """Measure a text. A damaged one gets a size that makes its reader reach the damage."""
+def _measure_text(text: BinaryIO) -> int:
+    """Return the size of a text stream.
+
+    For corrupt data, return a size that includes the damage.
+    """
     try:
-        return measured(text)
+        return measure_size(text)
     except Exception as error:
         if not is_damage(error):
             raise
@@ -589,7 +605,7 @@ def _measured(text: BinaryIO) -> int:
 def _read_decompressed(
     read_text: Callable[[], Iterator[Any]], read_file: Callable[[], Iterator[Any]], file: BinaryIO
 ) -> Iterator[Any]:
-    """The entries of a reader that gets the decompressed text of a file.
+    """Run a reader on the decompressed content of a file, and return its entries.
 
     The first release passed the file unchanged. A reader that fails because it decompresses by
     itself is therefore retried with the original file.

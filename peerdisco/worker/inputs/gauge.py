@@ -7,7 +7,7 @@ from typing import Any, BinaryIO
 
 
 class Gauge:
-    """Follows the position in a file, or the rows of Parquet, which is not read in order."""
+    """Measures how much of an input has been read, in bytes or, for Parquet, in rows."""
 
     def __init__(self) -> None:
         self._position: Callable[[], int] = int
@@ -15,14 +15,15 @@ class Gauge:
 
     @property
     def share(self) -> float:
-        """The share of the input that was read, including read-ahead; 0 if it is unknown."""
+        """The fraction of the input that has been read, including read-ahead, or 0 if unknown."""
         try:
             return min(1.0, self._position() / self._size) if self._size else 0.0
         except (OSError, ValueError):  # a reader may have closed the file
             return 0.0
 
     def follow_file(self, file: BinaryIO, size: int) -> None:
-        self._position, self._size = file.tell, size
+        self._position = file.tell
+        self._size = size
 
     def follow_rows(self, file: Any, splits: int, batches: Iterator[Any]) -> Iterator[Any]:
         """Pass on the batches of one of a Parquet file's `splits`, and measure progress in rows."""
@@ -31,5 +32,6 @@ class Gauge:
         rows = ahead = 0
         self._position, self._size = lambda: rows + ahead, row_count(file) / splits
         for batch in batches:
-            rows, ahead = rows + len(batch), len(batch)
+            rows = rows + len(batch)
+            ahead = len(batch)
             yield batch

@@ -32,7 +32,7 @@ Ask = Callable[[ExtentWanted], Extent]
 
 
 class InputStreams:
-    """The files of one attempt, with its streams.
+    """A `Files` implementation that also opens a task's inputs from the node's download streams.
 
     Attributes:
         damaged: The first stream that could not be read, and why. The task's code may have caught
@@ -76,13 +76,18 @@ class InputStreams:
                 bundled.append((place, local))
                 offset += size
         bundled.sort(key=itemgetter(0))
-        every = (*inputs, *map(itemgetter(1), bundled))
-        self._inputs |= {local.path: local for local in every if local.stream}
-        return every
+        all_inputs = (*inputs, *map(itemgetter(1), bundled))
+        self._inputs |= {local.path: local for local in all_inputs if local.stream}
+        return all_inputs
 
     def wait_for_all(self) -> Generator[ExtentWanted, Extent, None]:
-        """Wait until the node has all streams, if reads cannot wait later for lack of `ask`."""
-        for reader in self._streams.values() if self._ask is None else ():
+        """Wait until all streams are downloaded.
+
+        This is needed only if there is no `ask` function.
+        """
+        if self._ask is not None:
+            return
+        for reader in self._streams.values():
             yield from reader.locate_all()
 
     def open_read(self, path: str) -> BinaryIO:
@@ -112,7 +117,7 @@ class InputStreams:
         self._files.remove(path)
 
     def read(self, local: LocalInput, offset: int, size: int) -> bytes:
-        """Bytes of an input; fewer only at its end. Raises OSError."""
+        """Read `size` bytes of an input at an offset, or fewer at its end. Raises OSError."""
         size = max(0, min(size, local.size - offset))
         try:
             reader = self._streams[local.stream]
@@ -135,7 +140,8 @@ class _StreamReader:
         self._ask = ask
         self._extents = list(stream.extents)
         self._starts = [0, *accumulate(extent.size for extent in stream.extents)]
-        self._held, self._held_at = stream.data, 0
+        self._held = stream.data
+        self._held_at = 0
         self.within = 0, 0
         """The range of the stream that holds the input being read."""
 
@@ -146,20 +152,23 @@ class _StreamReader:
             self._starts.append(self._starts[-1] + extent.size)
 
     def held(self, offset: int, size: int) -> bytes:
-        """A range that was read ahead; empty unless all of it was."""
+        """Return a range from the read-ahead buffer, or empty bytes if it is not fully buffered."""
         start = offset - self._held_at
         return self._held[start : start + size] if 0 <= start <= len(self._held) - size else b""
 
     def read(self, offset: int, size: int) -> bytes:
         if data := self.held(offset, size):
             return data
-        pieces, left = [], size
+        pieces = []
+        left = size
         while left:
             piece = self._read_some(offset, left)
             pieces.append(piece[:left])
             if len(piece) > left:
-                self._held, self._held_at = piece, offset
-            offset, left = offset + len(pieces[-1]), left - len(pieces[-1])
+                self._held = piece
+                self._held_at = offset
+            offset = offset + len(pieces[-1])
+            left = left - len(pieces[-1])
         return b"".join(pieces)
 
     def _read_some(self, offset: int, size: int) -> bytes:
@@ -168,7 +177,8 @@ class _StreamReader:
             extent = self._ask(ExtentWanted(self.stream.number, offset, within=self.within))
             self._extents, self._starts = [extent], [offset, offset + extent.size]
         number = bisect_right(self._starts, offset) - 1
-        extent, within = self._extents[number], offset - self._starts[number]
+        extent = self._extents[number]
+        within = offset - self._starts[number]
         with self._files.open_read(extent.path) as file:
             file.seek(extent.offset + within)
             piece = file.read(min(max(size, AHEAD_BYTES), extent.size - within))
@@ -178,7 +188,7 @@ class _StreamReader:
 
 
 class _FileSource:
-    """A stream that is a file of the job's input, as a `RangeSource`."""
+    """A `RangeSource` that reads a job's input file from one of the node's download streams."""
 
     def __init__(self, stream: Stream, files: Files, ask: Ask) -> None:
         self._number = stream.number
@@ -188,7 +198,8 @@ class _FileSource:
         self.block_bytes = stream.block_bytes
 
     def fetch(self, offset: int, size: int, *, goes_on: bool) -> bytes | None:
-        end, pieces = min(offset + size, self.size), []
+        end = min(offset + size, self.size)
+        pieces = []
         while offset < end:
             wanted = ExtentWanted(self._number, offset, size=0 if goes_on else end - offset)
             if not (extent := self._ask(wanted)).size:

@@ -21,7 +21,7 @@ _Kinds = tuple[str, ...]
 
 
 class KeyKinds:
-    """The kinds of the keys that one task has read from the stage before.
+    """Checks that the key types of the tables or pairs that a task reads can match each other.
 
     Args:
         is_strict: Whether tables with mismatched keys fail the task. Otherwise they cause a
@@ -42,7 +42,7 @@ class KeyKinds:
         columns = ", ".join(f"{key} ({table[key].type})" for key in keys)
         described = f"the table {name!r} has the keys {columns}"
         for (its_join, other, its_kinds), its_words in self._tables.items():
-            if its_join == join and other != name and not _may_meet(kinds, its_kinds):
+            if its_join == join and other != name and not _may_match(kinds, its_kinds):
                 remedy = REMEDY if len(kinds) == len(its_kinds) else "give both as many keys"
                 message = f"{KEYS_APART}: {', but '.join(sorted([its_words, described]))}; {remedy}"
                 if self._is_strict:
@@ -58,9 +58,9 @@ class KeyKinds:
             self._warn(f"{KEYS_APART}: the keys are {kinds}, and '7' is not 7; {REMEDY}")
 
 
-def _may_meet(one: _Kinds, other: _Kinds) -> bool:
-    pairs = zip(one, other, strict=False)
-    return len(one) == len(other) and all(a == b or not a or not b for a, b in pairs)
+def _may_match(left: _Kinds, right: _Kinds) -> bool:
+    pairs = zip(left, right, strict=False)
+    return len(left) == len(right) and all(a == b or not a or not b for a, b in pairs)
 
 
 def _column_kind(column: Any) -> str:

@@ -1,6 +1,6 @@
-"""What the names of a job's inputs mean in a task: which reader, and which name for tables.
+"""Tracks the named inputs of a task, which determine its readers and the names of its tables.
 
-Only the job's own inputs have names. Next: `entries.py`, which opens them.
+Only the job's own inputs have names. See also `entries.py`, which opens them.
 """
 
 from __future__ import annotations
@@ -38,6 +38,8 @@ class NamedInputs:
         if not self.current or not isinstance(records[0], ManyRecords):
             return records
         return [
-            one.renamed(one.name or self.current) if isinstance(one, ManyRecords) else one
-            for one in records
+            record.renamed(record.name or self.current)
+            if isinstance(record, ManyRecords)
+            else record
+            for record in records
         ]

@@ -1,4 +1,4 @@
-"""What a reduce gets with `sort="total"`: however it reads its input, the keys ascend."""
+"""The input of a reduce function with `sort="total"`, which is always in ascending key order."""
 
 from __future__ import annotations
 
@@ -25,20 +25,20 @@ KEYS_PER_PART = 256
 
 
 def unchanged(records: OrderedInput, params: Any) -> Iterator[Any]:
-    """The reduce of a job that has none."""
+    """Return the records unchanged. This is the default reduce function for `sort="total"`."""
     del params
     return records.tables() if records.are_tables else iter(records)
 
 
 class OrderedInput(ReduceInput):
-    """The records of a range of keys."""
+    """The records of one key range, which a reduce function reads in ascending order."""
 
     @cached_property
     def are_tables(self) -> bool:
         return self._entries.are_tables()
 
     def tables(self) -> Iterator[Columns]:
-        """All rows in sorted tables that fit into memory."""
+        """Iterate over all rows in key order, as tables that each fit into memory."""
         return chain.from_iterable(map(OrderedInput._columns, self.parts()))
 
     def _columns(self) -> list[Columns]:
@@ -46,12 +46,15 @@ class OrderedInput(ReduceInput):
         from peerdisco.dataflow.columns.ranges import check_keys
 
         tables = [uncopied(table, self._keys[name], name) for name, table in self._tables.items()]
-        for one in tables:
-            check_keys(one.keys)
+        for table in tables:
+            check_keys(table.keys)
         return tables
 
     def parts(self) -> Iterator[OrderedInput]:
-        """This input in ascending ranges that fit into memory. Raises BadRecord and OSError."""
+        """Yield this input as ascending key ranges that fit into memory.
+
+        Raises BadRecord and OSError.
+        """
         reading = self._reading
         count = -(-self._entries.stored_bytes * EXPANSION // reading.memory_bytes_max)
         if count < 2:
@@ -62,22 +65,22 @@ class OrderedInput(ReduceInput):
 
         # Spill the input first: it can be read only once, and its ranges are known only at the end.
         sample = KeySample(TableKeys(), KEYS_PER_PART * count)
-        (whole,) = self._stored(self._sampled(sample), RowTarget(), "whole")
+        (whole,) = self._spill(self._sample_tables(sample), RowTarget(), "whole")
         bounds = sample.bounds(count)
         target = RowTarget(1 if bounds is None else len(bounds) + 1, bounds=bounds)
-        parts = self._stored(self._read(whole).tables(counted=False), target, "parts")
+        parts = self._spill(self._read(whole).tables(counted=False), target, "parts")
         reading.files.remove(whole.path)
         for part in parts:
             within = replace(reading, directory=f"{reading.directory}/part-{part.label}")
             yield OrderedInput(self._read(part), within)
             reading.files.remove(part.path)
 
-    def _sampled(self, sample: KeySample) -> Iterator[Columns]:
+    def _sample_tables(self, sample: KeySample) -> Iterator[Columns]:
         for table in self._entries.tables(counted=False):
             sample.add([table])
             yield table
 
-    def _stored(self, tables: Iterator[Columns], target: Any, name: str) -> list[Segment]:
+    def _spill(self, tables: Iterator[Columns], target: Any, name: str) -> list[Segment]:
         from peerdisco.dataflow.columns.collect import TableCollector
 
         reading = self._reading
@@ -112,5 +115,7 @@ class OrderedInput(ReduceInput):
                     'with sort="total", read tables of several names by records.to_arrow(name) or '
                     "records.to_pandas(name), not as pairs"
                 )
-            for one in tables:
-                yield from map(expand, rows(order.table(one.table, one.keys, one.name), one.keys))
+            for table in tables:
+                yield from map(
+                    expand, rows(order.table(table.table, table.keys, table.name), table.keys)
+                )

@@ -1,6 +1,6 @@
-"""`Position`: the line or the rows of its file that a task is at, for errors and bad records.
+"""Tracks the line or rows of an input file that a task has reached, for error messages.
 
-It is worked out when it is needed, so only tables cost a Python step each.
+The position is computed only when needed, so there is a cost per table but not per record.
 """
 
 from __future__ import annotations
@@ -28,13 +28,13 @@ class Place(NamedTuple):
 
 
 def rows_in(entry: Any) -> int | None:
-    """The number of rows of a table; None for any other entry."""
+    """Return the number of rows if an entry is a table, and otherwise None."""
     is_sized = is_table(entry) and any(kind.__name__ in _TABLES for kind in type(entry).__mro__)
     return len(entry) if is_sized or isinstance(entry, ManyRecords) else None
 
 
 class Position:
-    """Follows one input.
+    """Tracks the current line or rows within one input file.
 
     Attributes:
         name: The input's display name, which for a chunk says where it begins.
@@ -51,9 +51,10 @@ class Position:
         self._start = self._end = 0
 
     def read_by(self, reader: Any, file: IO[Any]) -> None:
-        """Note the reader. Only of those that yield every row is it known which a table has."""
+        """Record the input's reader. Row numbers are known only for readers that skip no rows."""
         self._has_reader = True
-        function, options = getattr(reader, "func", reader), getattr(reader, "keywords", {})
+        function = getattr(reader, "func", reader)
+        options = getattr(reader, "keywords", {})
         if function is arrow_reader:
             self._first_row = int
         elif function is parquet_reader and not options.get("skip_unless"):
@@ -84,7 +85,7 @@ class Position:
         self._has_ended = True
 
     def of_entry(self, number: int) -> Place:
-        """The place of the last entry, which has this number from 1, as far as it is known."""
+        """Return the location of the most recent entry, given its number, counted from 1."""
         file, before = origin_of(self.name)
         if self.line is not None and self._is_streamed:
             return Place(file, line=self.line())

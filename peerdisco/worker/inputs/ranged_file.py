@@ -119,7 +119,8 @@ class _RangedFile(RangeFile):
 
     def readinto(self, buffer: WriteableBuffer, /) -> int:
         """Fills the buffer, unless the file ends."""
-        view, count = memoryview(buffer).cast("B"), 0
+        view = memoryview(buffer).cast("B")
+        count = 0
         while count < len(view) and (added := super().readinto(view[count:])):
             count += added
         return count
@@ -158,7 +159,8 @@ class _RangedFile(RangeFile):
         goes_on = self.reads_ahead and offset == self._start + len(self._window)
         size = min(max(size, 2 * len(self._window)) if goes_on else size, RANGE_BYTES_MAX)
         block = self._source.block_bytes
-        start, end = offset // block * block, -(-(offset + size) // block) * block
+        start = offset // block * block
+        end = -(-(offset + size) // block) * block
         data = None
         if self._fetched < PASSES_MAX * self._source.size:
             with self._failing():

@@ -1,6 +1,6 @@
-"""What a reduce or a `process` function gets: pairs to iterate over, or the same rows as tables.
+"""The input of a reduce or `process` function, which can be read as pairs or as tables.
 
-Next: `dataflow/columns/`, which cuts and stores the tables.
+`dataflow/columns/` partitions and stores the tables.
 """
 
 from __future__ import annotations
@@ -63,7 +63,7 @@ class ReadContext:
 
 
 class ReduceInput:
-    """The records of a partition."""
+    """The records of one partition, which can be iterated as pairs or converted to a table."""
 
     def __init__(self, entries: Entries, reading: ReadContext) -> None:
         self._entries = entries
@@ -78,7 +78,7 @@ class ReduceInput:
         return next(self._pairs)
 
     def to_arrow(self, name: str = "") -> pa.Table:
-        """All rows as a table; if `Columns` or inputs have names, those of one name.
+        """Return all rows as an Arrow table. If the input has several named tables, pass a name.
 
         Pairs have the columns `key` and `value`. In a first stage, the reader may also yield
         tables, or rows as dictionaries. Raises BadRecord.
@@ -96,11 +96,11 @@ class ReduceInput:
         return tables[name]
 
     def table_names(self) -> list[str]:
-        """The names that `to_arrow` and `to_pandas` take. It reads all rows, as they do."""
+        """Return the names that `to_arrow` and `to_pandas` accept. This reads all rows."""
         return list(self._tables)
 
     def to_pandas(self, name: str = "") -> pd.DataFrame:
-        """All rows as a DataFrame. Integers of which some are missing have a nullable type.
+        """Return all rows as a pandas DataFrame. Integer columns with nulls have a nullable dtype.
 
         Key columns have only the categories that are keys of this input.
         """
@@ -110,19 +110,21 @@ class ReduceInput:
         for place, key in enumerate(self._keys.get(name or min(self._keys, default=""), ())):
             # The keys of all tables count, so that the sides of a join keep one type.
             used = [
-                self._tables[one][keys[place]] for one, keys in self._keys.items() if keys[place:]
+                self._tables[table_name][keys[place]]
+                for table_name, keys in self._keys.items()
+                if keys[place:]
             ]
             table = self._reading.categories().narrowed(table, key, used)
         return to_frame(table)
 
     def to_polars(self, name: str = "") -> pl.DataFrame:
-        """The table of `to_arrow` as a DataFrame of polars."""
+        """Return all rows as a polars DataFrame. See `to_arrow` for `name`."""
         import polars as pl
 
         return pl.DataFrame(self.to_arrow(name))
 
     def arriving(self) -> Iterator[Columns]:
-        """The tables one by one as they arrive, with their names and keys; none is held."""
+        """Iterate over the tables as they are read, without keeping them in memory."""
         return self._entries.tables()
 
     @property
@@ -131,29 +133,30 @@ class ReduceInput:
         return self._entries
 
     def point_at(self, row: int | None) -> None:
-        """Say which row of the last entry errors are about; None if they are about none."""
+        """Set the row of the latest entry that error messages refer to, or None for no row."""
         self._entries.pointed = -1 if row is None else row
 
     def place_at(self, row: int | None) -> Place:
-        """The place that errors would name after `point_at`."""
+        """Return the file location of a row of the latest entry, as an error would report it."""
         self.point_at(row)
         place = self._entries.place
         self.point_at(None)
         return place
 
     def pin(self, place: Place | None) -> None:
-        """Have errors name this place, whatever is read meanwhile; None ends that."""
+        """Make errors report this location until `pin` is called with None."""
         self._entries.pinned = place
 
     def numbering(self) -> tuple[str, str, Callable[..., int] | int]:
-        """Just after the first entry is read: its URL, its file, and its line or row there.
+        """Return the URL, the file name and the line or row number of the input's first entry.
 
-        If the reader knows its lines, that is the function of `at_lines`, for all its entries.
+        Call this just after reading that entry. If the reader tracks lines, the third value is
+        instead its function that returns the current line (see `at_lines`).
         """
         return self._entries.numbering()
 
     def parts(self) -> Iterator[ReduceInput]:
-        """This input in parts that fit into memory, one after the other.
+        """Yield this input in parts that each fit into memory.
 
         All rows with equal keys are in one part, of all tables. Raises BadRecord and OSError.
         """
@@ -185,16 +188,17 @@ class ReduceInput:
 
     @cached_property
     def _pairs(self) -> Iterator[Any]:
-        entries, reading = self._entries, self._reading
+        entries = self._entries
+        reading = self._reading
         entries.check_value_columns()
         if reading.ordered is not None:
             return reading.ordered(entries)
         if not entries.are_records:
             return entries.stream
-        batches = map(self._checked, entries.batches())
+        batches = map(self._check_keys, entries.batches())
         return entries.counted(gathered_records(batches, reading.memory_bytes_max))
 
-    def _checked(self, batch: Batch) -> Batch:
+    def _check_keys(self, batch: Batch) -> Batch:
         if has_nan(batch.keys):
             self._entries.warnings[NAN_WARNING] = None
         if self._reading.input_names and self._reading.key_kinds:
@@ -204,16 +208,16 @@ class ReduceInput:
     @cached_property
     def _tables(self) -> dict[str, pa.Table]:
         named: dict[str, list[Columns]] = {}
-        for one in self._entries.tables():
-            named.setdefault(one.name, []).append(one)
-        self._keys = {name: some[0].keys for name, some in named.items()}
-        return {name: self._joined(some) for name, some in named.items()}
+        for table in self._entries.tables():
+            named.setdefault(table.name, []).append(table)
+        self._keys = {name: tables[0].keys for name, tables in named.items()}
+        return {name: self._concatenate(tables) for name, tables in named.items()}
 
-    def _joined(self, some: Sequence[Columns]) -> pa.Table:
+    def _concatenate(self, parts: Sequence[Columns]) -> pa.Table:
         from peerdisco.dataflow.columns.tables import joined, sorted_by
 
-        table = joined(one.table for one in some)
-        if self._reading.ordered is None or not some[0].keys:
+        table = joined(part.table for part in parts)
+        if self._reading.ordered is None or not parts[0].keys:
             return table
         with Phase.SORTING:
-            return sorted_by(table, some[0].keys)
+            return sorted_by(table, parts[0].keys)

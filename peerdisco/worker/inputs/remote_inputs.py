@@ -157,7 +157,7 @@ class _Source:
         return info
 
     def _goes_on(self) -> bool:
-        """Whether a server has a byte after the listed end, although the file has not grown."""
+        """Return True if the server has data beyond the listed size of an unchanged file."""
         if self._system.async_impl:
             with suppress(Exception):  # a read past the end usually fails
                 more = self._system.cat_file(self._path, start=self.size, end=self.size + 1)
@@ -165,7 +165,7 @@ class _Source:
         return False
 
     def _begins(self) -> bool:
-        """Whether the copy is the beginning of the remote file."""
+        """Return True if the local copy is a prefix of the remote file."""
         with (
             self._files.open_read(self._copy) as ours,
             closing(self._system.open(self._path, "rb")) as theirs,
@@ -180,7 +180,10 @@ class _Source:
 
 
 def open_exact(system: Any, path: str) -> closing[Any]:
-    """A file of fsspec that does not read ahead. Not all systems take `cache_type` in `open`."""
+    """Open a file with fsspec, with read-ahead disabled.
+
+    The cache is replaced afterwards, because not all file systems accept `cache_type`.
+    """
     from fsspec.caching import BaseCache
 
     file = system.open(path, "rb")

@@ -1,7 +1,7 @@
 """Undoes what a call sets on the functions among its arguments.
 
 Arguments are copies, but a process has only one object of a function without state, so that it
-equals the global of that name. Next: `loading.py`, which finds these functions.
+equals the global of that name. See also `loading.py`, which finds these functions.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ _slots_of = attrgetter(*_SLOTS)
 
 
 class SavedAttributes:
-    """The attributes that a function has now."""
+    """A snapshot of a function's attributes, which `restore` puts back after a call."""
 
     def __init__(self, function: FunctionType) -> None:
         self._function = function
@@ -35,8 +35,8 @@ class SavedAttributes:
         function.__dict__ = self._others
 
 
-def underlying(callee: object) -> object:
-    """The function that a method or a `partial` calls."""
+def unwrap_function(callee: object) -> object:
+    """Return the function that a bound method or a `partial` calls."""
     while isinstance(callee, partial | MethodType):
         callee = callee.func if isinstance(callee, partial) else callee.__func__
     return callee

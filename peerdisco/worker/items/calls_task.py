@@ -1,4 +1,4 @@
-"""The task for a batch of items whose calls have limits: it makes many at once (`calls/`)."""
+"""The task that processes a batch of items concurrently, under call limits (see `calls/`)."""
 
 from __future__ import annotations
 
@@ -34,14 +34,15 @@ _loading = _thread.allocate_lock()
 
 
 class CallsTask(ItemsTask):
-    """One attempt of a batch. It ends with the items that have begun within its slice."""
+    """Runs a batch of items under call limits, and finishes those that start in its time slice."""
 
     def _prepare(self) -> Any:
         return self._loader.prepare(builds=False)
 
     def _work(self, entries: Iterator[Any], results: ResultWriter) -> Generator[None]:
         assert self._job_functions.spec is not None
-        limits, began = self._job_functions.spec.calls[0], self._clock.now()
+        limits = self._job_functions.spec.calls[0]
+        began = self._clock.now()
         callee = Callee(
             self._function,
             RUNNING.call_host(),
@@ -75,7 +76,7 @@ class CallsTask(ItemsTask):
         if isinstance(entry, KeptResult):
             return Call(tuple, entry, is_done=True)
         try:
-            function, arguments = self._loaded(entry)
+            function, arguments = self._load_call(entry)
         except (InputError, BadFunctions):
             raise
         except Exception as error:
@@ -83,13 +84,13 @@ class CallsTask(ItemsTask):
             return Call(tuple, is_done=True, error=error)
         call = Call(partial(tuple, arguments), size=len(entry))
         if function is self._function:
-            call.renewed = lambda: self._loaded(entry)[1]
+            call.renewed = lambda: self._load_call(entry)[1]
         else:
             call.function = function
             call.batch_size_max = 1
         return call
 
-    def _loaded(self, entry: bytes) -> tuple[Any, tuple[Any, ...]]:
+    def _load_call(self, entry: bytes) -> tuple[Any, tuple[Any, ...]]:
         objects = self._job_functions.objects
         with _loading:
             changes = objects.changes

@@ -17,7 +17,7 @@ Nothing is noted until the task has a counter, so the first rows may be missing.
 
 
 def counted_by(frame: FrameCounts, from_end: int) -> Counters:
-    """What one item has added to the counters; the frame's last item is -1."""
+    """Return what one item added to the counters. `from_end` is -1 for the frame's last item."""
     names, rows = frame
     if len(rows) <= -from_end:
         return ()
@@ -30,7 +30,7 @@ def counted_by(frame: FrameCounts, from_end: int) -> Counters:
 
 
 def roll_back(counts: dict[str, int], row: tuple[int, ...]) -> None:
-    """Give a task's counters the values of a row again."""
+    """Reset a task's counters to an earlier snapshot of their values."""
     earlier = dict(zip(counts, row, strict=False))
     counts.clear()
     counts.update(earlier)

@@ -1,7 +1,4 @@
-"""Warnings and errors about files, since items run in a temporary directory on a node.
-
-Next: `task.py`, which asks for these texts.
-"""
+"""Warnings and errors about files, since items run in a temporary directory on a node."""
 
 from __future__ import annotations
 
@@ -20,17 +17,19 @@ Listing = Callable[[str], set[str]]
 
 def files_below(root: Path, directory: str) -> set[str]:
     """List the files below a directory on the real disk, without `__pycache__`."""
-    top, found, seen = root / directory, set[str](), 0
+    top = root / directory
+    paths = set[str]()
+    seen = 0
     for folder, folders, names in os.walk(top):
         folders[:] = [name for name in folders if name != "__pycache__"]
-        found.update(os.path.relpath(f"{folder}/{name}", top) for name in names[:LISTED_MAX])
+        paths.update(os.path.relpath(f"{folder}/{name}", top) for name in names[:LISTED_MAX])
         if (seen := seen + len(folders) + len(names)) > LISTED_MAX:
             break
-    return found
+    return paths
 
 
 def left_warning(path: str) -> str:
-    """The warning about a file that items have written, and not removed."""
+    """Return the warning about a file that items have left in their temporary directory."""
     return (
         f"{FILES_LEFT}, such as {path!r:.200}. That is a temporary directory on a node, so they "
         "are lost: return their content, or write to an absolute path on a shared file system"
@@ -38,7 +37,7 @@ def left_warning(path: str) -> str:
 
 
 def missing_note(node: str) -> str:
-    """The note for a FileNotFoundError of the user's code."""
+    """Return the advice that is added to a FileNotFoundError raised by the user's code."""
     return (
         f"This ran on node {node}, in a temporary directory and not in your program's. To read a "
         'file there, pass its content; or send it with required_files=["NAME"] and open '

@@ -1,8 +1,8 @@
-"""Unpickles the items of one job in one process, with the parcels that they refer to.
+"""Unpickles a job's items in a worker process, with the shared objects (parcels) they use.
 
 Functions and classes are loaded once, and `variables.py` decides what becomes of the program's
 variables in them. Each call gets its own copy of everything else; arrays are mapped from their
-files, copy-on-write. Next: `task.py`.
+files, copy-on-write. See also `task.py`.
 """
 
 from __future__ import annotations
@@ -39,14 +39,14 @@ from peerdisco.program.pickling import LABEL
 from peerdisco.program.survey import NO_LABEL
 from peerdisco.spec.library_notes import UNLOADABLE
 from peerdisco.worker.inputs.ranged_file import InputError
-from peerdisco.worker.items.attributes import SavedAttributes, underlying
+from peerdisco.worker.items.attributes import SavedAttributes, unwrap_function
 from peerdisco.worker.items.taking import KeptResult, OldResults
 from peerdisco.worker.items.variables import (
     MISSING,
     Assignments,
     Variables,
     VariableValue,
-    absences,
+    list_deletions,
     versions_in,
 )
 from peerdisco.worker.loading import CLASSES, Function, Functions, MissingHere
@@ -102,7 +102,7 @@ class _Loaded(Loaded):
 
 
 class ItemLoader:
-    """What a process has loaded of a job over items; it lasts as long as the job's `Functions`.
+    """Loads a job's items, and caches their functions and shared values for the job's later tasks.
 
     Attributes:
         sources: The source lines of recently used functions, for tracebacks, by the parcel's key.
@@ -159,7 +159,7 @@ class ItemLoader:
         )
 
     def _content(self, place: bytes | str) -> BlockContent:
-        """Read a block, whose parcels are used from now on."""
+        """Read a block of items, and use its table of parcels from now on."""
         if (content := self._blocks.use(place)) is None:
             try:
                 content = BlockContent.of(
@@ -180,14 +180,14 @@ class ItemLoader:
         """
         setup = self.setup
         if setup.preparation is not None and self._preparation is None:
-            preparation = self._for_all("initializer", setup.preparation)
+            preparation = self._load_job_wide("initializer", setup.preparation)
             initializer, arguments = preparation.named[VALUE]
             if initializer is not None:
                 initializer(*arguments)
                 self._variables.keep_initial(self._definitions.modules if self._definitions else [])
             self._preparation = preparation
         if setup.function is not None and self._function is None:
-            loaded = self._function = self._for_all("function", setup.function)
+            loaded = self._function = self._load_job_wide("function", setup.function)
             self._bound = {*loaded.in_variables, *_global_functions(loaded)}
             if setup.function[1] != Role.DEFINITION:
                 self._bound |= {*loaded.functions, *_kept_functions(loaded)}
@@ -206,7 +206,10 @@ class ItemLoader:
             self._assign(self._function)
 
     def restore_arguments(self) -> None:
-        """Undo what the last call has set on functions; once its result is pickled."""
+        """Undo the last call's changes to function attributes.
+
+        Call this after pickling its result.
+        """
         while self.saved:
             self.saved.pop().restore()
 
@@ -216,21 +219,25 @@ class ItemLoader:
         self._classes = []
         self._variables.now += 1
         item = Loaded()
-        outside = partial(item.object_for, load=self._resolved)
+        outside = partial(item.object_for, load=self._resolve)
         unpickler = _ItemUnpickler(outside, io.BytesIO(data))
         call: tuple[Function, tuple[Any, ...], dict[str, Any] | None] = unpickler.load()
         for loaded in self._classes:
             bases = set(map(id, loaded.named[VALUE].__mro__))
-            own = {place: one for place, one in loaded.assignments.items() if place[0] in bases}
+            own = {
+                place: function
+                for place, function in loaded.assignments.items()
+                if place[0] in bases
+            }
             self._variables.assign(own)
         # The function keeps what calls do to it, to its globals, and to what a map has bound to it.
         if given := set(_kept_functions(item, self._function)) - self._bound:
             given.difference_update(_global_functions(item))
-            called = underlying(call[0])
-            self.saved = [SavedAttributes(one) for one in given if one is not called]
+            called = unwrap_function(call[0])
+            self.saved = [SavedAttributes(function) for function in given if function is not called]
         return call
 
-    def _for_all(self, what: str, reference: Reference) -> _Loaded:
+    def _load_job_wide(self, what: str, reference: Reference) -> _Loaded:
         self._leader = None
         try:
             return self._load(reference)
@@ -242,7 +249,7 @@ class ItemLoader:
                 f"{UNLOADABLE}"
             ) from error
 
-    def _resolved(self, reference: Reference) -> _Loaded:
+    def _resolve(self, reference: Reference) -> _Loaded:
         """Load a parcel: anew for each call, except for definitions, texts and shared values."""
         key, role, _ = reference
         if reference == self.setup.function and self._function is not None:
@@ -253,25 +260,28 @@ class ItemLoader:
             return loaded
         loaded = self._texts.use(key) or self._kept.use(reference) or self._heavy.use(reference)
         if loaded is None or (loaded.aliases and self._has_lost_an_alias(loaded)):
-            loaded = self._new(reference)
+            loaded = self._load_and_cache(reference)
         self.sources.use(key)
         self._assign(loaded)
         if role & Role.ARGUMENT and isinstance(loaded.named[VALUE], type):
             self._classes.append(loaded)
         return loaded
 
-    def _new(self, reference: Reference) -> _Loaded:
+    def _load_and_cache(self, reference: Reference) -> _Loaded:
         key, role, _ = reference
-        is_copy, began = key in self._checked, self._clock()
+        is_copy = key in self._checked
+        began = self._clock()
         loaded = self._load(reference)
-        value, seconds = loaded.named[VALUE], self._clock() - began
+        value = loaded.named[VALUE]
+        seconds = self._clock() - began
         if role == Role.DEFINITION or isinstance(value, type):
             (self._heavy if loaded.inner else self._kept)[reference] = loaded
             self.loading_s += seconds
         elif type(value) in (str, bytes):
             self._texts[key] = loaded
         elif is_copy and seconds >= COPYING_S_MIN:
-            before, self._copying_s = self._copying_s, self._copying_s + seconds
+            before = self._copying_s
+            self._copying_s = self._copying_s + seconds
             if before < COPYING_S_MAX <= self._copying_s:
                 self.warning = SLOW_COPYING.format(type(value).__name__)
         return loaded
@@ -303,21 +313,21 @@ class ItemLoader:
         return False
 
     def _own(self, label: str, name: str, version: bytes, since: int = 0) -> Any:
-        """The object that this process has for an `Alias` in the current call, or `MISSING`."""
+        """Return the existing object for an `Alias` in the current call, or `MISSING`."""
         if label != NO_LABEL:
             return self._variables.sent(self._holder(label), name, version, since)
         if (leader := self._leader) is None or (label, name, version) not in leader.aliases:
             return MISSING
-        for one in leader.assignments.values():  # the variable may be from an earlier parcel
-            if (one.name, one.version) == (name, version):
-                return self._variables.sent(one.holder, name, version)
+        for variable in leader.assignments.values():  # the variable may be from an earlier parcel
+            if (variable.name, variable.version) == (name, version):
+                return self._variables.sent(variable.holder, name, version)
         return leader.aliases[label, name, version]
 
     def _holder(self, label: str) -> Any:
         return (self._definitions and self._definitions.get(label)) or CLASSES.get(label)
 
     def _within(self, outer: _Loaded, reference: Reference) -> _Loaded:
-        inner = self._resolved(reference)
+        inner = self._resolve(reference)
         outer.assignments = inner.assignments | outer.assignments
         outer.aliases = inner.aliases | outer.aliases
         return inner
@@ -342,14 +352,17 @@ class ItemLoader:
 
     def _load(self, reference: Reference) -> _Loaded:
         content = self._read(reference[0])
-        view, trailer, loaded = memoryview(content), trailer_of(content), _Loaded()
+        view = memoryview(content)
+        trailer = trailer_of(content)
+        loaded = _Loaded()
         versions = versions_in(trailer)
         loaded.is_program = bool(versions)
         is_mapped = isinstance(content, mmap.mmap)
         file: Any = content if is_mapped else io.BytesIO(view[: trailer.pickle_bytes])
         if trailer.sources:
             self.sources.put(reference[0], trailer.sources)
-        outside, buffers = partial(self._outside, loaded), trailer.views(view)
+        outside = partial(self._outside, loaded)
+        buffers = trailer.views(view)
         if (definitions := self._definitions) is None or not trailer.modules:
             unpickler = _ItemUnpickler(outside, file, buffers=buffers)
         else:
@@ -372,11 +385,11 @@ class ItemLoader:
         if reference[1] == Role.COMPOSITE:
             loaded.memo = unpickler.memo
         if definitions and versions:
-            absent = absences(versions, self._holder)
+            absent = list_deletions(versions, self._holder)
             loaded.assignments = absent | loaded.assignments
             self._variables.assign(absent, self._leader.assignments if self._leader else ())
-        values = (one.value for one in loaded.assignments.values())
-        loaded.in_variables = {one for one in values if type(one) is FunctionType}
+        values = (value.value for value in loaded.assignments.values())
+        loaded.in_variables = {value for value in values if type(value) is FunctionType}
         loaded.in_variables.update(loaded.replaced)
         return loaded
 
@@ -388,12 +401,13 @@ class ItemLoader:
         else:
             label = vars(holder).get(LABEL) or holder.__name__
         version = (trailer.versions or {}).get(label, {}).get(name)
-        place, is_tied = (id(holder), name), (label, name) in trailer.tied
-        one = loaded.assignments[place] = VariableValue(
+        place = (id(holder), name)
+        is_tied = (label, name) in trailer.tied
+        variable = loaded.assignments[place] = VariableValue(
             holder, name, value, version, is_tied, self._variables.now
         )
         is_held = self._leader is not None and place in self._leader.assignments
-        return not is_held and self._variables.admits(one)
+        return not is_held and self._variables.admits(variable)
 
 
 def _kept_functions(outer: Loaded, skipped: Loaded | None = None) -> Iterator[Any]:
@@ -411,7 +425,9 @@ def _kept_functions(outer: Loaded, skipped: Loaded | None = None) -> Iterator[An
             if inner.is_program and type(value) is FunctionType and value not in inner.in_variables:
                 yield value
         else:
-            yield from (one for one in inner.functions if one not in inner.in_variables)
+            yield from (
+                function for function in inner.functions if function not in inner.in_variables
+            )
             yield from _kept_functions(inner, skipped)
 
 
@@ -446,7 +462,7 @@ class _ItemUnpickler(pickle.Unpickler):
         self._outside = outside
 
     def persistent_load(self, given: Any, /) -> Any:
-        """The object for a `Reference`, a `Member` or an `Alias`."""
+        """Return the object that a `Reference`, a `Member` or an `Alias` stands for."""
         return self._outside(given)
 
 

@@ -52,7 +52,7 @@ RENEWED_AFTER_BYTES = 4 << 10
 
 
 class ResultWriter:
-    """The results of consecutive items, from `first` on.
+    """Writes the results of consecutive items, starting with item `first`, to a record stream.
 
     Attributes:
         values: The results in the current frame. Append numbers and None to it, and `add` all else.
@@ -107,12 +107,13 @@ class ResultWriter:
         self._failed += bytes(self.count - 1 - len(self._failed)) + b"\1"
 
     def failed(self) -> bytes:
-        """Which items have failed, encoded as in a `DoneBatch`."""
+        """Return compressed flags for the failed items, as `DoneBatch` stores them."""
         return zlib.compress(self._failed.ljust(self.count, b"\0")) if self._failed else b""
 
     def add_failure(self, error: BaseException, trace: str) -> bool:
         """Add as much of an exception as can be pickled; return whether the frame is full."""
-        line, pickled = last_line(error), b""
+        line = last_line(error)
+        pickled = b""
         arguments, attributes = content_of(without_credentials(error))
         for form in (
             error,
@@ -172,7 +173,7 @@ class ResultPickles:
         self._reductions.clear()
 
     def of(self, value: object) -> tuple[bytes, dict[str, bytes]]:
-        """A value's pickle, and the classes that it needs."""
+        """Pickle a value, and return the pickle with the pickled classes that it needs."""
         if len(self.classes) > CLASSES_MAX:
             self.clear()
         data = self.dumps(value)
@@ -224,7 +225,8 @@ class _ResultPickler(cloudpickle.Pickler):  # type: ignore[misc]  # it has no ty
         reduced = super().reducer_override(kind)
         if not isinstance(reduced, tuple) or reduced[0].__name__ not in internals.MAKE_TYPES:
             return reduced
-        key, name = reduced[1][-2], kind.__qualname__
+        key = reduced[1][-2]
+        name = kind.__qualname__
         if find_loaded(kind.__module__, name) is not kind:
             name = f"<locals>.{kind.__name__}"  # a reader's class of that name is another one
         self._classes[key] = b""
@@ -236,12 +238,12 @@ class _ResultPickler(cloudpickle.Pickler):  # type: ignore[misc]  # it has no ty
 
 
 def _has_only_own_constructor(kind: type[BaseException]) -> bool:
-    """Whether pickle would call a constructor that may not be meant for the exception's `args`."""
+    """Return True if unpickling would call a custom constructor that may not accept `args`."""
     base = builtin_base(kind)
     methods = ("__reduce__", "__reduce_ex__", "__setstate__")
     return (
         isinstance(kind.__init__, FunctionType)
         and all(getattr(kind, name) is getattr(base, name) for name in methods)
         and kind not in copyreg.dispatch_table
-        and not any(vars(one).get("__slots__") for one in kind.__mro__)
+        and not any(vars(ancestor).get("__slots__") for ancestor in kind.__mro__)
     )

@@ -1,6 +1,6 @@
-"""Reads the values that the items of a resumed map take over, without unpickling any.
+"""Reads the results that a resumed map reuses from an earlier run, without unpickling them.
 
-`peerdisco/client/items/resumption.py` has decided which. Next: `task.py`, which copies them.
+`peerdisco/client/items/resumption.py` decides which results to reuse, and `task.py` copies them.
 """
 
 from __future__ import annotations

@@ -2,7 +2,7 @@
 
 Whatever goes wrong with an item is its result, from unpickling it to pickling its value. The task
 fails only for a fault of the node, of the initializer, or in loading or building (`per_process`) a
-map's function. Next: `loading.py`, `results.py`.
+map's function. See also `loading.py`, `results.py`.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from peerdisco.spec.error_groups import (
     FAILED_COMMAND,
     Example,
     Failing,
-    single,
+    create_group,
     with_group,
 )
 from peerdisco.spec.timing import Phase
@@ -65,14 +65,14 @@ NOT_AWAITED = (
 
 
 class TaskClock(NamedTuple):
-    """The time of a task: monotonic seconds, and a way to wait."""
+    """The clock of a task: a function that returns monotonic seconds, and a sleep function."""
 
     now: Callable[[], float]
     sleep: Callable[[float], object]
 
 
 class ItemsTask(Task):
-    """One attempt of a batch."""
+    """Calls a function for each item of a batch, until the batch or the time slice ends."""
 
     def __init__(
         self,
@@ -108,7 +108,8 @@ class ItemsTask(Task):
 
     def run(self) -> Generator[None, None, list[Segment]]:
         """Call the function for the first items of the batch, at least for one."""
-        batch, loader = self._batch, self._loader
+        batch = self._batch
+        loader = self._loader
         path = f"{self._request.output_directory}/0"
         try:
             with Phase.LOADING:
@@ -142,7 +143,9 @@ class ItemsTask(Task):
         return self._loader.prepare()
 
     def _work(self, entries: Iterator[Any], results: ResultWriter) -> Generator[None]:
-        batch, loader, now = self._batch, self._loader, self._clock.now
+        batch = self._batch
+        loader = self._loader
+        now = self._clock.now
         # Exclude the batch's fixed costs from the timing, or one quick item would seem slow.
         entries = chain([next(entries)], entries)
         loader.loading_s, began = 0.0, now()
@@ -159,7 +162,7 @@ class ItemsTask(Task):
             yield
 
     def _files_here(self) -> set[str]:
-        """The files in the working directory; none if new ones would cause no further warning."""
+        """List the files in the working directory, or none if no warning about them is needed."""
         if self._loader.has_left_files or hasattr(type(self._function), "expects_scratch"):
             return set()
         return self._listing(self._request.work_directory)
@@ -167,7 +170,9 @@ class ItemsTask(Task):
     def _call_some(self, entries: Iterator[Any], results: ResultWriter, until: float) -> None:
         """Call the function for items until the time `until`, or until a result frame is full."""
         function: Function = self._function
-        append, now, counts = results.values.append, self._clock.now, results.counts
+        append = results.values.append
+        now = self._clock.now
+        counts = results.counts
         saved = self._loader.saved
         for entry in entries:
             try:
@@ -214,7 +219,7 @@ class ItemsTask(Task):
     def _add(self, entry: Entry, value: Any, results: ResultWriter) -> bool:
         """Add a call's value or error to the results, and return whether their frame is full."""
         if type(value) is Raised:
-            value = self._retried(entry, value, results)
+            value = self._retry(entry, value, results)
         return self._add_outcome(value, results)
 
     def _add_outcome(self, value: Any, results: ResultWriter) -> bool:
@@ -242,7 +247,7 @@ class ItemsTask(Task):
             self._note_error(self._batch.first + results.count - 1, FAILED_COMMAND)
         return is_full
 
-    def _retried(self, entry: Entry, value: Any, results: ResultWriter) -> Any:
+    def _retry(self, entry: Entry, value: Any, results: ResultWriter) -> Any:
         for retry in range(self._retries):
             is_own = type(value) is Raised and not value.fails_task  # else the task is retried
             if not is_own or not is_transient(value.error, self._options.retry_on):
@@ -264,12 +269,12 @@ class ItemsTask(Task):
         return is_full
 
     def _note_error(self, item: int, message: str, trace: str = "") -> None:
-        new = single(Failing.ITEM, Example(item, escape_surrogates(message)), trace)
+        new = create_group(Failing.ITEM, Example(item, escape_surrogates(message)), trace)
         self.item_errors = with_group(self.item_errors, new, BATCH_GROUPS_MAX)
 
 
 class Raised:
-    """Stands for the value of a call that has raised."""
+    """Wraps the exception of a failed call, so that it can be handled in place of a value."""
 
     def __init__(self, error: BaseException, *, fails_task: bool = False) -> None:
         self.error = error

@@ -28,7 +28,7 @@ Place = tuple[int, str]
 
 
 class VariableValue(NamedTuple):
-    """What a parcel has for a variable.
+    """The value and version of one global or class attribute, as sent in a parcel.
 
     Attributes:
         holder: A module or a class.
@@ -82,46 +82,55 @@ class Variables:
         self.stamp = self.now = 0
 
     def assign(self, assignments: Assignments, held: Container[Place] = ()) -> None:
-        """Make the assignments, but for those to the places that are `held`."""
+        """Assign the given variables, except those whose places are in `held`."""
         since = self.last_change(
-            (one.holder, one.name, one.version) for one in assignments.values()
+            (variable.holder, variable.name, variable.version) for variable in assignments.values()
         )
-        for place, one in assignments.items():
+        for place, variable in assignments.items():
             if place in held:
                 continue
-            if one.name == WHOLE:
-                self._set_names(one, held)
+            if variable.name == WHOLE:
+                self._set_names(variable, held)
             else:
-                self._set(one, since)
+                self._set(variable, since)
 
-    def admits(self, one: VariableValue) -> bool:
-        """Return whether the unpickler may assign this value; if not, set the one to keep."""
-        value = self._wanted(one)
-        if value is not one.value:
-            _put(one.holder, one.name, value)
-        return value is one.value
+    def admits(self, variable: VariableValue) -> bool:
+        """Return True if the unpickler may assign this value.
+
+        Otherwise, assign the value to keep.
+        """
+        value = self._choose_value(variable)
+        if value is not variable.value:
+            _put(variable.holder, variable.name, value)
+        return value is variable.value
 
     def last_change(self, variables: Iterable[tuple[Any, str, bytes | None]]) -> int:
-        """Return the last call that changed a (holder, name, version); this one if any differs."""
+        """Return the number of the last call in which any of these variables changed its version.
+
+        If a given version differs from the assigned version, return the current call's number.
+        """
         last = 0
         for holder, name, version in variables:
-            if (known := self._holders.get(id(holder))) and name in known.assigned:
-                if version is not None and known.assigned[name][0] not in (None, version):
+            if (state := self._holders.get(id(holder))) and name in state.assigned:
+                if version is not None and state.assigned[name][0] not in (None, version):
                     return self.now
-                last = max(last, known.changed.get(name, 0))
+                last = max(last, state.changed.get(name, 0))
         return last
 
     def sent(self, holder: Any, name: str, version: bytes, since: int = 0) -> Any:
-        """Return a variable's value of this version, if loaded from `since` on; else `MISSING`."""
-        if (known := self._holders.get(id(holder))) is None or known.made.get(name, -1) < since:
+        """Return a variable's value if it has this version and was loaded in call `since` or later.
+
+        Otherwise return `MISSING`.
+        """
+        if (state := self._holders.get(id(holder))) is None or state.made.get(name, -1) < since:
             return MISSING
-        last, value = known.assigned[name]
+        last, value = state.assigned[name]
         return value if last == version else MISSING
 
     def keep_initial(self, modules: Iterable[ModuleType]) -> None:
         """Keep the values that the initializer has left, in place of the versions it began with."""
         for module in modules:
-            self._of(module)
+            self._get_state(module)
         for known in self._holders.values():
             for name, value in vars(known.holder).items():
                 if name in known.assigned:
@@ -133,7 +142,7 @@ class Variables:
 
     def _set_names(self, whole: VariableValue, held: Container[Place]) -> None:
         """Delete the variables that a holder no longer has. Other names count as a change."""
-        known = self._of(whole.holder)
+        known = self._get_state(whole.holder)
         if WHOLE in known.assigned and known.assigned[WHOLE][0] != whole.version:
             known.changed[WHOLE] = self.now
             self._changed()
@@ -142,43 +151,45 @@ class Variables:
             if name not in whole.value and (id(whole.holder), name) not in held:
                 self._set(VariableValue(whole.holder, name, MISSING, ABSENT))
 
-    def _set(self, one: VariableValue, since: int = 0) -> None:
-        _put(one.holder, one.name, self._wanted(one, since))
+    def _set(self, variable: VariableValue, since: int = 0) -> None:
+        _put(variable.holder, variable.name, self._choose_value(variable, since))
 
-    def _wanted(self, one: VariableValue, since: int = 0) -> Any:
+    def _choose_value(self, variable: VariableValue, since: int = 0) -> Any:
         """Choose and record a variable's value; one that was loaded before `since` is replaced."""
-        known, name, value = self._of(one.holder), one.name, one.value
-        if (initial := known.initial.get(name)) is not None:
+        state = self._get_state(variable.holder)
+        name = variable.name
+        value = variable.value
+        if (initial := state.initial.get(name)) is not None:
             if initial[0] is None:  # an unknown version is taken from the first call
-                initial = known.initial[name] = one.version, initial[1]
-            if one.version in (None, initial[0]):
+                initial = state.initial[name] = variable.version, initial[1]
+            if variable.version in (None, initial[0]):
                 value = initial[1]
-        current = vars(one.holder).get(name, MISSING)
-        if (last := known.assigned.get(name)) is not None:
-            if one.version not in (None, last[0]) and last[0] is not None:
-                known.changed[name] = self.now
+        current = vars(variable.holder).get(name, MISSING)
+        if (last := state.assigned.get(name)) is not None:
+            if variable.version not in (None, last[0]) and last[0] is not None:
+                state.changed[name] = self.now
                 self._changed()
             elif current is not last[1] or not (
-                one.is_tied or one.version is None or known.made.get(name, 0) < since
+                variable.is_tied or variable.version is None or state.made.get(name, 0) < since
             ):
                 return current
         elif value is MISSING and current is not MISSING:  # set by a call, under a computed name
-            known.assigned[name] = one.version, MISSING
+            state.assigned[name] = variable.version, MISSING
             return current
         if last is None or last[1] is not value:
-            known.made[name] = one.made
-        known.assigned[name] = one.version, value
+            state.made[name] = variable.made
+        state.assigned[name] = variable.version, value
         self.stamp += current is not value
         return value
 
-    def _of(self, holder: Any) -> _Holder:
+    def _get_state(self, holder: Any) -> _Holder:
         if (known := self._holders.use(id(holder))) is None:
             known = self._holders[id(holder)] = _Holder(holder)
         return known
 
 
 def versions_in(trailer: Trailer) -> Versions:
-    """A parcel's versions, with the list of a holder's names as the version of its `WHOLE`."""
+    """Return a parcel's variable versions. A `WHOLE` entry's version lists its holder's names."""
     versions = {label: dict(names) for label, names in (trailer.versions or {}).items()}
     for names in versions.values():
         if WHOLE in names:
@@ -187,17 +198,17 @@ def versions_in(trailer: Trailer) -> Versions:
     return versions
 
 
-def absences(versions: Versions, holder_of: Callable[[str], Any]) -> Assignments:
+def list_deletions(versions: Versions, holder_of: Callable[[str], Any]) -> Assignments:
     """Return assignments that delete the variables which a parcel lists as absent."""
-    found: Assignments = {}
+    assignments: Assignments = {}
     for label, names in versions.items():
         if (holder := holder_of(label)) is not None:
             for name, version in names.items():
                 if name == WHOLE:
-                    found[id(holder), name] = VariableValue(holder, name, names, version)
+                    assignments[id(holder), name] = VariableValue(holder, name, names, version)
                 elif version == ABSENT:
-                    found[id(holder), name] = VariableValue(holder, name, MISSING, ABSENT)
-    return found
+                    assignments[id(holder), name] = VariableValue(holder, name, MISSING, ABSENT)
+    return assignments
 
 
 def _put(holder: Any, name: str, value: Any) -> None:

@@ -24,7 +24,7 @@ from peerdisco.spec.table_changes import (
     PartName,
     Write,
     in_partitions,
-    parsed,
+    parse_part_path,
 )
 from peerdisco.spec.written_output import SUCCESS, TEMPORARY, WRITES, is_mark, mark_of, shown
 from peerdisco.stores.ledger import COPIED, Ledger, read_ledger
@@ -39,14 +39,14 @@ REFUSED_BEFORE = "another attempt of this job was refused. Nothing was written: 
 
 
 class Claim(Message, frozen=True, array_like=True):
-    """What an attempt is about to commit: parts of one kind, in some folders."""
+    """Announces a commit that is about to happen: its write, its schema hash and its folders."""
 
     write: Write
     kind: str
     folders: tuple[str, ...]
 
     def excludes(self, other: Claim) -> bool:
-        """Whether both together might leave a table that neither order of the two would give."""
+        """Return True if two concurrent commits might produce a table that no sequence would."""
         modes = {self.write.change.mode, other.write.change.mode}
         if self.kind != other.kind or self.write.id == other.write.id:
             return True
@@ -55,7 +55,7 @@ class Claim(Message, frozen=True, array_like=True):
 
 
 class Plan(NamedTuple):
-    """The paths that a commit would remove and add, and why it should be refused, if so."""
+    """The paths that a commit would remove and add, and the reason to refuse it, if any."""
 
     removed: set[str]
     added: list[str]
@@ -63,7 +63,7 @@ class Plan(NamedTuple):
 
 
 class ChangedFolder(Folder):
-    """The folder of one job's write."""
+    """An output folder with a ledger, into which one job commits its change to a table."""
 
     def __init__(self, url: str, write: Write) -> None:
         super().__init__(url, write.job)
@@ -78,10 +78,10 @@ class ChangedFolder(Folder):
         attempt: int,
         warn: Callable[[str], None] = lambda _: None,
     ) -> Iterator[None]:
-        new = [one for one in map(parsed, parts) if one]
+        new = [part for part in map(parse_part_path, parts) if part]
         # Other jobs need only the mode and the id, and not the list of all parts.
         brief = Write(self._write.job, replace(self._write.change, checked=None, snapshot=None))
-        claim = Claim(brief, new[0].kind, tuple(dict.fromkeys(one.folder for one in new)))
+        claim = Claim(brief, new[0].kind, tuple(dict.fromkeys(part.folder for part in new)))
         # Listed before the record, after which the folder may have the next job's files.
         unclaimed = self._unclaimed() if self._write.replaces_all else []
         if self._is_done():
@@ -128,10 +128,14 @@ class ChangedFolder(Folder):
             self._save(f"{WRITES}/{self._record}", listing.encode(), attempt)
 
     def _plan(self, claim: Claim, parts: Mapping[str, str]) -> Plan:
-        """Look at the folder. The result is void if the job has committed by then."""
+        """Determine what the commit would change.
+
+        The result is invalid if the job has committed.
+        """
         # In this order, since a job claims before it moves parts, and until it has its record.
         left = self._ledger().uncommitted
-        staging, claims = self._names(TEMPORARY), self._claims()
+        staging = self._names(TEMPORARY)
+        claims = self._claims()
         ledger = self._ledger()
         objections = [self._foreign(ledger.others)]
         try:
@@ -148,7 +152,7 @@ class ChangedFolder(Folder):
             if mark not in committed and claim.excludes(other)
         )
         for path in sorted(set(left) & set(ledger.uncommitted)):
-            if (part := parsed(path)) is None or part.mark in claims:
+            if (part := parse_part_path(path)) is None or part.mark in claims:
                 continue
             if self._is_stale(part, claim):
                 removed.add(path)
@@ -157,7 +161,7 @@ class ChangedFolder(Folder):
         return Plan(removed, added, next(filter(None, objections), ""))
 
     def _agree(self, attempt: int, *, is_for: bool) -> bool:
-        """Whether the job commits: the same for all attempts, and what one of them has wished.
+        """Return whether the job commits, using a vote that gives all attempts the same answer.
 
         The two answers race through rounds, and an attempt joins the one that is ahead. One wins
         by a lead of two (Aspnes 2002, "Fast deterministic consensus in a noisy environment").
@@ -172,7 +176,7 @@ class ChangedFolder(Folder):
         return is_for
 
     def _withdraw(self, attempt: int) -> None:
-        """Empty the job's claims, also those of attempts that have died."""
+        """Empty all of the job's claim files, including those of attempts that have died."""
         for name in self._names(self._own):
             if name.startswith(CLAIM):
                 self._save(f"{self._own}/{name}", b"", attempt)
@@ -181,38 +185,42 @@ class ChangedFolder(Folder):
         return f"cannot write the output {shown(self._url)}: {reason}"
 
     def _is_stale(self, part: PartName, claim: Claim) -> bool:
-        """Whether this write removes a part that a failed commit has left."""
+        """Return True if a part was left by a failed commit, and this write should remove it."""
         is_replaced = bool(self._write.replaced([part.folder], claim.folders))
         return part.mark != self._mark and (part.write == self._write.id or is_replaced)
 
     def _tidy(self, ledger: Ledger, attempt: int) -> Iterator[None]:
         """Delete what any committed job has replaced, and write `_SUCCESS`."""
         for name, paths in ledger.records.items():
-            for some in batches(paths):
-                self._delete(some)
+            for batch in batches(paths):
+                self._delete(batch)
                 yield
             if paths:
                 self._save(f"{WRITES}/{name}", b"", attempt)
-        plain = [path for path in ledger.parts if (part := parsed(path)) and not part.write]
+        plain = [
+            path for path in ledger.parts if (part := parse_part_path(path)) and not part.write
+        ]
         # Earlier releases would read only those parts; a name that no file has makes them refuse.
         listing = "".join(f"{name}\n" for name in plain and [*plain, f"{WRITES}/"]).encode()
         if not self._lists(listing):
             self._save(SUCCESS, listing, attempt)
 
     def _claims(self) -> dict[str, Claim]:
-        """A claim of each other job, by its mark; not those of the jobs that this one resumes."""
-        found = {}
+        """Read other jobs' claims by job mark, except those of the jobs that this job resumes."""
+        claims = {}
         for mark in filter(is_mark, self._names(TEMPORARY)):
-            is_other = mark not in (self._mark, *self._earlier)
-            for name in self._names(f"{TEMPORARY}/{mark}") if is_other else ():
+            if mark in (self._mark, *self._earlier):
+                continue
+            for name in self._names(f"{TEMPORARY}/{mark}"):
                 if name.startswith(CLAIM):
                     with self._explained(), suppress(FileNotFoundError):
                         if data := self._store.read(f"{TEMPORARY}/{mark}/{name}"):
-                            found[mark] = decode(data, Claim)
-        return found
+                            claims[mark] = decode(data, Claim)
+        return claims
 
     def _unclaimed(self) -> list[str]:
-        marks, claims = filter(is_mark, self._names(TEMPORARY)), self._claims()
+        marks = filter(is_mark, self._names(TEMPORARY))
+        claims = self._claims()
         return [mark for mark in marks if mark not in claims]
 
     def _is_done(self) -> bool:

@@ -1,6 +1,6 @@
-"""`CommitTask`: makes one table of the parts that the tasks of a job have written.
+"""The final task of a job with an `output`, which combines all part files into one table.
 
-Its result, which is the job's, is a pair for each part: its name and its number of records.
+Its result, which is also the job's result, is a (name, number of records) pair for each part.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ _NOTHING = PartsManifest((), ())
 
 
 class CommitTask(Task):
-    """One attempt at the only task of the stage `COMMIT`."""
+    """The only task of the `COMMIT` stage, which makes a job's part files visible as a table."""
 
     def steps(self) -> Generator[None, None, list[Segment]]:
         assert self.parts is not None
@@ -41,26 +41,33 @@ class CommitTask(Task):
             raise
 
     def _commit(self, own: Parts) -> Generator[None, None, list[Segment]]:
-        found = [self._manifest(local) for label, local in self.arrived if label == MANIFEST]
-        manifests = [one for one in found if one.parts]
+        all_manifests = [
+            self._manifest(local) for label, local in self.arrived if label == MANIFEST
+        ]
+        manifests = [manifest for manifest in all_manifests if manifest.parts]
         check_same_columns(manifests, own.form, own.columns)
-        parts = [part for one in manifests for part in one.parts]
+        parts = [part for manifest in manifests for part in manifest.parts]
         shape, narrow = self._common_shape(manifests) if own.form == PARQUET else (None, set())
         outputs: list[Segment] = []
         own.follow_ledger()
-        first = (manifests or [one for one in found if one.shape] or found or [_NOTHING])[0]
+        first = (
+            manifests
+            or [manifest for manifest in all_manifests if manifest.shape]
+            or all_manifests
+            or [_NOTHING]
+        )[0]
         if own.write is not None:
             own.enter("", first.note)
         if not parts:
-            parts = _empty_part(own, found)
+            parts = _empty_part(own, all_manifests)
             outputs = own.blobs(parts, MANIFEST + 1)
         names = part_names(self._assignment.job, own.form, len(parts))
         if own.write is not None:
             names = _paths(own.write, own.form, manifests or [first])
             if own.folder is None:
-                outputs.append(self._saved("paths", PATHS, encode(names)))
+                outputs.append(self._save("paths", PATHS, encode(names)))
         if own.folder is not None:
-            prepared = partial(_prepared, own, own.folder, shape, narrow)
+            prepared = partial(_prepare_part, own, own.folder, shape, narrow)
             staged = dict(zip(names, (path for path, _ in parts), strict=True))
             yield from own.folder.commit(staged, prepared, self._assignment.attempt, self._warn)
         elif given := [local for label, local in self.arrived if label != MANIFEST]:
@@ -75,27 +82,29 @@ class CommitTask(Task):
 
     def _common_shape(self, manifests: Sequence[PartsManifest]) -> tuple[Any, set[str]]:
         """Return the shape of the whole table, or None if all parts agree, and the parts to fix."""
-        from peerdisco.dataflow.writing.parquet import common_shape, decoded, encoded
+        from peerdisco.dataflow.writing.parquet import common_shape, decode_shape, encode_shape
 
-        first = {one.shape: one for one in reversed(manifests)}
-        shapes = list(dict.fromkeys(one.shape for one in manifests))
+        first = {manifest.shape: manifest for manifest in reversed(manifests)}
+        shapes = list(dict.fromkeys(manifest.shape for manifest in manifests))
         if len(shapes) < 2:
             return None, set()
-        shape = decoded(shapes[0])
+        shape = decode_shape(shapes[0])
         for other in shapes[1:]:
             try:
-                shape = common_shape([shape, decoded(other)])
+                shape = common_shape([shape, decode_shape(other)])
             except BadRecord as error:
                 task, earliest = (
-                    first[one].parts[0][0].split("-")[0] for one in (other, shapes[0])
+                    first[manifest].parts[0][0].split("-")[0] for manifest in (other, shapes[0])
                 )
                 raise BadRecord(
                     f"task {task} has written other types than the tasks before it, from task "
                     f"{earliest} on: {error}. Convert the values to one type before you yield them"
                 ) from error
-        data = encoded(shape)
+        data = encode_shape(shape)
         self._warn(REWRITTEN)
-        return shape, {path for one in manifests if one.shape != data for path, _ in one.parts}
+        return shape, {
+            path for manifest in manifests if manifest.shape != data for path, _ in manifest.parts
+        }
 
     def _manifest(self, local: LocalInput) -> PartsManifest:
         with self._opened(local) as file:
@@ -104,7 +113,7 @@ class CommitTask(Task):
     def _opened(self, local: LocalInput) -> BinaryIO:
         return self._files.open_read(local.path) if local.path else io.BytesIO(local.data)
 
-    def _saved(self, name: str, label: int, data: bytes) -> Segment:
+    def _save(self, name: str, label: int, data: bytes) -> Segment:
         path = f"{self._request.output_directory}/{name}"
         with self._files.open_write(path) as file:
             file.write(data)
@@ -121,11 +130,15 @@ class CommitTask(Task):
 
 
 def _paths(write: Write, form: str, manifests: Sequence[PartsManifest]) -> list[str]:
-    """Name the parts of a `TableChange`; a manifest without parts stands for the empty one."""
+    """Return the paths of the parts of a `TableChange`, or of one empty part if there are none."""
     first = manifests[0]
-    if any(one.note != first.note for one in manifests):
+    if any(manifest.note != first.note for manifest in manifests):
         raise BadRecord("the job that is resumed has written other columns: run it without resume")
-    folders = [folder for one in manifests for folder in one.folders or [""] * len(one.parts)]
+    folders = [
+        folder
+        for manifest in manifests
+        for folder in manifest.folders or [""] * len(manifest.parts)
+    ]
     if len(set(folders)) > FOLDERS_MAX:
         raise BadRecord(TOO_MANY_FOLDERS)
     kind = kind_of(first.note or encode([form, first.columns, first.shape]))
@@ -134,14 +147,14 @@ def _paths(write: Write, form: str, manifests: Sequence[PartsManifest]) -> list[
 
 def _empty_part(own: Parts, manifests: Sequence[PartsManifest]) -> list[tuple[str, int]]:
     """Write a part without records, so that readers still find the columns."""
-    if data := next((one.shape for one in manifests if one.shape), b""):
-        from peerdisco.dataflow.writing.parquet import decoded
+    if data := next((manifest.shape for manifest in manifests if manifest.shape), b""):
+        from peerdisco.dataflow.writing.parquet import decode_shape
 
-        own.writer.add_table(decoded(data))
+        own.writer.add_table(decode_shape(data))
     else:
         own.writer.add_records([], own.columns)
     return own.completed()
 
 
-def _prepared(own: Parts, folder: Folder, shape: Any, narrow: set[str], path: str) -> str:
+def _prepare_part(own: Parts, folder: Folder, shape: Any, narrow: set[str], path: str) -> str:
     return own.rewritten(partial(folder.reading, path), shape) if path in narrow else path

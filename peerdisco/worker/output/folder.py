@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING, Any, BinaryIO, cast
 
 from peerdisco.dataflow.errors import BadRecord
 from peerdisco.spec.library_notes import WHERE_NEEDED
-from peerdisco.spec.table_changes import parsed
+from peerdisco.spec.table_changes import parse_part_path
 from peerdisco.spec.table_folders import is_marker, is_partition
 from peerdisco.spec.written_output import (
     SUCCESS,
@@ -84,8 +84,9 @@ class Folder:
             self._store.remove([f"{self._own}/{path}"])
 
     def take_over(self, job: str, theirs: str, ours: str, size: int) -> None:
-        """Make a temporary file of another job one of this job, if it still has that size."""
-        source, target = f"{TEMPORARY}/{mark_of(job)}/{theirs}", f"{self._own}/{ours}"
+        """Move another job's temporary file into this job, and check the file's size."""
+        source = f"{TEMPORARY}/{mark_of(job)}/{theirs}"
+        target = f"{self._own}/{ours}"
         with self._explained():
             if self._is_committed():
                 raise OSError("another attempt has finished the task")
@@ -106,21 +107,26 @@ class Folder:
         if self.has_ledger():
             with self._explained():
                 left = read_ledger(self._store).uncommitted
-            parts = ((path, parsed(path)) for path in left)
+            parts = ((path, parse_part_path(path)) for path in left)
             self._delete(
-                [path for path, one in parts if one and one.write and one.mark == self._mark]
+                [path for path, part in parts if part and part.write and part.mark == self._mark]
             )
         self._discard(self._own)
 
     def has_ledger(self) -> bool:
-        """Whether a `ChangedFolder` has committed or begun to, so that every later job must."""
+        """Return True if the folder has a ledger, or partitioned parts that require one."""
         return any(name == WRITES or _is_of_table(name) for name in self._names(""))
 
     def _delete(self, paths: Sequence[str]) -> None:
         """Remove parts, and the folders of partitions that have no others."""
         with self._explained():
             self._store.remove(paths)
-        folders = {path[:at] for path in paths for at, one in enumerate(path) if one == "/"}
+        folders = {
+            path[:index]
+            for path in paths
+            for index, character in enumerate(path)
+            if character == "/"
+        }
         for folder in sorted(folders, reverse=True):
             self._store.remove_empty(folder)
 
@@ -138,7 +144,7 @@ class Folder:
             self._store.remove_empty(folder)
 
     def _is_committed(self) -> bool:
-        """Whether `_SUCCESS` lists this job's parts."""
+        """Return True if the `_SUCCESS` file lists this job's parts."""
         with suppress(Exception):  # writing will explain what is wrong with the store
             return f"-{self._mark}.".encode() in self._store.read(SUCCESS).partition(b"\n")[0]
         return False
@@ -154,7 +160,7 @@ class Folder:
             for mark in marks:
                 self._discard(f"{TEMPORARY}/{mark}")
             self._store.remove_empty(TEMPORARY)
-            if not (marks := [one for one in self._names(TEMPORARY) if one in marks]):
+            if not (marks := [name for name in self._names(TEMPORARY) if name in marks]):
                 return
 
     def check(self) -> list[str]:
@@ -165,12 +171,12 @@ class Folder:
             with self._explained():
                 paths += (path for path in self._store.paths() if is_partition(path.split("/")[0]))
         staged = self._names(TEMPORARY) if TEMPORARY in names else []
-        if objection := self._foreign([*paths, *(f"{TEMPORARY}/{one}" for one in staged)]):
+        if objection := self._foreign([*paths, *(f"{TEMPORARY}/{entry}" for entry in staged)]):
             raise BadFunctions(objection)
         return list(filter(is_part, names))
 
     def _foreign(self, paths: Sequence[str]) -> str:
-        """Why a folder with these files cannot be written to; empty if jobs have made them all."""
+        """Return an error message if any of these files was not written by a job, or else ""."""
         if not (others := [path for path in paths if not _is_known(path)]):
             return ""
         return (
@@ -191,7 +197,8 @@ class Folder:
         in place of that one. `warn` is told about temporary files that cannot be removed.
         """
         # List now: later, the folder may have the next job's files.
-        before, staged = self.check(), self._names(TEMPORARY)
+        before = self.check()
+        staged = self._names(TEMPORARY)
         listing = "".join(f"{name}\n" for name in parts).encode()
         try:
             if not self._lists(listing):
@@ -205,9 +212,9 @@ class Folder:
                 self._move_out(parts)
                 raise
         self._require(list(parts), self._names(""))
-        for some in batches([name for name in before if name not in parts]):
+        for batch in batches([name for name in before if name not in parts]):
             with self._explained():
-                self._store.remove(some)
+                self._store.remove(batch)
             yield
         for mark in dict.fromkeys([*filter(is_mark, staged), self._mark]):
             try:
@@ -229,15 +236,16 @@ class Folder:
                 if name not in self._present():  # else another attempt has moved it
                     raise
             yield
-        for some in batches(list(ready)):
-            self._move({path: ready[path] for path in some})
+        for batch in batches(list(ready)):
+            self._move({path: ready[path] for path in batch})
             yield
 
     def _move(self, paths: Mapping[str, str]) -> None:
         """Move parts, ignoring failures for those that another attempt has already moved."""
         with self._explained():
             while errors := self._store.move(paths):
-                moved, first = set(self._present()), next(iter(errors))
+                moved = set(self._present())
+                first = next(iter(errors))
                 if paths[first] not in moved:
                     raise errors[first]
                 paths = {path: paths[path] for path in errors if paths[path] not in moved}
@@ -292,21 +300,21 @@ class Folder:
 
 
 def _is_of_table(name: str) -> bool:
-    return is_partition(name) or bool((part := parsed(name)) and part.write)
+    return is_partition(name) or bool((part := parse_part_path(name)) and part.write)
 
 
 def _is_known(path: str) -> bool:
-    """Whether a job has made a file or folder, or it holds no data."""
+    """Return True if a path was created by a job, or is a hidden or metadata file."""
     first, *rest = path.split("/")
     if first == WRITES or any(name.startswith(".") for name in (first, *rest)):
         return True
     if first == TEMPORARY:
         return not rest or is_mark(rest[0])
-    return parsed(path) is not None or (not rest and is_marker(first))
+    return parse_part_path(path) is not None or (not rest and is_marker(first))
 
 
 def batches(names: list[str]) -> Iterator[list[str]]:
-    """Cut names into what is done between two pauses."""
+    """Split a list of names into batches of `BATCH_PARTS`, between which a commit pauses."""
     return (names[at : at + BATCH_PARTS] for at in range(0, len(names), BATCH_PARTS))
 
 

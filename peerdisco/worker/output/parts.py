@@ -1,6 +1,6 @@
-"""`Parts`: what one task writes of a job's output, while its functions yield the records.
+"""Writes one task's part files of a job's output, while its functions yield records.
 
-Next: `commit.py`, which reads the manifests of all tasks.
+`commit.py` later reads the manifests of all tasks.
 """
 
 from __future__ import annotations
@@ -54,7 +54,7 @@ FORMULAS = (
 
 
 class PartsManifest(Message, frozen=True, array_like=True):
-    """What a task has written.
+    """The part files that a task has written, with their columns and sizes.
 
     Attributes:
         parts: The temporary name and the number of records of each part; no part is empty.
@@ -112,7 +112,8 @@ class Parts:
         self._without_rows: Any = None
         self._open: CountedFile | None = None
         self._made: dict[str, CountedFile] = {}
-        self._place, self._note = "", b""
+        self._place = ""
+        self._note = b""
         self._places: dict[str, str] = {}
         self._entered: set[str] = set()
 
@@ -131,10 +132,11 @@ class Parts:
         return ParquetWriter(self._next_file, PART_BYTES)
 
     def enter(self, place: str, note: bytes) -> None:
-        """Write what follows to a folder of the table, in a new part if it is another one."""
+        """Send later rows to a partition folder, starting a new part if the folder changes."""
         if place != self._place and "writer" in vars(self):
             self.writer.finish()
-        self._place, self._note = place, note
+        self._place = place
+        self._note = note
         self._entered.add(place)
         if len(self._entered) > FOLDERS_MAX:
             raise BadRecord(TOO_MANY_FOLDERS)
@@ -142,7 +144,7 @@ class Parts:
             self.writer.note = note
 
     def follow_ledger(self) -> None:
-        """Have a plain output replace the table in a folder as those jobs did that wrote it."""
+        """If the output folder has a ledger, commit a plain output through that ledger too."""
         if self.write is None and self.folder is not None and self.folder.has_ledger():
             self.write = Write(self._assignment.job, TableChange())
             self.folder = ChangedFolder(self._url, self.write)
@@ -172,7 +174,7 @@ class Parts:
         return []
 
     def begin(self) -> None:
-        """Let the first task find out whether the commit would refuse the folder."""
+        """In the first task, fail early if the commit would refuse the output folder."""
         if self.folder is not None and self._assignment.task == 0:
             self.folder.check()
 
@@ -199,7 +201,7 @@ class Parts:
             sizes = tuple(self._made[name].size for name, _ in manifest.parts)
             manifest = replace(manifest, job=self._assignment.job, sizes=sizes)
         label = 1 + int.from_bytes(blake2b(manifest.shape, digest_size=4).digest()) // 4
-        return [self._saved(manifest), *self.blobs(manifest.parts, label)]
+        return [self._save_manifest(manifest), *self.blobs(manifest.parts, label)]
 
     def take_over(self, stored: bytes) -> list[Segment]:
         """Take over the parts that a failed job's task has left, and return this task's outputs."""
@@ -209,10 +211,11 @@ class Parts:
         parts = tuple((self._name(at), count) for at, (_, count) in enumerate(manifest.parts))
         for (old, _), (new, _), size in zip(manifest.parts, parts, manifest.sizes, strict=True):
             self.folder.take_over(manifest.job, old, new, size)
-        return [self._saved(replace(manifest, parts=parts, job=self._assignment.job))]
+        return [self._save_manifest(replace(manifest, parts=parts, job=self._assignment.job))]
 
-    def _saved(self, manifest: PartsManifest) -> Segment:
-        path, data = f"{self._directory}/manifest", encode(manifest)
+    def _save_manifest(self, manifest: PartsManifest) -> Segment:
+        path = f"{self._directory}/manifest"
+        data = encode(manifest)
         with self._files.open_write(path) as file:
             file.write(data)
         return Segment(MANIFEST, path, len(data), 0)
@@ -234,7 +237,7 @@ class Parts:
         return list(zip(self._made, self.writer.counts, strict=True))
 
     def rewritten(self, opened: Callable[[], AbstractContextManager[Any]], shape: Any) -> str:
-        """Copy a Parquet file into another shape, and return the name of the copy."""
+        """Copy a Parquet file with its schema widened to `shape`, and return the copy's name."""
         from peerdisco.dataflow.writing.parquet import rewrite
 
         rewrite([opened], self._next_file(), shape, self._note)
@@ -268,24 +271,25 @@ class Parts:
             raise other_columns(self._yielded, names)
 
     def _manifest(self) -> PartsManifest:
-        parts, writer = self.completed(), self.writer
+        parts = self.completed()
+        writer = self.writer
         if isinstance(writer, TextWriter):
             return PartsManifest(tuple(parts), self._yielded)
-        from peerdisco.dataflow.writing.parquet import encoded
+        from peerdisco.dataflow.writing.parquet import encode_shape
 
         for place, (name, count) in enumerate(parts[: writer.narrow]):
             self._place = self._places[name]
             parts[place] = self.rewritten(partial(self._reading, name), writer.shape), count
             self._remove(name)
-        return PartsManifest(tuple(parts), self._yielded, encoded(writer.shape))
+        return PartsManifest(tuple(parts), self._yielded, encode_shape(writer.shape))
 
     def _empty_manifest(self) -> PartsManifest:
         if self._without_rows is None:
             return PartsManifest((), ())
-        from peerdisco.dataflow.writing.parquet import encoded, shape_of
+        from peerdisco.dataflow.writing.parquet import encode_shape, shape_of
 
         shape = shape_of(with_columns(self._without_rows, self.columns))
-        return PartsManifest((), tuple(self._without_rows.column_names), encoded(shape))
+        return PartsManifest((), tuple(self._without_rows.column_names), encode_shape(shape))
 
     def _next_file(self) -> BinaryIO:
         self._close()
@@ -299,7 +303,8 @@ class Parts:
         return cast("BinaryIO", self._open)
 
     def _close(self) -> None:
-        file, self._open = self._open, None
+        file = self._open
+        self._open = None
         if file is not None:
             file.close()
 
@@ -340,12 +345,12 @@ class TableParts:
         """Ignore the target, since parts have no labels."""
 
     def add(self, pairs: Sequence[Any]) -> int:
-        for one in pairs:
-            if not isinstance(one, ManyRecords):
+        for record in pairs:
+            if not isinstance(record, ManyRecords):
                 raise BadRecord(
-                    f"a task yields either Columns or pairs; got {shown(one)} after Columns"
+                    f"a task yields either Columns or pairs; got {shown(record)} after Columns"
                 )
-            self._parts.add_table(self._widened(cast("Any", one).table))
+            self._parts.add_table(self._widened(cast("Any", record).table))
         return CHUNK_BYTES
 
     def finish(self) -> list[Segment]:
@@ -353,21 +358,21 @@ class TableParts:
 
 
 def check_same_columns(manifests: Sequence[PartsManifest], form: str, named: Sequence[str]) -> None:
-    """Raises BadRecord unless the parts of these tasks make one table."""
-    for one in manifests:
+    """Raise BadRecord unless the parts in these manifests have compatible columns."""
+    for manifest in manifests:
         first = manifests[0].columns
-        if sorted(one.columns) != sorted(first):
-            raise other_columns(first, one.columns)
+        if sorted(manifest.columns) != sorted(first):
+            raise other_columns(first, manifest.columns)
         # Text and CSV fields are read by position, and columns are renamed by position too.
         by_place = not selects(named, first) or (form in ("text", "csv") and named == COLUMNS)
-        if by_place and one.columns != first:
+        if by_place and manifest.columns != first:
             raise other_columns(
-                first, one.columns, " in the same order, or output_columns must select them"
+                first, manifest.columns, " in the same order, or output_columns must select them"
             )
 
 
 def other_columns(first: Sequence[str], second: Sequence[str], how: str = "") -> BadRecord:
-    """The error for records that do not make one table."""
+    """Return the error for tasks or records that have different columns."""
     return BadRecord(
         f"the output is one table, so all tasks must yield the same columns{how}; got "
         f"({', '.join(first)}) and ({', '.join(second)})"

@@ -2,7 +2,7 @@
 
 A task starts with no memory of its own, so it pays a page fault for all that it touches: huge pages
 need far fewer. Keeping freed memory would save more, but a task would then hold what it does not
-use. Next: `native/arenas.c`.
+use. See also `native/arenas.c`.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ POLARS_SLACK_BYTES = 32 << 20
 
 
 def allocator_variables() -> dict[str, str]:
-    """Our defaults, which the node's environment may replace."""
+    """Return the default environment variables for memory allocators. A node may override them."""
     return {
         # Arrow's allocator would reserve 1 GB at once, which counts against a job's `memory`.
         "MIMALLOC_ARENA_RESERVE": "32M",
@@ -33,7 +33,7 @@ def allocator_variables() -> dict[str, str]:
 
 
 def slack_bytes() -> int:
-    """What huge pages add to this process's memory; it does not count against a job's limit."""
+    """Return the extra memory that huge pages use, which does not count against a job's limit."""
     has_polars = "polars" in sys.modules and os.environ.get("POLARS_THP") == "1"
     return POLARS_SLACK_BYTES if has_polars else 0
 

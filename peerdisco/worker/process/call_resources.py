@@ -19,7 +19,7 @@ _changing = _thread.allocate_lock()
 
 
 def raise_open_file_limit() -> None:
-    """Each call in flight may need a connection, and the usual soft limit is 256 or 1,024."""
+    """Raise the limit on open files, since each call in flight may need a connection."""
     if sys.platform == "win32":
         return
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
@@ -47,7 +47,7 @@ def exempt_thread_stack() -> None:
 
 
 def exempt_stack_bytes() -> int:
-    """The size of the exempt stacks, whose threads remain for the process's next task."""
+    """Return the total size of the thread stacks that are exempt from the memory limit."""
     return sum(_stack_sizes)
 
 

@@ -41,23 +41,26 @@ def adopt_orphans() -> bool:
 
 
 def withhold_privileges() -> None:
-    """Let no program that is started from now on get more rights than its user has."""
+    """Prevent programs started from now on from gaining more privileges than their user has."""
     _prctl(_PR_SET_NO_NEW_PRIVS, 1)
     _prctl(_PR_CAP_AMBIENT, _PR_CAP_AMBIENT_CLEAR_ALL)
 
 
 def children() -> list[int]:
-    """This process's children; empty where /proc does not list them."""
-    found: list[int] = []
+    """Return the PIDs of this process's children, or an empty list if /proc does not list them."""
+    pids: list[int] = []
     with contextlib.suppress(OSError):
         for thread in os.listdir("/proc/self/task"):
             with open(f"/proc/self/task/{thread}/children", "rb", buffering=0) as file:
-                found += map(int, file.readall().split())
-    return found
+                pids += map(int, file.readall().split())
+    return pids
 
 
 class Children:
-    """The processes that this one starts, on requests from `control`. There must be no threads."""
+    """Forks and reaps child processes on requests from `control`.
+
+    The process must have no threads.
+    """
 
     def __init__(self, control: socket.socket) -> None:
         adopt_orphans()
@@ -73,7 +76,7 @@ class Children:
     def requests(
         self, idle_s: float | None = None
     ) -> Iterator[tuple[ProcessRequest, Descriptors | None]]:
-        """Yields requests until the socket is closed, and reaps children meanwhile.
+        """Yield requests until the socket is closed, and reap children while waiting.
 
         With `idle_s` it also ends after that time without a request or a child.
         """

@@ -19,9 +19,10 @@ _LINE = re.compile(rb"^%s(.*)\n?" % _PREFIX, re.MULTILINE)
 
 
 class CounterLines:
-    """Takes the counter lines out of error output that arrives in pieces.
+    """Extracts counter lines from a command's standard error, which arrives in pieces.
 
-    One for each record would push the command's messages out of the job's events.
+    Otherwise, one counter line per record would push the command's messages out of the job's
+    events.
     """
 
     def __init__(self) -> None:
@@ -30,27 +31,32 @@ class CounterLines:
         self._is_in_message = False
 
     def others(self, data: bytes) -> bytes:
-        """Count a piece, which is empty at the end, and return what is to be shown of it."""
+        """Process a piece of error output, and return its non-counter text.
+
+        Empty data means the end.
+        """
         if not data:
             return count_lines(self._held)
         shown = b""
         if self._is_in_message:
             message, end, data = data.partition(b"\n")
-            shown, self._is_in_message = message + end, not end
+            shown = message + end
+            self._is_in_message = not end
         lines, end, rest = (self._held + data).rpartition(b"\n")
         shown += count_lines(lines + end)
         if _PREFIX.startswith(rest[: len(_PREFIX)]):
             self._held = rest[:LINE_BYTES_MAX]
             return shown
-        self._held, self._is_in_message = b"", True
+        self._held = b""
+        self._is_in_message = True
         return shown + rest
 
 
 def count_lines(stderr: bytes) -> bytes:
-    """Count the lines of a command's error output, and return the other ones."""
+    """Apply the counter lines in a command's error output, and return the remaining lines."""
     for line in _LINE.findall(stderr):
         try:
-            group, name, amount = (one.strip() for one in line.decode().split(","))
+            group, name, amount = (field.strip() for field in line.decode().split(","))
             increment_counter(f"{group}.{name}" if group else name, int(amount))
         except ValueError:  # as in Hadoop, the command does not fail for it
             if (task := Task.unasked) is not None:

@@ -1,4 +1,4 @@
-"""`EventLoop`: the `CallHost` of a real process. It lasts for all the tasks of that."""
+"""The `CallHost` of a real worker process: an event loop that lasts for all of its tasks."""
 
 from __future__ import annotations
 
@@ -84,11 +84,11 @@ class EventLoop:
                 self._loop.close()
 
     async def _close(self, objects: Iterable[Any]) -> None:
-        for made in objects:
-            holder = made.__self__ if inspect.ismethod(made) else made
+        for instance in objects:
+            holder = instance.__self__ if inspect.ismethod(instance) else instance
             try:
-                if id(made) in self._entered:
-                    await made.__aexit__(None, None, None)
+                if id(instance) in self._entered:
+                    await instance.__aexit__(None, None, None)
                 elif close := getattr(holder, "aclose", None) or getattr(holder, "close", None):
                     is_plain = not inspect.iscoroutinefunction(close)
                     if inspect.isawaitable(
@@ -99,11 +99,16 @@ class EventLoop:
                 traceback.print_exc()
 
     def stacks(self) -> str:
-        """Where the coroutines of calls wait, in the format of `faulthandler`; from any thread."""
-        found = Counter(
-            "".join(reversed(list(_frames(one)))) for one in asyncio.all_tasks(self._loop)
+        """Return the stacks of the waiting calls in `faulthandler`'s format.
+
+        This is thread-safe.
+        """
+        counts = Counter(
+            "".join(reversed(list(_frames(task)))) for task in asyncio.all_tasks(self._loop)
         )
-        calls = [(stack, count) for stack, count in found.most_common() if " in _invoke\n" in stack]
+        calls = [
+            (stack, count) for stack, count in counts.most_common() if " in _invoke\n" in stack
+        ]
         return "".join(f"Calls {count}:\n{stack}\n" for stack, count in calls[:STACKS_MAX])
 
 
@@ -116,9 +121,9 @@ def _frames(task: asyncio.Task[Any]) -> Iterator[str]:
 
 
 class _Threads:
-    """As many threads as there is work at once. One whose call has timed out is left to it.
+    """A thread pool that grows as needed. A thread whose call has timed out stays busy with it.
 
-    The thread that was used last goes first, so work that never overlaps stays in one thread.
+    The most recently used thread is reused first, so work that never overlaps stays in one thread.
     """
 
     def __init__(self, name: str) -> None:
@@ -126,7 +131,8 @@ class _Threads:
         self._idle: list[SimpleQueue[Callable[[], None] | None]] = []
 
     async def run(self, work: Callable[[], T]) -> T:
-        loop, context = asyncio.get_running_loop(), copy_context()
+        loop = asyncio.get_running_loop()
+        context = copy_context()
         ended: asyncio.Future[tuple[Any, BaseException | None]] = loop.create_future()
         inbox = self._idle.pop() if self._idle else self._start()
 

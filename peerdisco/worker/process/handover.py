@@ -75,7 +75,7 @@ def send(
 
 
 def receive(control: socket.socket) -> tuple[ProcessRequest, Descriptors | None] | None:
-    """The next request; None when there will be no more."""
+    """Receive the next request and its descriptors, or return None if the socket is closed."""
     # The descriptors arrive with the first byte; read no more than the length with them.
     head, descriptors, _, _ = socket.recv_fds(control, _LENGTH.size, len(Descriptors._fields))
     if not head:

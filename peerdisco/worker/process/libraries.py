@@ -1,7 +1,7 @@
 """Libraries that are slow to load: which of them a job names, and whether they have changed.
 
 Only well-known ones are loaded for several jobs. Any other might read a setting or open a
-connection when it is imported, which each job must do anew. Next: `templates.py`.
+connection when it is imported, which each job must do anew. See also `templates.py`.
 """
 
 from __future__ import annotations
@@ -100,7 +100,7 @@ class Libraries:
 
 
 def libraries_of(pack: Path) -> Libraries:
-    """The libraries that a pack names. Nothing is unpickled."""
+    """Find the slow-loading libraries that a job pack mentions, without unpickling anything."""
     try:
         with pack.open("rb") as file:
             start = jobpack.header_end(file.read(_HEAD_BYTES))
@@ -129,26 +129,26 @@ def _names(pickles: bytes) -> set[str]:
 
 
 def _declared_imports(header: bytes) -> set[str] | None:
-    """The top-level modules that the client saw the job import; None if it may not have looked."""
+    """Return the top-level modules that the client saw the job import, or None if unknown."""
     with suppress(jobpack.BadPack):
         spec = jobpack.parse(header, python=None).spec
         if spec.libraries or spec.wire >= Feature.ENVIRONMENTS.since:
-            return {one.module.partition(".")[0] for one in spec.libraries}
+            return {library.module.partition(".")[0] for library in spec.libraries}
     return None
 
 
 def _runs_other_code(payload: jobpack.Payload, imports: set[str] | None) -> bool:
-    """Whether a job may import a module that is neither in its pickles nor harmless.
+    """Return True if a job may import a module that is neither pickled nor known to be harmless.
 
     If its `imports` are unknown, any word in the pickles counts as a possible module name, even
     that of a column: a false alarm only costs time.
     """
     pickles = payload.functions, payload.params
     if imports is None:
-        words = {word[1].decode() for one in pickles for word in _WORDS.finditer(one)}
+        words = {word[1].decode() for data in pickles for word in _WORDS.finditer(data)}
     else:
         words = {name for name in imports - HARMLESS if jobpack.is_named(name, pickles)}
-    uses_path = all(any(word in one for one in pickles) for word in _SYS_PATH)
+    uses_path = all(any(word in data for data in pickles) for word in _SYS_PATH)
     if payload.packages or payload.disco_pack or uses_path:
         return True
     words -= HARMLESS | {name.partition(".")[0] for name in payload.modules}
@@ -161,7 +161,7 @@ def _runs_other_code(payload: jobpack.Payload, imports: set[str] | None) -> bool
 
 
 def _is_code(path: Path) -> bool:
-    """Whether a path is a module or a package. The working directory has other files too."""
+    """Return True if a path is a Python module or package."""
     if not path.is_dir():
         return path.suffix in (".py", ".pyc", ".so")
     return path.parent.name.endswith("-packages") or any(path.glob("*.py"))
@@ -179,7 +179,7 @@ def load(modules: Iterable[str]) -> Versions:
 
 
 def are_current(versions: Versions) -> bool:
-    """Whether none of these files and folders has changed."""
+    """Return True if none of these files and folders has changed since it was recorded."""
     return _versions(versions) == versions
 
 

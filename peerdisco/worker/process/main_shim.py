@@ -15,7 +15,7 @@ PACK_VARIABLE = "PEERDISCO_JOB_PACK"
 
 
 def is_in_task() -> bool:
-    """Whether this process runs a task, or was started by one."""
+    """Return True if this process runs a task, or was started by a task."""
     return PACK_VARIABLE in os.environ
 
 
@@ -25,5 +25,5 @@ if __name__ == "__mp_main__":
 
     ProgramCache(Path("/")).load("", os.environ[PACK_VARIABLE])
     globals().update(
-        {name: one for name, one in vars(sys.modules[MAIN]).items() if name[:2] != "__"}
+        {name: value for name, value in vars(sys.modules[MAIN]).items() if name[:2] != "__"}
     )

@@ -2,7 +2,7 @@
 
 It forks the first task process of each job, and a template when the node asks for another, to which
 it passes all further requests. If forking is unsafe, it starts a fresh interpreter instead.
-Next: `templates.py`.
+See also `templates.py`.
 """
 
 from __future__ import annotations
@@ -69,7 +69,7 @@ class Parent:
                 self._start_first(request, descriptors)
 
     def _needs_template(self, request: ProcessRequest) -> bool:
-        """Whether a job has had a process, or names libraries that should be loaded only once."""
+        """Return True if a job has already had a process, or uses slow-loading libraries."""
         if request.pack in self._started_jobs or request.pack in self._templates:
             return True
         return bool(libraries_of(self._root / request.path).modules)

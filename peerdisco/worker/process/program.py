@@ -15,13 +15,13 @@ from peerdisco.worker.program.definitions import Definitions
 
 
 class ProgramCache(FunctionCache):
-    """Loads packs below `root` as programs."""
+    """Loads job packs into real modules of this process. Paths are relative to `root`."""
 
     def __init__(self, root: Path) -> None:
         super().__init__(LocalFiles(root), partial(_definitions, root.absolute()))
 
     def load(self, pack_id: str, path: str) -> Functions:
-        """The functions of a pack. Its packages are written beside it, and removed with it."""
+        """Load a pack's functions, and unpack its packages into a folder beside the pack."""
         functions = super().load(pack_id, path)
         if functions.spec and functions.spec.environment and not is_in_environment():
             # With the node's own libraries, results might be wrong without an error.
@@ -32,23 +32,23 @@ class ProgramCache(FunctionCache):
 
 
 def is_in_environment() -> bool:
-    """Whether this process runs in the environment of a job; see `host/environments/folders.py`."""
+    """Return True if this process runs in a virtual environment that was built for a job."""
     return Path(sys.prefix).match("environments/built/*")
 
 
 def _definitions(root: Path, pack: str) -> Definitions:
-    return Definitions(partial(_installed, root, pack))
+    return Definitions(partial(_install, root, pack))
 
 
-def _installed(root: Path, pack: str, package: Package) -> Path:
+def _install(root: Path, pack: str, package: Package) -> Path:
     home = root / f"{pack}-packages"
-    folder = _unpacked(package, home)
+    folder = _unpack(package, home)
     if str(home) not in sys.path:  # for packages of which no code was pickled
         sys.path.insert(0, str(home))
     return folder
 
 
-def _unpacked(package: Package, home: Path) -> Path:
+def _unpack(package: Package, home: Path) -> Path:
     """Unpack a package once, and return its folder; atomically, since tasks run side by side."""
     if not package.compressed:
         return Path(package.folder)

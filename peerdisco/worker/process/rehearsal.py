@@ -1,8 +1,7 @@
-"""The parent runs a tiny job of its own in memory, before it forks any task.
+"""Warms up the parent process by running a tiny job in memory before it forks any task.
 
-Whatever Python does only at first, such as imports, compiling patterns, filling caches and
-specialising code, would otherwise be done again by each task process, and each time on copies of
-the parent's pages.
+Otherwise, each task process would repeat Python's one-time work, such as importing modules,
+compiling patterns and specializing bytecode, and copy the parent's memory pages in doing so.
 """
 
 from __future__ import annotations
@@ -38,7 +37,7 @@ PACK = "pack"
 
 
 def rehearse() -> None:
-    """Run a map and a reduce some times, and leave nothing of them."""
+    """Run a tiny map and reduce several times, and then reset the process's task state."""
     stages = StageSpec(MAP, Grouping.SPLIT), StageSpec(REDUCE, Grouping.GROUP_ALL)
     functions = {
         MAP: lambda line, _: [(word, 1) for word in line.split()],
@@ -59,7 +58,8 @@ def rehearse() -> None:
 
 
 def _run(service: Service, stage: int, given: LocalInput) -> None:
-    name, is_map = (MAP, REDUCE)[stage], not stage
+    name = (MAP, REDUCE)[stage]
+    is_map = not stage
     task = Assignment(
         "", PACK, stage, name, 0, 1, 0, (Input(()),), 1, not is_map, WIRE, indexed=is_map
     )

@@ -17,7 +17,7 @@ from peerdisco.program.distributions import stamp_of
 
 
 def site_folders() -> list[str]:
-    """Where installers put libraries, whether or not these folders exist."""
+    """Return the folders in which installers put libraries, whether or not they exist."""
     of_user = [site.getusersitepackages()] if site.ENABLE_USER_SITE else []
     return [*of_user, *site.getsitepackages()]
 
@@ -37,7 +37,11 @@ class SearchPath:
         self._stamps = stamps
         for number, folder in enumerate(self._sites):
             if folder not in sys.path and os.path.isdir(folder):
-                later = (sys.path.index(one) for one in self._sites[number:] if one in sys.path)
+                later = (
+                    sys.path.index(site_folder)
+                    for site_folder in self._sites[number:]
+                    if site_folder in sys.path
+                )
                 sys.path.insert(min(later, default=len(sys.path)), folder)
         for hook in self._current_hooks():
             if hook not in self._hooks:

@@ -79,22 +79,24 @@ class Shell:
 
     @property
     def peerdisco_code(self) -> object:
-        """What remembered outcomes depend on, beside their command lines."""
+        """The value that memoized outcomes depend on, in addition to their command lines."""
         return "sh", self.directory
 
     @staticmethod
     def is_failed_outcome(outcome: Outcome) -> bool:
-        """Whether a map that resumes this one is to run the command again."""
+        """Return True if the command has failed, so that a resumed map should run it again."""
         return outcome["exit_code"] != 0
 
     def __call__(self, command: bytes, _arguments: bytes = b"") -> Outcome:
         """Run a command. Raises NotADirectoryError if this node cannot enter the directory."""
-        line, began = os.fsdecode(command), time.monotonic()
+        line = os.fsdecode(command)
+        began = time.monotonic()
         if self.directory is None:
             make_runnable(line)
         elif not os.access(f"{self.directory}/", os.X_OK):
             raise NotADirectoryError(f"node {Task.host} cannot enter {self.directory}")
-        stdout, stderr = bytearray(), bytearray()
+        stdout = bytearray()
+        stderr = bytearray()
         with start_shell(
             line,
             self._environment(line),
@@ -121,11 +123,11 @@ class Shell:
 
     def _environment(self, line: str) -> dict[str, str]:
         base = os.environ if self.inherits else environment(line)
-        found = {**base, **self.variables, **given_variables}
-        return {name: value for name, value in found.items() if value is not None}
+        variables = {**base, **self.variables, **given_variables}
+        return {name: value for name, value in variables.items() if value is not None}
 
     def _wait(self, process: subprocess.Popen[bytes], stdout: bytearray, stderr: bytearray) -> str:
-        """Collect a command's output until it ends. Return why it must be stopped, or nothing."""
+        """Collect a command's output until it ends. Return the reason to stop it early, or ""."""
         assert process.stdin
         assert process.stdout
         assert process.stderr

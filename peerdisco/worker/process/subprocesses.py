@@ -45,7 +45,7 @@ class ProgramFailed(BadFunctions):
 
 
 def basic_environment() -> dict[str, str]:
-    """The environment of every program that starts in the current directory."""
+    """Return the minimal environment for a program that starts in the current directory."""
     home = os.getcwd()
     return {
         **{name: os.environ[name] for name in INHERITED if name in os.environ},
@@ -117,7 +117,9 @@ def pipe(
     assert process.stdin
     assert process.stdout
     assert process.stderr
-    stderr_tail, counters, rest = b"", CounterLines(), memoryview(b"")
+    stderr_tail = b""
+    counters = CounterLines()
+    rest = memoryview(b"")
     try:
         with selectors.DefaultSelector() as pipes:
             pipes.register(process.stdin, selectors.EVENT_WRITE)
@@ -149,12 +151,12 @@ def pipe(
     finally:
         process.kill()
         process.wait()
-        for each in (process.stdin, process.stdout, process.stderr):
-            each.close()
+        for stream in (process.stdin, process.stdout, process.stderr):
+            stream.close()
     if stderr_tail:
         for problem in filter(None, map(interpreter_problem, programs)):
-            stderr_tail += (said := os.fsencode(f"{problem}\n"))
-            os.write(2, said)
+            stderr_tail += (line_bytes := os.fsencode(f"{problem}\n"))
+            os.write(2, line_bytes)
     if status not in ok_exit:
         raise ProgramFailed(_failure_message(line, status, stderr_tail))
 
@@ -169,11 +171,12 @@ def make_runnable(line: str) -> list[str]:
 
 
 def _words_here(line: str) -> Iterator[str]:
-    """The words that begin with `./`, without their quotes; also those of a quoted command."""
+    """Yield the unquoted words of a command that start with `./`, including in nested commands."""
     if "./" not in line:
         return
     words = shlex.shlex(line, posix=True, punctuation_chars="();<>|&`")
-    words.whitespace_split, words.commenters = True, ""
+    words.whitespace_split = True
+    words.commenters = ""
     with suppress(ValueError):  # a quote is not closed, as in a comment
         for word in words:
             if word.startswith("./"):
@@ -183,9 +186,9 @@ def _words_here(line: str) -> Iterator[str]:
 
 
 def interpreter_problem(program: str) -> str:
-    """What is wrong with the `#!` line of a script, if anything.
+    """Return a description of what is wrong with a script's `#!` line, or an empty string.
 
-    The shell would say that the script itself is not found.
+    The shell would misleadingly report that the script itself was not found.
     """
     try:
         with open(program, "rb") as file:
@@ -196,9 +199,11 @@ def interpreter_problem(program: str) -> str:
         return ""
     if line.endswith("\r"):
         return f"{program} has Windows line ends, which break its #! line: save it with Unix ones"
-    name, is_found = words[0], os.path.exists(words[0])
+    name = words[0]
+    is_found = os.path.exists(words[0])
     if is_found and os.path.basename(name) == "env" and len(words) == 2:
-        name, is_found = words[1], shutil.which(words[1]) is not None
+        name = words[1]
+        is_found = shutil.which(words[1]) is not None
     if is_found:
         return ""
     return (

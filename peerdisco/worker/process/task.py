@@ -122,7 +122,7 @@ def run_tasks(
 
 
 def _raise_oom_score() -> None:
-    """When memory runs out, the kernel should kill a task and not the node."""
+    """Make the kernel's OOM killer prefer this task's process to the node."""
     with suppress(OSError), open("/proc/self/oom_score_adj", "wb", buffering=0) as file:  # Linux
         file.write(OOM_SCORE)
 
@@ -141,7 +141,7 @@ def redirect_output(output: int) -> None:
 
 
 def _stream(descriptor: int) -> io.TextIOWrapper:
-    """A standard stream that is line-buffered and escapes characters that it cannot encode."""
+    """Open a line-buffered standard stream that escapes characters that it cannot encode."""
     file = open(descriptor, "wb", closefd=False)  # noqa: SIM115 - it lasts as long as the process
     return io.TextIOWrapper(file, "utf-8", "backslashreplace", line_buffering=True)
 
@@ -156,14 +156,14 @@ def _reseed_random_states() -> None:
 
 @contextmanager
 def beyond_memory_limits() -> Iterator[None]:
-    """What is allocated within does not count against the `memory` of tasks forked later."""
+    """Exempt the memory allocated in the block from the limits of tasks that are forked later."""
     before = _data_bytes()
     yield
     _uncounted_bytes.append(max(0, _data_bytes() - before))
 
 
 def _data_bytes() -> int:
-    """The size that RLIMIT_DATA limits, plus the stack; Linux only."""
+    """Return the size of this process's data segment and stack, as Linux reports it."""
     return int(Path("/proc/self/statm").read_text().split()[5]) * resource.getpagesize()
 
 
@@ -309,12 +309,12 @@ class _TaskProcess:
 
     def _ask(self, key: str) -> dict[str, bytes]:
         """Request side results from the node, for `get` and `values_with`."""
-        found = decode(self._call(SideResultWanted(key)) or b"", SideResultFound)
-        if found.error:
-            raise ConnectionError(found.error)
-        if found.records is None:
+        response = decode(self._call(SideResultWanted(key)) or b"", SideResultFound)
+        if response.error:
+            raise ConnectionError(response.error)
+        if response.records is None:
             return {}
-        streams = decode(found.records, list[bytes]) if key.endswith(ANY) else [found.records]
+        streams = decode(response.records, list[bytes]) if key.endswith(ANY) else [response.records]
         return dict(pair for stream in streams for pair in read_records(BytesIO(stream)))
 
     def _enter_directory(self, request: RunTask) -> None:
@@ -369,7 +369,7 @@ def _note_fork() -> None:
 
 
 def _has_threads_or_children() -> bool:
-    """Whether the task's code left threads or children, which end only with the process."""
+    """Return True if the task has left threads or child processes running."""
     if threading.active_count() > 1:
         return True
     try:
@@ -380,7 +380,7 @@ def _has_threads_or_children() -> bool:
 
 
 def _read_frame(source: BinaryIO) -> bytes | None:
-    """The node's next frame; None when it has closed the socket."""
+    """Read the node's next frame, or return None if the node has closed the socket."""
     head = source.read(_LENGTH.size)
     if len(head) < _LENGTH.size:
         return None

@@ -72,7 +72,7 @@ def run_template(root: Path, control: socket.socket, request: ProcessRequest) ->
 
 
 def run_alone(root: Path, descriptors: Descriptors) -> NoReturn:
-    """Be the first task process of a job, which loads the job's functions by itself."""
+    """Run as the first task process of a job, loading the job's functions without a template."""
     functions = ProgramCache(root)
     run_tasks(root, functions, *descriptors.of_task)
 
@@ -111,7 +111,7 @@ def import_all(modules: Iterable[str]) -> None:
 
 
 def reason_not_to_fork() -> str:
-    """A human-readable reason why forking this process is unsafe; empty if it is safe."""
+    """Return the reason why forking this process is unsafe, or an empty string if it is safe."""
     if len(list(_threads())) > 1:
         return "a module that the job imports has started threads"
     for descriptor in os.listdir("/proc/self/fd"):
@@ -125,7 +125,7 @@ def reason_not_to_fork() -> str:
 
 
 def _threads() -> Iterator[str]:
-    """The names of this process's threads, except for the harmless ones."""
+    """Yield the names of this process's threads, except those known to be harmless after a fork."""
     for thread in Path("/proc/self/task").iterdir():
         with suppress(OSError):  # it has just ended
             name = (thread / "comm").read_text().strip()

@@ -3,7 +3,7 @@
 A *library template* has loaded libraries such as pandas, and nothing of a job. It forks the
 templates of all jobs that name the same libraries. They inherit the parent's environment, so tasks
 with variables of their own get a template for each set of values, which loads the libraries
-itself. Next: `libraries.py`, and `template.py` for the template of a job.
+itself. See also `libraries.py`, and `template.py` for the template of a job.
 """
 
 from __future__ import annotations
@@ -59,7 +59,7 @@ class _Template:
             os.close(self.versions)
 
     def is_current(self) -> bool:
-        """Whether none of its libraries has been changed since it loaded them."""
+        """Return True if none of the template's libraries has changed since it was loaded."""
         assert self.versions is not None
         written = os.pread(self.versions, os.fstat(self.versions).st_size, 0)
         try:
@@ -93,7 +93,9 @@ class Templates:
                 send(template.control, request, descriptors)
                 break
             except OSError:
-                self._kept = {key: one for key, one in self._kept.items() if one is not template}
+                self._kept = {
+                    key: other for key, other in self._kept.items() if other is not template
+                }
                 self._end(request.pack, request.variables)
         descriptors.close()
 
@@ -104,7 +106,7 @@ class Templates:
         self._of_jobs.pop(pack, None)
 
     def drop_libraries(self) -> None:
-        """Give no further job one of the present library templates, whose environment is old."""
+        """Stop using the current library templates for new jobs, as their environment is old."""
         while self._kept:
             self._release(self._kept.popitem()[1])
 

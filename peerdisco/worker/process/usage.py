@@ -12,10 +12,10 @@ RSS_UNIT_BYTES = 1 if sys.platform == "darwin" else 1024
 
 
 def usage() -> tuple[float, int]:
-    """The CPU seconds and the peak memory of this process, with the children that it waited for."""
+    """Return the CPU seconds and peak memory of this process and its finished children."""
     both = list(map(resource.getrusage, (resource.RUSAGE_SELF, resource.RUSAGE_CHILDREN)))
-    cpu_s = sum(one.ru_utime + one.ru_stime for one in both)
-    return cpu_s, max(one.ru_maxrss for one in both) * RSS_UNIT_BYTES
+    cpu_s = sum(figures.ru_utime + figures.ru_stime for figures in both)
+    return cpu_s, max(figures.ru_maxrss for figures in both) * RSS_UNIT_BYTES
 
 
 def time_imports() -> None:

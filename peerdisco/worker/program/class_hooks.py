@@ -16,7 +16,7 @@ from types import FunctionType, MemberDescriptorType, ModuleType
 from typing import Any, get_origin
 
 from peerdisco.program.bytecode import import_statements, variables
-from peerdisco.worker.program.snapshot import restored
+from peerdisco.worker.program.snapshot import restoring_state
 
 SUBCLASS, NEW, INIT = "__init_subclass__", "__new__", "__init__"
 
@@ -38,16 +38,20 @@ class ClassHooks:
 
     def make(self, make: Callable[..., type], arguments: tuple[Any, ...]) -> type:
         """Call cloudpickle's `make`, whose arguments include the metaclass and the bases."""
-        metaclasses = [one for one in arguments if isinstance(one, type)]
+        metaclasses = [argument for argument in arguments if isinstance(argument, type)]
         listed: Iterator[Any] = (
-            get_origin(x) or x for some in arguments if isinstance(some, tuple) for x in some
+            get_origin(base) or base
+            for group in arguments
+            if isinstance(group, tuple)
+            for base in group
         )
-        bases: list[type] = [one for one in listed if isinstance(one, type)]
+        bases: list[type] = [argument for argument in listed if isinstance(argument, type)]
         hooks = self._of_program(_hooks(bases, metaclasses or map(type, bases)))
         kind = self._with_hooks(lambda: make(*arguments), bases, hooks) if hooks else None
         if kind is None:
-            with _replaced(hooks, None):
-                kind, hooks = make(*arguments), {}
+            with _replace_hooks(hooks, None):
+                kind = make(*arguments)
+                hooks = {}
         self._made[id(kind)] = kind, hooks
         return kind
 
@@ -62,17 +66,24 @@ class ClassHooks:
         return fill(kind, state)
 
     def finish(self) -> None:
-        """Run the hooks that have not run when their classes were made."""
+        """Run the class hooks that could not run when their classes were created."""
         for kind, done in self._made.values():
-            every = _hooks(kind.__bases__, [type(kind)])
-            missed = {key: one for key, one in self._of_program(every).items() if key not in done}
+            all_hooks = _hooks(kind.__bases__, [type(kind)])
+            missed = {
+                key: hook for key, hook in self._of_program(all_hooks).items() if key not in done
+            }
             if not missed:
                 continue
             names = {name for _, name in missed}
-            others = {key: one for key, one in every.items() if key not in missed and key[1] != NEW}
+            others = {
+                key: hook for key, hook in all_hooks.items() if key not in missed and key[1] != NEW
+            }
             reason = "a metaclass's __new__ cannot run for a finished class" if NEW in names else ""
             try:
-                with _replaced(others, _nothing), restored([kind], self._own, self.shared):
+                with (
+                    _replace_hooks(others, _nothing),
+                    restoring_state([kind], self._own, self.shared),
+                ):
                     if SUBCLASS in names:
                         super(kind, kind).__init_subclass__()  # type: ignore[arg-type]  # any class
                     if INIT in names:
@@ -95,12 +106,12 @@ class ClassHooks:
         parent = bases[0] if bases else object
         before: list[type] = type.__subclasses__(parent)
         roots = [*bases, *(owner for owner, _ in hooks)]
-        with suppress(Exception), restored(roots, self._own, self.shared):
+        with suppress(Exception), restoring_state(roots, self._own, self.shared):
             return make()
         known = set(map(id, before))
         # The failed class must not stay among the subclasses.
         after: list[type] = type.__subclasses__(parent)
-        if not all(_disown(one) for one in after if id(one) not in known):
+        if not all(_disown(subclass) for subclass in after if id(subclass) not in known):
             gc.collect()
         return None
 
@@ -112,9 +123,9 @@ class ClassHooks:
         if not isinstance(function, FunctionType):
             return False
         homes = (
-            one.__name__ if isinstance(one, ModuleType) else getattr(one, "__module__", "")
-            for _, one in variables(function)
-            if isinstance(one, ModuleType) or callable(one)
+            value.__name__ if isinstance(value, ModuleType) else getattr(value, "__module__", "")
+            for _, value in variables(function)
+            if isinstance(value, ModuleType) or callable(value)
         )
         return any(import_statements(function)) or not self._own.issuperset(homes)
 
@@ -136,8 +147,8 @@ def _nothing(*_: object, **__: object) -> None:
 
 
 @contextmanager
-def _replaced(hooks: _Hooks, substitute: Callable[..., None] | None) -> Iterator[None]:
-    """Within this context the hooks are replaced, or removed."""
+def _replace_hooks(hooks: _Hooks, substitute: Callable[..., None] | None) -> Iterator[None]:
+    """Replace the hooks with `substitute` within the block, or remove them if it is None."""
     for owner, name in hooks:
         if substitute is None:
             type.__delattr__(owner, name)

@@ -62,14 +62,14 @@ class Definitions:
     def add_packages(self, packages: Iterable[Package]) -> None:
         """Let the modules of these packages find their files."""
         if packages:
-            self._folders |= {one.name: self._unpack(one) for one in packages}
+            self._folders |= {package.name: self._unpack(package) for package in packages}
             self._locate()
 
     def finish(self) -> None:
         """After a pickle is loaded, put what it has defined into the modules."""
-        for name, one in self._defined:
-            if "<" not in one.__qualname__:
-                vars(self.module(name)).setdefault(one.__name__, one)
+        for name, definition in self._defined:
+            if "<" not in definition.__qualname__:
+                vars(self.module(name)).setdefault(definition.__name__, definition)
         self._defined.clear()
         self._locate()
 
@@ -88,7 +88,7 @@ class Definitions:
         return self._modules.setdefault(label, ModuleType(name)) if label else self.module(name)
 
     def module(self, name: str) -> ModuleType:
-        """The program's module of that name, which `sys.modules` holds from now on."""
+        """Return the program's module with this name, creating it in `sys.modules` if necessary."""
         if (module := self._modules.get(name)) is None:
             module = self._modules[name] = sys.modules[name] = ModuleType(name)
             if name == MAIN:
@@ -107,8 +107,8 @@ class Definitions:
             package.__path__ = []
         return package
 
-    def defined(self, module: str, one: Any) -> None:
-        self._defined.append((module, one))
+    def defined(self, module: str, definition: Any) -> None:
+        self._defined.append((module, definition))
 
 
 def _is_unset(holder: Any, name: str, _value: Any) -> bool:
@@ -167,10 +167,10 @@ class ProgramUnpickler(submodules.Unpickler):
 
     def find_class(self, module: str, name: str, /) -> Any:
         """Find what the pickle names, but wrap cloudpickle's helpers with this class's methods."""
-        found = super().find_class(module, name)
+        loaded = super().find_class(module, name)
         if module != internals.MODULE:
-            self._hooks.shared.add(id(found))
-            return found
+            self._hooks.shared.add(id(loaded))
+            return loaded
         wrappers: dict[str, Callable[..., Any]] = {
             internals.MAKE_FUNCTION: self._function,
             internals.MAKE_CLASS: self._class,
@@ -180,8 +180,8 @@ class ProgramUnpickler(submodules.Unpickler):
             internals.MAKE_MODULE: self._module,
         }
         if (wrapper := wrappers.get(name)) is None:
-            return found
-        return lambda *arguments: wrapper(found, *arguments)
+            return loaded
+        return lambda *arguments: wrapper(loaded, *arguments)
 
     def _function(
         self, make: Callable[..., FunctionType], code: Any, names: dict[str, Any], *rest: Any
@@ -197,7 +197,8 @@ class ProgramUnpickler(submodules.Unpickler):
         return function
 
     def _fill_function(self, fill: Callable[..., Any], function: FunctionType, state: Any) -> Any:
-        slots, name = state[1], function.__globals__.get("__name__")
+        slots = state[1]
+        name = function.__globals__.get("__name__")
         if name in self._own and "__globals__" in slots:
             module = self._definitions.labelled(name, function.__globals__.get(LABEL))
             slots["__globals__"] = self._admitted(module, slots["__globals__"])
@@ -218,7 +219,9 @@ class ProgramUnpickler(submodules.Unpickler):
 
     def _class(self, make: Callable[..., type], *arguments: Any) -> type:
         # cloudpickle would make a second class and drop it, which `__subclasses__()` still lists.
-        known = (CLASSES.get(one) for one in arguments[-2:-1] if isinstance(one, str))
+        known = (
+            CLASSES.get(argument) for argument in arguments[-2:-1] if isinstance(argument, str)
+        )
         if (kind := next(known, None)) is None:
             kind = self._hooks.make(make, arguments)
         if kind.__module__ in self._own:

@@ -1,4 +1,4 @@
-"""Undoes what a piece of a program does to the program's own variables, but not to libraries."""
+"""Undoes changes that a block of code makes to the program's own variables, but not libraries."""
 
 from __future__ import annotations
 
@@ -21,10 +21,10 @@ _ATOMS = frozenset({str, bytes, int, float, bool, type(None)})
 
 
 @contextmanager
-def restored(
+def restoring_state(
     roots: Iterable[object], own: Container[str], shared: Container[int]
 ) -> Iterator[None]:
-    """After the block, what can be reached from `roots` is as before.
+    """Restore all objects that are reachable from `roots` to their earlier state after the block.
 
     `own` names the program's modules, and `shared` has the ids of objects of libraries.
     """
@@ -38,7 +38,10 @@ def restored(
 
 
 class _Snapshot:
-    """Shallow copies of reachable objects; of classes and modules only what some code names."""
+    """Shallow copies of reachable objects.
+
+    Class and module attributes count only if code names them.
+    """
 
     def __init__(self, own: Container[str], shared: Container[int]) -> None:
         self._own = own
@@ -51,23 +54,23 @@ class _Snapshot:
     def take(self, roots: Iterable[object]) -> None:
         pending = list(roots)
         while pending:
-            one = pending.pop()
-            if id(one) not in self._seen and id(one) not in self._shared:
-                self._seen[id(one)] = one
-                pending += (x for x in self._save(one) if type(x) not in _ATOMS)
+            value = pending.pop()
+            if id(value) not in self._seen and id(value) not in self._shared:
+                self._seen[id(value)] = value
+                pending += (part for part in self._save(value) if type(part) not in _ATOMS)
 
-    def _save(self, one: Any) -> Iterable[object]:
-        """Copy one object, and return those that it leads to."""
-        kind = type(one)
+    def _save(self, value: Any) -> Iterable[object]:
+        """Save one object's state, and return the objects that it refers to."""
+        kind = type(value)
         if kind is FunctionType:
-            return self._function(one) if one.__globals__.get("__name__") in self._own else ()
+            return self._function(value) if value.__globals__.get("__name__") in self._own else ()
         if issubclass(kind, ModuleType):
-            return self._module(vars(one)) if vars(one).get("__name__") in self._own else ()
+            return self._module(vars(value)) if vars(value).get("__name__") in self._own else ()
         if issubclass(kind, type):
-            return self._class(one) if one.__module__ in self._own else ()
+            return self._class(value) if value.__module__ in self._own else ()
         if kind in (MethodType, classmethod, staticmethod, partial, property, tuple, frozenset):
-            return gc.get_referents(one)
-        return () if issubclass(kind, logging.Logger) else self._object(one)
+            return gc.get_referents(value)
+        return () if issubclass(kind, logging.Logger) else self._object(value)
 
     def _function(self, function: FunctionType) -> Iterator[object]:
         names = {*code_names(function), *code_texts(function)}
@@ -99,31 +102,34 @@ class _Snapshot:
             elif name != "__builtins__":
                 yield value
 
-    def _object(self, one: Any) -> Iterator[object]:
-        yield type(one)
-        if isinstance(one, dict):
-            yield from self._dict(one)
-        elif isinstance(one, list | set | deque):
-            items = list(one)
-            self.undo.append(partial(_reset_items, one, items))
+    def _object(self, instance: Any) -> Iterator[object]:
+        yield type(instance)
+        if isinstance(instance, dict):
+            yield from self._dict(instance)
+        elif isinstance(instance, list | set | deque):
+            items = list(instance)
+            self.undo.append(partial(_reset_items, instance, items))
             yield from items
-        elif isinstance(one, tuple):
-            yield from one
+        elif isinstance(instance, tuple):
+            yield from instance
         with suppress(AttributeError):
-            yield object.__getattribute__(one, "__dict__")
-        slots: list[Any] = [vars(CellType)["cell_contents"]] if type(one) is CellType else []
-        for kind in type(one).__mro__:
+            yield object.__getattribute__(instance, "__dict__")
+        slots: list[Any] = [vars(CellType)["cell_contents"]] if type(instance) is CellType else []
+        for kind in type(instance).__mro__:
             if "__slots__" in vars(kind):
-                slots += (x for x in vars(kind).values() if type(x) is MemberDescriptorType)
+                slots += (
+                    member for member in vars(kind).values() if type(member) is MemberDescriptorType
+                )
         for slot in slots:
             with suppress(AttributeError, ValueError):  # it is empty
-                value = slot.__get__(one)
-                self.undo.append(partial(slot.__set__, one, value))
-                _spare(value, partial(slot.__set__, one))
+                value = slot.__get__(instance)
+                self.undo.append(partial(slot.__set__, instance, value))
+                _spare(value, partial(slot.__set__, instance))
                 yield value
 
     def _dict(self, mapping: dict[Any, Any]) -> list[object]:
-        keys, values = list(mapping), list(mapping.values())
+        keys = list(mapping)
+        values = list(mapping.values())
         self.undo.append(partial(_reset_dict, mapping, keys, values))
         if count in map(type, values):
             for key, value in zip(keys, values, strict=True):

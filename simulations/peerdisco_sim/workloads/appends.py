@@ -20,7 +20,7 @@ from peerdisco.client.jobs.planning import planned
 from peerdisco.client.submitting.stages import Stage
 from peerdisco.functions import Task
 from peerdisco.messages import TableChange
-from peerdisco.spec.table_changes import APPEND, REPLACE_PARTITIONS, parsed
+from peerdisco.spec.table_changes import APPEND, REPLACE_PARTITIONS, parse_part_path
 from peerdisco.spec.table_folders import NULL
 from peerdisco_common.rest.file_names import file_name
 from peerdisco_common.rest.jobs import JobState
@@ -100,7 +100,7 @@ class AppendsWork(Work):
         for entry in entries:
             if (body := await runner.blob(job, entry[0])) is None:
                 return
-            part = parsed(str(file_name(entry)))
+            part = parse_part_path(str(file_name(entry)))
             for partition, record in list(csv.reader(body.decode().splitlines()))[1:]:
                 tables[record[0]][partition, record] += 1
                 if part is None or part.folder != f"day={partition}/":

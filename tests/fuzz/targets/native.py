@@ -124,7 +124,7 @@ def copying(source):
 
     def copy_all():
         taken = snapshot_records.take_chunk(function(), 3)
-        for copy in (*taken, snapshot_records.copied(deepcopy(record))):
+        for copy in (*taken, snapshot_records.deep_copy(deepcopy(record))):
             assert shape(record) == shape(copy)
 
     return copy_all

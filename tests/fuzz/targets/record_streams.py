@@ -123,11 +123,11 @@ def tables():
         import pyarrow as pa
 
         from peerdisco.dataflow.columns.columns import Columns
-        from peerdisco.dataflow.columns.stored import encoded
+        from peerdisco.dataflow.columns.stored import encode_table
 
         times = pa.array([1, None], pa.timestamp("s", "UTC"))
         for column in ([1, None], [["x"], []], times, pa.array(["x", "x"]).dictionary_encode()):
-            yield encoded(Columns(pa.table({"key": ["a", "b"], "value": column}), "key"))
+            yield encode_table(Columns(pa.table({"key": ["a", "b"], "value": column}), "key"))
 
 
 def check(data):

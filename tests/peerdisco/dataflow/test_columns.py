@@ -193,12 +193,12 @@ def test_damaged_and_truncated_tables_are_errors(files, store):
 
 def test_the_error_for_a_damaged_table_can_be_collected_as_garbage():
     """A memoryview that is still exported crashes the collector of some Pythons."""
-    data = bytes(stored.encoded(Columns(pa.table({"a": [1, 2]}), "a")).data)[_FRAME.size :]
+    data = bytes(stored.encode_table(Columns(pa.table({"a": [1, 2]}), "a")).data)[_FRAME.size :]
     messages = []
     for place in range(len(data)):
         damaged = data[:place] + b"\x7f" + data[place + 1 :]
         try:
-            stored.decoded(Frame(TABLE, damaged, 2), trusted=False)
+            stored.decode_table(Frame(TABLE, damaged, 2), trusted=False)
         except CorruptRecords as error:
             messages.append(str(error))
             error.cycle = error

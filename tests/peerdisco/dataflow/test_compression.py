@@ -15,8 +15,8 @@ import pytest
 import zstandard
 
 from peerdisco.dataflow.errors import CorruptRecords, UnreadableKind
-from peerdisco.dataflow.texts.compression import is_compressed, is_damage, opened
-from peerdisco.dataflow.texts.streams import HEAD_BYTES, rewound
+from peerdisco.dataflow.texts.compression import is_compressed, is_damage, open_decompressed
+from peerdisco.dataflow.texts.streams import HEAD_BYTES, rewind
 
 pytestmark = pytest.mark.quick
 
@@ -63,7 +63,7 @@ STREAMS = pytest.mark.parametrize(
 
 
 def text_of(data, name=""):
-    return opened(data[:HEAD_BYTES], io.BytesIO(data), name).read()
+    return open_decompressed(data[:HEAD_BYTES], io.BytesIO(data), name).read()
 
 
 @pytest.mark.parametrize(
@@ -142,7 +142,7 @@ def test_memory_is_bounded_however_well_a_text_compresses(compress):
     data = compress(b"\n" * 40_000_000)
     tracemalloc.start()
     try:
-        file = opened(data[:HEAD_BYTES], io.BytesIO(data))
+        file = open_decompressed(data[:HEAD_BYTES], io.BytesIO(data))
         size = 0
         while block := file.read(1 << 16):
             size += len(block)
@@ -172,7 +172,7 @@ def test_a_dictionary_that_takes_too_much_memory_is_refused():
 
 
 def test_a_decompressed_text_can_be_read_from_any_place():
-    file = opened(b"\x1f\x8b", io.BytesIO(gzip.compress(TEXT)))
+    file = open_decompressed(b"\x1f\x8b", io.BytesIO(gzip.compress(TEXT)))
     rng = random.Random(1)
     for _ in range(20):
         place = rng.randrange(len(TEXT))
@@ -181,7 +181,7 @@ def test_a_decompressed_text_can_be_read_from_any_place():
     assert len(TEXT) - 5 == file.seek(-5, io.SEEK_END)
     assert TEXT[-5:] == file.read()
     assert file.seekable()
-    assert not opened(b"\x1f\x8b", rewound(b"", Once(gzip.compress(TEXT)))).seekable()
+    assert not open_decompressed(b"\x1f\x8b", rewind(b"", Once(gzip.compress(TEXT)))).seekable()
 
 
 class Once(io.BytesIO):
@@ -217,10 +217,10 @@ def test_other_kinds_are_refused_in_words_that_say_what_to_do(kind):
 
 def test_a_reader_that_knows_archives_gets_them_as_they_are():
     data = zipped({"a": b"one\n", "b": b"two\n"})
-    file = opened(data[:HEAD_BYTES], io.BytesIO(data), archives=True)
+    file = open_decompressed(data[:HEAD_BYTES], io.BytesIO(data), archives=True)
     assert ["a", "b"] == zipfile.ZipFile(file).namelist()
     data = gzip.compress(tarred("words", b"one\n"))
-    file = opened(data[:HEAD_BYTES], io.BytesIO(data), archives=True)
+    file = open_decompressed(data[:HEAD_BYTES], io.BytesIO(data), archives=True)
     with tarfile.open(fileobj=file) as archive:
         assert ["words"] == archive.getnames()
 
@@ -258,7 +258,7 @@ def test_a_member_of_a_zip_is_read_in_blocks_and_checked(method):
     data = file.getvalue()
     tracemalloc.start()
     try:
-        assert b"\n" == opened(data[:HEAD_BYTES], io.BytesIO(data)).read(1)
+        assert b"\n" == open_decompressed(data[:HEAD_BYTES], io.BytesIO(data)).read(1)
         assert tracemalloc.get_traced_memory()[1] < 20 << 20
     finally:
         tracemalloc.stop()

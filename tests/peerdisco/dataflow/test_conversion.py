@@ -10,7 +10,7 @@ pa = pytest.importorskip("pyarrow")
 from peerdisco.dataflow.columns.conversion import Misfit, array_as, converted  # noqa: E402
 from peerdisco.dataflow.columns.tables import joined  # noqa: E402
 from peerdisco.dataflow.errors import BadRecord  # noqa: E402
-from peerdisco.dataflow.writing.widening import widened  # noqa: E402
+from peerdisco.dataflow.writing.widening import concatenate_and_widen  # noqa: E402
 
 pytestmark = pytest.mark.quick
 
@@ -104,7 +104,7 @@ def test_a_value_that_would_change_is_refused_by_name(convert, good, bad, kind):
     assert convert is within_lists or repr(bad) in str(refused.value)
 
 
-@pytest.mark.parametrize("join", [joined, widened])
+@pytest.mark.parametrize("join", [joined, concatenate_and_widen])
 def test_jobs_and_outputs_widen_alike(join):
     def values(*columns):
         return join([pa.table({"x": one}) for one in columns])["x"].to_pylist()

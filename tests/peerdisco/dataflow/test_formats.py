@@ -93,11 +93,11 @@ def tarred():
 def table():
     pa = pytest.importorskip("pyarrow")
     from peerdisco.dataflow.columns.columns import Columns
-    from peerdisco.dataflow.columns.stored import encoded
+    from peerdisco.dataflow.columns.stored import encode_table
     from peerdisco.dataflow.record_stream import TABLES_MAGIC
 
     columns = Columns(pa.table({"key": ["a", "b"], "value": ["1", "2"]}), "key")
-    return written(lambda file: RecordWriter(file, TABLES_MAGIC), encoded(columns))
+    return written(lambda file: RecordWriter(file, TABLES_MAGIC), encode_table(columns))
 
 
 def parquet():

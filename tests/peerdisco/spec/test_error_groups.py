@@ -4,7 +4,14 @@ from functools import reduce
 
 import pytest
 
-from peerdisco.spec.error_groups import GROUPS_MAX, Example, Failing, placed, single, with_group
+from peerdisco.spec.error_groups import (
+    GROUPS_MAX,
+    Example,
+    Failing,
+    create_group,
+    locate_group,
+    with_group,
+)
 from peerdisco_common.codec import encode
 
 pytestmark = pytest.mark.quick
@@ -12,7 +19,9 @@ pytestmark = pytest.mark.quick
 
 def error(number, message, line=0, node="ada"):
     trace = f'  File "/{node}/job.py", line {line}, in f\n    f()\n{message}' if line else ""
-    return placed(single(Failing.ATTEMPT, Example(number, message), trace), "map", node, 1.0)
+    return locate_group(
+        create_group(Failing.ATTEMPT, Example(number, message), trace), "map", node, 1.0
+    )
 
 
 def test_one_type_raised_at_one_place_is_one_group():

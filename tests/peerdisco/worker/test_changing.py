@@ -13,7 +13,14 @@ from fsspec.implementations.local import LocalFileSystem
 
 from peerdisco.jobpack import new_spec
 from peerdisco.messages import TableChange
-from peerdisco.spec.table_changes import APPEND, MODES, REPLACE, REPLACE_PARTITIONS, Write, parsed
+from peerdisco.spec.table_changes import (
+    APPEND,
+    MODES,
+    REPLACE,
+    REPLACE_PARTITIONS,
+    Write,
+    parse_part_path,
+)
 from peerdisco.stores.ledger import read_ledger
 from peerdisco.stores.store import Store
 from peerdisco.worker.loading import BadFunctions, WorkerFailed
@@ -102,7 +109,7 @@ class Commit:
 
 
 def table_in(paths):
-    return sorted((int(one.folder[4]), one.write) for one in map(parsed, paths) if one)
+    return sorted((int(one.folder[4]), one.write) for one in map(parse_part_path, paths) if one)
 
 
 def ledger_of(folder):

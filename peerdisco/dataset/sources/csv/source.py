@@ -27,7 +27,7 @@ from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import BadInput
 from peerdisco.client.warnings import warn
 from peerdisco.dataflow.errors import BadRow
-from peerdisco.dataflow.formats import text_of, unpacked
+from peerdisco.dataflow.formats import identify_content, text_of
 from peerdisco.dataflow.reader_kinds import Dialect
 from peerdisco.dataflow.texts.csv_exact import is_marked, marked_name
 from peerdisco.dataflow.texts.csv_parts import Layout
@@ -301,7 +301,7 @@ def warning_for_total(name: str, last_row: str) -> str:
 
 def _read_start(content: Any, name: str, encoding: str | None, size: int) -> tuple[str, bool]:
     """Return the complete lines in a file's first `size` bytes, and whether more may follow."""
-    form, content = unpacked(content, name)
+    form, content = identify_content(content, name)
     data = utf8(text_of(content, name), encoding or None, stored=form.is_chunk).read(size)
     is_cut = len(data) == size
     try:

@@ -17,7 +17,7 @@ from peerdisco.disco.worker.classic.func import *  # noqa: F403 - as in Disco
 from peerdisco.functions import get, this_host, this_name, this_partition
 from peerdisco.util import takes_out
 from peerdisco.worker.returned import USE_OUT, WITH_OUT, check_has_run
-from peerdisco.worker.streams import chained
+from peerdisco.worker.streams import apply_streams
 
 DEFAULTS = {
     "map_init": func.init,
@@ -89,7 +89,7 @@ class Worker(worker.Worker):
         def open_entries(url: str) -> Iterator[Any]:
             streams = (*self[f"{stage}_input_stream"], self[f"{stage}_reader"])
             with open_input(url) as file:
-                yield from chained(streams, file, getattr(file, "size", 0), url, params)
+                yield from apply_streams(streams, file, getattr(file, "size", 0), url, params)
 
         return open_entries
 

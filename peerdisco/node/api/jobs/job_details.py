@@ -12,7 +12,7 @@ from peerdisco.node.api.jobs.jobs import LIST_MAX, JobsApi, translate_job_errors
 from peerdisco.node.api.masking import mask_credentials
 from peerdisco.node.coordination.details.messages import DescriptionRequest
 from peerdisco.node.coordination.details.reader import DetailReader
-from peerdisco.spec.counters import JOIN_METHODS, ROWS, summed
+from peerdisco.spec.counters import JOIN_METHODS, ROWS, sum_counters
 from peerdisco.spec.error_groups import OTHERS, ErrorGroup
 from peerdisco.spec.variables import MASK_ONLY
 from peerdisco_common.rest.job_details import (
@@ -119,7 +119,7 @@ class JobDetailsApi:
 
 
 def _describe_plan(spec: JobSpec, job: JobView) -> Iterator[PlanStepView]:
-    counts = summed(pair for stage in job.stages for pair in stage.step_counts.items())
+    counts = sum_counters(pair for stage in job.stages for pair in stage.step_counts.items())
     steps = [step for stage in spec.stages for step in stage.plan]
     for step, stage_name in zip(steps, _find_stages(steps, job), strict=True):
         facts = {

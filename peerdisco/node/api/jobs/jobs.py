@@ -36,7 +36,7 @@ from peerdisco.node.coordination.state.history import (
 )
 from peerdisco.node.coordination.state.view import job_summary
 from peerdisco.spec.bad_records import bad_records_in
-from peerdisco.spec.counters import step_counts, visible
+from peerdisco.spec.counters import step_counts, sum_user_counters
 from peerdisco.spec.earlier_queries import is_earlier_query
 from peerdisco.spec.timing import MICROSECONDS, Timing
 from peerdisco.spec.wire_versions import Feature, supports
@@ -438,7 +438,7 @@ class JobsApi:
             forecasts=tuple(map(mask, select_forecasts(job.events))),
             warnings=tuple(map(mask, _list_warnings(job))),
             preparing=find_preparation_message(job),
-            counters=visible(pair for stage in job.stages for pair in stage.counters),
+            counters=sum_user_counters(pair for stage in job.stages for pair in stage.counters),
             sampling=tuple(_describe_stage(stage, job.error) for stage in job.sampling),
             ranges=job.ranges,
             findings=job.findings,
@@ -525,7 +525,7 @@ def _describe_stage(stage: StageStatus, error: TaskError | None) -> StageView:
         bytes_out=stage.bytes_out,
         ends_at=stage.estimate.ends_at if stage.estimate else 0.0,
         estimate_expires_at=stage.estimate.expires_at if stage.estimate else 0.0,
-        counters=visible(stage.counters),
+        counters=sum_user_counters(stage.counters),
         description=mask_credentials(stage.description),
         decided=tuple(map(mask_credentials, stage.decided)),
         step_counts=step_counts(stage.counters),

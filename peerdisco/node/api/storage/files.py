@@ -212,7 +212,7 @@ class _TextChunker:
         return block.count(b"\n")
 
     def _split_into_blocks(self) -> Iterator[bytes]:
-        head, file = streams.peek(streams.joined(self._drain_buffer()))
+        head, file = streams.peek(streams.join_blocks(self._drain_buffer()))
         if is_compressed(head) or not is_text(head):
             raise self._build_error("it is not plain text")
         text = utf8(file)

@@ -17,7 +17,7 @@ from peerdisco.node.coordination.scheduling.eligibility import ALL_ELIGIBLE, Nod
 from peerdisco.node.coordination.state.messages import Heartbeat, JobStatus, LiveAttempt
 from peerdisco.node.coordination.state.state import JobState
 from peerdisco.node.coordination.state.tasks import Attempt
-from peerdisco.spec.counters import SPREAD, summed, visible
+from peerdisco.spec.counters import SPREAD, sum_counters, sum_user_counters
 from peerdisco.spec.resources import tasks_at_once
 
 
@@ -91,7 +91,7 @@ class LiveProgress:
                 counters_by_stage.setdefault(attempt.stage, []).extend(live.counters)
         stages = list(status.stages)
         for number, counters in counters_by_stage.items():
-            totals = summed([*stages[number].counters, *visible(counters).items()])
+            totals = sum_counters([*stages[number].counters, *sum_user_counters(counters).items()])
             stages[number] = replace(stages[number], counters=tuple(totals.items()))
         return replace(status, stages=tuple(stages))
 

@@ -189,7 +189,7 @@ class RememberedResults:
                 tiers[int(math.log(size, MERGED_RUNS))].append((name, size))
         due = next((tier[:MERGED_RUNS] for tier in tiers.values() if len(tier) >= MERGED_RUNS), ())
         if due:
-            run = remembered.merged([await self._fetch(name, 0, size) for name, size in due])
+            run = remembered.merge_runs([await self._fetch(name, 0, size) for name, size in due])
             name = await self._memo_store.put(run)
             async with self._changing:
                 await self._add(name, run, dict(due))

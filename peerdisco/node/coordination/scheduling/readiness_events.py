@@ -14,7 +14,7 @@ from peerdisco.node.coordination.state.state import JobState
 from peerdisco.spec.library_notes import (
     PREPARING,
     Difference,
-    described,
+    describe_libraries,
     differences_in,
     listed,
     remedy,
@@ -100,7 +100,9 @@ class ReadinessEvents:
             if text:
                 reasons.append(f"on {names}: {text}")
             else:
-                reasons.append(f"{names} cannot import {described(self._find_libraries(missing))}")
+                reasons.append(
+                    f"{names} cannot import {describe_libraries(self._find_libraries(missing))}"
+                )
         if len(nodes_by_reason) > REASONS_SHOWN_MAX:
             reasons.append("the job's events have the reasons of the other nodes")
         all_missing = [module for _, missing in nodes_by_reason for module in missing]
@@ -131,10 +133,10 @@ class ReadinessEvents:
             return f"{PREPARING}{report.text}" if report.text else ""
         missing = self._find_libraries(report.missing)
         if report.state is ReadyState.UNABLE:
-            reason = report.text or f"it lacks {described(missing)}"
+            reason = report.text or f"it lacks {describe_libraries(missing)}"
             return f"This node gets no tasks: {reason}"
         if report.missing:
-            return f"This node lacks {described(missing)}, which items need"
+            return f"This node lacks {describe_libraries(missing)}, which items need"
         had_event = previous is not None and bool(previous.text or previous.missing)
         return "This node is ready for the job's tasks" if had_event else ""
 

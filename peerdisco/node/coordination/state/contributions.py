@@ -14,7 +14,12 @@ from functools import partial
 
 from peerdisco.node.coordination.state.grouping import InputGroup
 from peerdisco.node.coordination.state.state import JobState
-from peerdisco.spec.contributions import Contributed, Gathered, gathered, told
+from peerdisco.spec.contributions import (
+    Contributed,
+    Gathered,
+    group_contributions,
+    summarize_contributions,
+)
 from peerdisco.spec.file_groups import group_files
 from peerdisco.spec.stage_inputs import decided, scanned_by
 from peerdisco.spec.wire_versions import Feature, supports
@@ -32,7 +37,7 @@ def collect_contributions(state: JobState, stage: int) -> dict[str, Gathered]:
             earlier.tasks[number] for earlier in state.stages[:stage] for number in earlier.numbers
         )
         side_results = [task.side_results for task in tasks if task.side_results]
-        state.cached.contributions[stage] = gathered(
+        state.cached.contributions[stage] = group_contributions(
             (
                 (name, size, stored.url)
                 for stored in side_results
@@ -47,7 +52,9 @@ def describe_contributions(state: JobState, stage: int) -> tuple[Contributed, ..
     """Describe the named values that earlier stages pass to `stage`, for its next assignment."""
     if not state.with_side_results:
         return ()
-    return told(collect_contributions(state, stage), state.totals(stage).contributed)
+    return summarize_contributions(
+        collect_contributions(state, stage), state.totals(stage).contributed
+    )
 
 
 def list_scan_groups(state: JobState, stage: int) -> list[InputGroup]:

@@ -21,7 +21,7 @@ from peerdisco.spec.call_limits import SERVER_WARNING
 from peerdisco.spec.call_warnings import CALL_WARNING
 from peerdisco.spec.column_orders import Order, order_warnings
 from peerdisco.spec.counters import Counters
-from peerdisco.spec.error_groups import ErrorGroup, placed, with_group
+from peerdisco.spec.error_groups import ErrorGroup, locate_group, with_group
 from peerdisco.spec.library_notes import PREPARING, VERSIONS_WARNINGS
 
 EVENTS_MAX = 200
@@ -99,7 +99,7 @@ class JobHistory:
     def add_errors(self, at: float, node: str, stage: str, groups: Iterable[ErrorGroup]) -> None:
         if not self.is_muted:
             for group in groups:
-                self.errors = with_group(self.errors, placed(group, stage, node, at))
+                self.errors = with_group(self.errors, locate_group(group, stage, node, at))
 
     def withdraw_event(self) -> None:
         """Remove the last event. Call this only if no client can have seen that event."""

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from peerdisco.node.coordination.state.state import JobState
 from peerdisco.node.coordination.state.tasks import StageState
-from peerdisco.spec.findings import Findings, joined
+from peerdisco.spec.findings import Findings, merge_findings
 
 
 def must_start_over(stage: StageState) -> bool:
@@ -45,4 +45,4 @@ def collect_findings(state: JobState, stage: int) -> Findings:
     Later stages are excluded, so that a task that runs again uses the same schema as the first
     time.
     """
-    return joined(earlier.findings for earlier in state.stages[: stage + 1])
+    return merge_findings(earlier.findings for earlier in state.stages[: stage + 1])

@@ -21,7 +21,7 @@ from peerdisco.node.coordination.state.kept_outputs import output_address
 from peerdisco.node.coordination.state.repetition import collect_findings
 from peerdisco.node.coordination.state.state import JobState
 from peerdisco.node.coordination.state.tasks import READING_ALL, JobTask, TaskKey
-from peerdisco.spec.counters import named, unpacked
+from peerdisco.spec.counters import name_counters, unpack_counters
 from peerdisco.spec.output_index import NO_OUTPUTS
 from peerdisco.spec.wire_versions import Feature, outputs_wire, supports
 from peerdisco_common.codec import encode
@@ -180,6 +180,6 @@ def _rebuild_outcome(task: JobTask, counter_names: tuple[str, ...]) -> Finished:
         digest=task.digest,
         stamp=task.stamp,
         made_by=task.made_by,
-        counters=named(counter_names, unpacked(task.counters)),
+        counters=name_counters(counter_names, unpack_counters(task.counters)),
         findings=task.findings,
     )

@@ -29,7 +29,7 @@ from peerdisco.messages import (
 from peerdisco.node.coordination.state.messages import AttemptState, TaskAttempt
 from peerdisco.spec.bad_records import Tally
 from peerdisco.spec.bundle_messages import Sums
-from peerdisco.spec.counters import unpacked
+from peerdisco.spec.counters import unpack_counters
 from peerdisco.spec.findings import Findings
 from peerdisco.spec.timing import Timing
 from peerdisco_common.urls import SEGMENT
@@ -371,7 +371,7 @@ class Totals:
         if task.side_results:
             for name, size in task.side_results.contributed:
                 self.contributed[name] = self.contributed.get(name, 0) + sign * size
-        for index, count in unpacked(task.counters).items():
+        for index, count in unpack_counters(task.counters).items():
             self.counts[index] = self.counts.get(index, 0) + sign * count
         if task.made_by:
             self.reused += sign

@@ -30,7 +30,7 @@ from peerdisco.node.coordination.state.side_results import list_side_results
 from peerdisco.node.coordination.state.state import JobState
 from peerdisco.node.coordination.state.tasks import TaskKey
 from peerdisco.spec.call_limits import CallCounts
-from peerdisco.spec.counters import INTERNAL, STEP, named
+from peerdisco.spec.counters import INTERNAL, STEP, name_counters
 from peerdisco.spec.error_groups import commands_failed
 from peerdisco.spec.query_labels import label_query
 from peerdisco.spec.sampling import STAGE_NAMES
@@ -232,7 +232,9 @@ def _describe_stage(state: JobState, number: int) -> StageStatus:
         failed_tasks=sum(has_task_failed(state, (number, task)) for task in tried),
         skipped=state.failed_inputs.count_in_stage(state.stages, number),
         estimate=estimate_end(state, number),
-        counters=() if state.sampling.is_active else named(stage.counter_names, totals.counts),
+        counters=()
+        if state.sampling.is_active
+        else name_counters(stage.counter_names, totals.counts),
         timing=totals.timing if totals.timing.total else None,
         description=state.spec.stages[number].description,
         decided=describe_decisions(state, number),

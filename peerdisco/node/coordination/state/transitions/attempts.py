@@ -50,8 +50,8 @@ from peerdisco.node.coordination.state.transitions.mutations import (
 from peerdisco.node.coordination.state.transitions.revising import on_new_outputs, outdate_readers
 from peerdisco.node.coordination.state.transitions.stages import on_stage_complete, pass_on_outputs
 from peerdisco.spec.bad_records import TOO_MANY
-from peerdisco.spec.counters import packed
-from peerdisco.spec.error_groups import Example, Failing, single
+from peerdisco.spec.counters import pack_counters
+from peerdisco.spec.error_groups import Example, Failing, create_group
 from peerdisco.spec.output_index import NO_OUTPUTS
 from peerdisco.spec.stage_inputs import HAND_OVER
 from peerdisco.spec.wire_versions import Feature, supports
@@ -178,7 +178,7 @@ def _on_success(state: JobState, attempt: Attempt, outcome: Finished, at: float)
     if side_results:
         state.with_side_results[attempt.task_key] = None
     stage = state.stages[attempt.stage]
-    stage.counter_names, counters = packed(stage.counter_names, outcome.counters)
+    stage.counter_names, counters = pack_counters(stage.counter_names, outcome.counters)
     if outcome.findings and not stage.findings:  # A second round is not repeated again.
         stage.has_findings = True
     _complete_task(
@@ -320,7 +320,7 @@ def _add_failure_to_history(state: JobState, attempt: Attempt, error: TaskError,
         record=error.record,
         place=error.place,
     )
-    group = single(Failing.ATTEMPT, example, error.traceback)
+    group = create_group(Failing.ATTEMPT, example, error.traceback)
     state.history.add_errors(at, attempt.node, state.stage_name(attempt.stage), [group])
 
 
@@ -435,7 +435,7 @@ def on_lost(state: JobState, event: AttemptLost) -> None:
         del state.lost_attempts[oldest]
     name = state.task_name(attempt.stage, attempt.task)
     state.history.add_event(event.at, attempt.node, "WARNING: [%s] lost: %s", name, event.why)
-    group = single(Failing.LOST, Example(attempt.task, event.why))
+    group = create_group(Failing.LOST, Example(attempt.task, event.why))
     state.history.add_errors(event.at, attempt.node, state.stage_name(attempt.stage), [group])
     _count_loss(state, attempt, event.why, event.at)
 

@@ -28,7 +28,7 @@ from peerdisco.node.coordination.state.tasks import StageState
 from peerdisco.node.coordination.state.transitions.losses import close_reopened
 from peerdisco.node.coordination.state.transitions.mutations import discard_all_work, retire_attempt
 from peerdisco.spec.bad_records import COUNTER, Tally, add_to, over_count, over_share
-from peerdisco.spec.counters import unpacked
+from peerdisco.spec.counters import unpack_counters
 from peerdisco.spec.wire_versions import Feature, supports
 
 COORDINATORS_MAX = 100
@@ -134,7 +134,7 @@ def _tally_bad_records(state: JobState, number: int) -> Tally:
         for task in (*finished, *totals.reopened.values()):
             inputs = task.input_numbers if task.is_scan or number == 0 else ()
             name = state.inputs[inputs[0]].name if inputs and state.inputs else None
-            bad_records = _get_bad_records(stage, unpacked(task.counters))
+            bad_records = _get_bad_records(stage, unpack_counters(task.counters))
             add_to(totals.tally, name, bad_records, task.records_in)
     return totals.tally
 

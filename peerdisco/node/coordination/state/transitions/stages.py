@@ -32,8 +32,8 @@ from peerdisco.node.coordination.state.tasks import IdleTasks, JobTask, StageSta
 from peerdisco.node.coordination.state.transitions.losses import reopen_lost
 from peerdisco.node.coordination.state.transitions.mutations import change_task, discard_stages
 from peerdisco.node.coordination.state.transitions.revising import revise_stage
-from peerdisco.spec.findings import BYTES_MAX, TOO_LARGE, joined, size_of
-from peerdisco.spec.sampling import sampled
+from peerdisco.spec.findings import BYTES_MAX, TOO_LARGE, merge_findings, size_of
+from peerdisco.spec.sampling import choose_sample_inputs
 from peerdisco.spec.stage_inputs import read_later
 from peerdisco.spec.wire_versions import Feature, supports
 
@@ -105,7 +105,7 @@ def _list_first_stage_parts(state: JobState) -> list[TaskOutput]:
     """Return the job's inputs that the first stage reads, in the form in which they are grouped."""
     inputs = state.inputs or ()
     if state.sampling.is_active:
-        return [TaskOutput(number, 0) for number in sampled(range(len(inputs)))]
+        return [TaskOutput(number, 0) for number in choose_sample_inputs(range(len(inputs)))]
     nodes = state.input_nodes or [""] * len(inputs)  # Only groupings by node list the nodes.
     names_read_later = read_later(state.stage_specs)
     return [
@@ -213,8 +213,8 @@ def on_repeated(state: JobState, event: StageRepeated) -> None:
     if find_stage_to_repeat(state) != number:
         return
     stage = state.stages[number]
-    findings = () if stage.is_outdated else joined(task.findings for task in stage.tasks)
-    if size_of(joined([findings, collect_findings(state, number - 1)])) > BYTES_MAX:
+    findings = () if stage.is_outdated else merge_findings(task.findings for task in stage.tasks)
+    if size_of(merge_findings([findings, collect_findings(state, number - 1)])) > BYTES_MAX:
         state.fatal_error = state.fatal_error or TaskError(ErrorKind.USER, TOO_LARGE)
         return
     discard_stages(state, number)
