@@ -75,7 +75,7 @@ _BACKED: dict[Any, Callable[[Any, Any], bool]] = {
     ),
     arrays.StringArray: lambda dtype, values: (
         isinstance(dtype, pd.StringDtype)
-        and all(type(one) in (str, float, type(pd.NA), type(None)) for one in values.flat)
+        and all(type(item) in (str, float, type(pd.NA), type(None)) for item in values.flat)
     ),
     arrays.TimedeltaArray: lambda dtype, values: values.dtype == dtype,
 }
