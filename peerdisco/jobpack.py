@@ -28,10 +28,8 @@ from peerdisco.messages import (
     LIBRARIES_MAX,
     WIRE,
     Block,
-    Grouping,
     JobSpec,
     RunOptions,
-    StageSpec,
 )
 from peerdisco.program.extras import STAGES, pickled_with_extras
 from peerdisco.program.files import Package, needed_packages, source_lines
@@ -44,6 +42,7 @@ from peerdisco.spec.job_options import AUTO, DISCO_PACK, Destination, sent_to, w
 from peerdisco.spec.resources import check_resources, resources_of, wire_of_stages
 from peerdisco.spec.splits import SPLITS_MAX
 from peerdisco.spec.stage_inputs import problems, wire_of_plan
+from peerdisco.spec.stage_messages import Grouping, StageSpec
 from peerdisco.spec.wire_versions import Feature, supports
 from peerdisco.spec.written_output import shown
 from peerdisco_common.codec import BadMessage, Message, decode, encode

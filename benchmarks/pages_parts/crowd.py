@@ -35,9 +35,9 @@ from peerdisco.demo.nodes import HOST
 from peerdisco.host.free_ports import free_ports
 from peerdisco.host.machine import host_machine
 from peerdisco.machine import NoMeter, SameInstallation
-from peerdisco.messages import Finished, Output
 from peerdisco.node.node import Node, run_node
 from peerdisco.node.startup.settings import setting_lookup
+from peerdisco.spec.task_messages import Finished, Output
 from peerdisco_dht.capacity.inventory import NodeInventory
 from peerdisco_gossip.broadcast import RumourQueue
 from peerdisco_webui.pages import Pages

@@ -26,7 +26,7 @@ from peerdisco.host.storage.disk import HostDisk
 from peerdisco.host.storage.store import SqliteStore
 from peerdisco.machine import Write
 from peerdisco.node.coordination.catalog.archive import named_at
-from peerdisco.node.coordination.state.messages import ArchivedJob
+from peerdisco.node.coordination.state.status_messages import ArchivedJob
 from peerdisco.node.joining.identity import load_identity, save_secret
 from peerdisco.spec.job_names import job_name
 from peerdisco_common.codec import decode, encode

@@ -17,8 +17,9 @@ from zipfile import ZIP_DEFLATED, ZipFile, ZipInfo
 
 import msgspec
 
-from peerdisco.messages import INPUTS_MAX, Grouping, StageSpec
+from peerdisco.messages import INPUTS_MAX
 from peerdisco.spec.limits import STAGES_MAX, ZIP_ENTRIES_MAX
+from peerdisco.spec.stage_messages import Grouping, StageSpec
 
 MAGIC = 0xD5C0
 VERSIONS = (1, 2)

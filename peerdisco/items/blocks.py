@@ -35,12 +35,13 @@ from peerdisco.items.parcels import (
     with_dependencies,
 )
 from peerdisco.items.sharing import Pinned, Sharer
-from peerdisco.messages import BLOCK_LOGGED_BYTES_MAX, Block, Grouping, Need, StageSpec
+from peerdisco.messages import BLOCK_LOGGED_BYTES_MAX, Block, Need
 from peerdisco.program.libraries import Imports, merged
 from peerdisco.program.pickling import CLIENT_HINT, Unpicklable, culprit_in
 from peerdisco.spec.call_limits import CallLimits
 from peerdisco.spec.job_options import Destination, sent_to
 from peerdisco.spec.limits import OverLimit
+from peerdisco.spec.stage_messages import Grouping, StageSpec
 from peerdisco.spec.wire_versions import Feature
 
 STAGES = (StageSpec("map", Grouping.SPLIT),)

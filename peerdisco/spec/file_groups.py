@@ -12,7 +12,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Sequence
 from hashlib import blake2b
 
-from peerdisco.messages import FileGroups, Input, StageSpec
+from peerdisco.messages import FileGroups, Input
+from peerdisco.spec.stage_messages import StageSpec
 
 LONGEST_FACTOR = 2
 """A group ends at this multiple of the average length, whatever the names of its files are."""

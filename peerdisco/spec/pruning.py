@@ -16,8 +16,9 @@ from collections.abc import Iterable, Mapping, Sequence
 from hashlib import blake2b
 from struct import Struct
 
-from peerdisco.messages import Input, Pruning
+from peerdisco.messages import Input
 from peerdisco.spec.contributions import Gathered
+from peerdisco.spec.stage_messages import Pruning
 
 MARK_BITS = 1 << 15
 """The size of a bitmap. With 30 keys, one in 1,100 needless partitions is read by coincidence."""

@@ -17,13 +17,13 @@ from peerdisco.dataflow.files import Files
 from peerdisco.dataflow.record_stream import Batch, RecordWriter
 from peerdisco.dataflow.segments import Segment
 from peerdisco.functions import counters
-from peerdisco.messages import SideResults
 from peerdisco.program.per_process import Objects
 from peerdisco.spec import bad_records
 from peerdisco.spec.contributions import MARK
 from peerdisco.spec.counters import Counters
 from peerdisco.spec.findings import Findings
 from peerdisco.spec.running_task import RUNNING, TaskFacts
+from peerdisco.spec.task_messages import SideResults
 from peerdisco.spec.wire_versions import Feature, supports
 from peerdisco.worker.call_warnings import reported_in
 from peerdisco.worker.failure import note_missing_integer

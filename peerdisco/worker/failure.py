@@ -19,11 +19,11 @@ from peerdisco.dataflow.errors import BadRecord, BadRow, CorruptRecords, Unreada
 from peerdisco.dataflow.values.trust import loads_untrusted
 from peerdisco.errors import DataError, TimedOut
 from peerdisco.jobpack import BadPack, PythonMismatch
-from peerdisco.messages import ErrorKind, TaskError
 from peerdisco.program.files import sources_shown
 from peerdisco.spec.bad_records import TooManyBadRecords
 from peerdisco.spec.library_notes import import_note
 from peerdisco.spec.limits import OverLimit
+from peerdisco.spec.task_messages import ErrorKind, TaskError
 from peerdisco.worker.failed_record import describe_record
 from peerdisco.worker.inputs.ranged_file import InputError
 from peerdisco.worker.loading import BadFunctions, Functions, MissingHere, WorkerFailed

@@ -34,7 +34,7 @@ from peerdisco.dataflow.records import read_records
 from peerdisco.dataflow.segments import Segment
 from peerdisco.functions.task import ANY
 from peerdisco.jobpack import Payload
-from peerdisco.messages import WHOLE, WIRE, Assignment, Input, JobSpec, SideResults
+from peerdisco.messages import WIRE, Input, JobSpec
 from peerdisco.program.per_process import Objects
 from peerdisco.program.pickling import shared_generators
 from peerdisco.spec.bad_records import (
@@ -59,6 +59,7 @@ from peerdisco.spec.counters import sum_counters
 from peerdisco.spec.findings import BYTES_MAX, TOO_LARGE, Findings, merge_findings, size_of
 from peerdisco.spec.running_task import RUNNING, CallHost
 from peerdisco.spec.sampling import choose_sample_inputs, keys_per_task
+from peerdisco.spec.task_messages import WHOLE, Assignment, SideResults
 from peerdisco.spec.written_output import is_writing
 from peerdisco.worker.bad_records import listing
 from peerdisco.worker.context import TaskContext

@@ -13,10 +13,11 @@ from __future__ import annotations
 import enum
 from collections.abc import Mapping
 
-from peerdisco.messages import Assignment, Failed, Finished, Split
+from peerdisco.messages import Split
 from peerdisco.spec.call_limits import CallRequest
 from peerdisco.spec.counters import Counters
 from peerdisco.spec.resources import Variables
+from peerdisco.spec.task_messages import Assignment, Failed, Finished
 from peerdisco.spec.timing import Timing
 from peerdisco_common.codec import BadMessage, Message, decode, encode
 

@@ -14,9 +14,9 @@ from msgspec.structs import replace
 
 from peerdisco.dataflow.files import Files
 from peerdisco.dataflow.segments import Segment, in_one_file
-from peerdisco.messages import ErrorKind, Failed, Finished, Output, TaskError
 from peerdisco.spec.output_index import INDEX, digest_of, encode_index, outputs_of
 from peerdisco.spec.running_task import RUNNING
+from peerdisco.spec.task_messages import ErrorKind, Failed, Finished, Output, TaskError
 from peerdisco.spec.timing import Phase, Stopwatch, Timing
 from peerdisco.worker.context import TaskContext
 from peerdisco.worker.failure import explain, note_missing_module

@@ -23,7 +23,8 @@ from peerdisco.jobpack import (
     payload,
     read_spec,
 )
-from peerdisco.messages import INPUTS_MAX, WIRE, Grouping, JobSpec, StageSpec
+from peerdisco.messages import INPUTS_MAX, WIRE, JobSpec
+from peerdisco.spec.stage_messages import Grouping, StageSpec
 from peerdisco.worker.program.definitions import Definitions
 from peerdisco_common.codec import encode
 from peerdisco_sim.workloads.programs import add_up, count_words

@@ -23,8 +23,8 @@ from peerdisco.node.api.storage.blobs import BlobsApi
 from peerdisco.node.api.storage.tags import TagsApi
 from peerdisco.node.coordination.jobs import Jobs
 from peerdisco.node.coordination.state.log_events import JobPhase
-from peerdisco.node.coordination.state.messages import JobStatus
 from peerdisco.node.coordination.state.snapshots import JobSnapshot
+from peerdisco.node.coordination.state.status_messages import JobStatus
 from peerdisco.node.coordination.state.tasks import make_input_task
 from peerdisco.node.node import Node
 from peerdisco.node.runner.runner import Runner

@@ -35,7 +35,7 @@ from peerdisco.client.transport.connection import Body
 from peerdisco.client.warnings import warn
 from peerdisco.dataflow.record_stream import Batch, RecordWriter
 from peerdisco.jobpack import Pack, parse, payload
-from peerdisco.messages import WHOLE, Grouping, Input, JobSpec
+from peerdisco.messages import Input, JobSpec
 from peerdisco.node.coordination.state.grouping import InputGroup, TaskOutput, group, group_inputs
 from peerdisco.node.coordination.state.kept_outputs import node_of, output_address
 from peerdisco.spec.bad_records import TooManyBadRecords
@@ -45,6 +45,8 @@ from peerdisco.spec.job_options import AUTO, is_total
 from peerdisco.spec.sampling import STAGE_NAMES
 from peerdisco.spec.splits import split_inputs
 from peerdisco.spec.stage_inputs import decided, read_later, scanned_by
+from peerdisco.spec.stage_messages import Grouping
+from peerdisco.spec.task_messages import WHOLE
 from peerdisco.spec.variables import MissingSecret, secrets_from
 from peerdisco.spec.written_output import (
     MANIFEST,

@@ -24,7 +24,8 @@ from peerdisco.client.storage.folders import table_files
 from peerdisco.client.storage.upload import upload
 from peerdisco.client.tagging.tagnames import WRITE_TOKEN_VARIABLE, default_token
 from peerdisco.client.warnings import warn
-from peerdisco.messages import Grouping, Input, JobSpec, StageSpec
+from peerdisco.messages import Input, JobSpec
+from peerdisco.spec.stage_messages import Grouping, StageSpec
 from peerdisco.spec.table_changes import REPLACE, Misfit, Write, parse_part_path
 from peerdisco.spec.table_folders import PARQUET, partition_folders
 from peerdisco.spec.write_target import WriteTarget

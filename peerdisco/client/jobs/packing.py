@@ -46,9 +46,10 @@ from peerdisco.client.storage.chunks import CHUNK_BYTES
 from peerdisco.client.storage.folders import with_partition_types
 from peerdisco.client.transport.forking import PICKLING
 from peerdisco.client.warnings import deferred_warnings, warn
-from peerdisco.messages import INPUTS_MAX, Cut, FileGroups, Grouping, JobSpec, Split
+from peerdisco.messages import INPUTS_MAX, Cut, FileGroups, JobSpec, Split
 from peerdisco.spec.file_groups import add_teams
 from peerdisco.spec.stage_inputs import read_later
+from peerdisco.spec.stage_messages import Grouping
 from peerdisco.spec.table_folders import name_in_table
 from peerdisco.spec.wire_versions import Feature
 from peerdisco.spec.written_output import is_tag

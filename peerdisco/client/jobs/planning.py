@@ -19,7 +19,7 @@ from peerdisco.client.jobs.output import with_output
 from peerdisco.client.submitting.named_inputs import arguments_by_input
 from peerdisco.client.submitting.stages import accepts, described_stages, has_stages
 from peerdisco.client.warnings import did_you_mean, warn
-from peerdisco.messages import Grouping, RunOptions, StageSpec
+from peerdisco.messages import RunOptions
 from peerdisco.program.per_process import PerProcess
 from peerdisco.spec.job_options import (
     AUTO,
@@ -35,6 +35,7 @@ from peerdisco.spec.job_options import (
     of_stage,
     sent_to,
 )
+from peerdisco.spec.stage_messages import Grouping, StageSpec
 from peerdisco.util import takes_out
 
 if TYPE_CHECKING:

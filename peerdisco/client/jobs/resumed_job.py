@@ -20,9 +20,11 @@ from peerdisco.client.jobs.plain_names import ask_for_full_name, instead_of_shor
 from peerdisco.client.jobs.traits import OF_COLUMNS
 from peerdisco.client.storage.folders import TEXT
 from peerdisco.client.warnings import warn
-from peerdisco.messages import EARLIER_MAX, WIRE, ErrorKind, JobSpec, Reuse, StageSpec
+from peerdisco.messages import EARLIER_MAX, WIRE, JobSpec, Reuse
 from peerdisco.spec.auto_labels import label_count
 from peerdisco.spec.earlier_queries import OF_READ_OPTIONS, is_earlier_query, may_be_replanned
+from peerdisco.spec.stage_messages import StageSpec
+from peerdisco.spec.task_messages import ErrorKind
 from peerdisco.spec.wire_versions import Feature, outputs_wire, supports
 from peerdisco_common.display import moment
 from peerdisco_common.rest.jobs import JobState, JobView

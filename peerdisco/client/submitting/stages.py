@@ -7,13 +7,12 @@ from dataclasses import dataclass, field
 from inspect import getattr_static, isgeneratorfunction, signature
 from typing import Any
 
-from peerdisco import messages
 from peerdisco.client.errors import BadJob
 from peerdisco.client.warnings import warn
-from peerdisco.messages import Grouping
 from peerdisco.spec import amounts
 from peerdisco.spec.job_options import OPTIONS
 from peerdisco.spec.option_checks import Check, check_not_async, stream_chain
+from peerdisco.spec.stage_messages import Grouping, StageSpec
 
 FUNCTIONS = {
     "init": ("interface", "params"),
@@ -134,7 +133,7 @@ StageFunctions = dict[str, dict[str, Any]]
 
 def described_stages(
     pipeline: Pipeline, checked: dict[int, dict[str, Any]] | None = None
-) -> tuple[tuple[messages.StageSpec, ...], dict[str, dict[str, Any]]]:
+) -> tuple[tuple[StageSpec, ...], dict[str, dict[str, Any]]]:
     """Return the stages' specs for the coordinator, and their functions by stage name.
 
     `checked` keeps the functions of each `Stage` object by its ID, for a caller that describes
@@ -143,7 +142,7 @@ def described_stages(
     checked = {} if checked is None else checked
     if isinstance(pipeline, str) or not isinstance(pipeline, Iterable):
         raise BadJob(f"pipeline must be a list of (grouping, Stage) pairs; got {pipeline!r:.100}")
-    stages: list[messages.StageSpec] = []
+    stages: list[StageSpec] = []
     functions: StageFunctions = {}
     for number, entry in enumerate(pipeline, 1):
         is_entry = isinstance(entry, Sequence) and len(entry) in (2, 3)
@@ -158,7 +157,7 @@ def described_stages(
             raise BadJob(f"invalid name of stage {number}: {name!r:.100}")
         if name in functions:
             raise BadJob(f"two stages are named {name!r}: give each stage a name of its own")
-        described = messages.StageSpec(
+        described = StageSpec(
             name,
             _grouping(name, grouping),
             any(concurrent),

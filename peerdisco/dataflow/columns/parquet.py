@@ -20,7 +20,7 @@ from peerdisco.dataflow.columns.parquet_file import ParquetFile
 from peerdisco.dataflow.columns.range_index import range_index, with_index
 from peerdisco.dataflow.columns.statistics import has_misordered_decimals
 from peerdisco.dataflow.errors import BadRow
-from peerdisco.messages import COLUMN_LEFT_OUT
+from peerdisco.spec.warning_texts import COLUMN_LEFT_OUT
 
 BUFFERED_BYTES_MAX = 64 << 20
 """Row groups are read together up to this size, so that small ones need few requests."""

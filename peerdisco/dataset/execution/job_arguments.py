@@ -25,10 +25,10 @@ from peerdisco.dataset.plan.stages import PhysicalPlan, Stage
 from peerdisco.dataset.sources import decoding
 from peerdisco.dataset.sources.source import Source
 from peerdisco.dataset.tables.schemas import lowercase_names
-from peerdisco.messages import StageInput
 from peerdisco.program.per_process import per_process
 from peerdisco.spec.call_limits import CallLimits
 from peerdisco.spec.stage_inputs import NO_INPUT
+from peerdisco.spec.stage_messages import StageInput
 from peerdisco.spec.written_output import shown
 
 GROUP_TASKS_PER_SLOT = 2

@@ -21,7 +21,7 @@ from peerdisco.dataset.plan.python_steps import Read, Settle
 from peerdisco.dataset.plan.repartitioning import RoundRobin
 from peerdisco.dataset.plan.sql_steps import KEY, Project, describe_keys
 from peerdisco.dataset.plan.stages import PhysicalPlan, Stage
-from peerdisco.messages import Decision, PlanStep
+from peerdisco.spec.stage_messages import Decision, PlanStep
 from peerdisco.spec.written_output import without_tag_tokens
 from peerdisco_common.units import format_size
 

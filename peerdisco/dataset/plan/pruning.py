@@ -43,8 +43,8 @@ from peerdisco.dataset.plan.windows import Numbering
 from peerdisco.dataset.tables.join_keys import key_kind, list_keys
 from peerdisco.dataset.tables.schemas import conformed, find_field
 from peerdisco.errors import BadQuery
-from peerdisco.messages import Pruning
 from peerdisco.spec.pruning import encode_files, find_mark
+from peerdisco.spec.stage_messages import Pruning
 
 if TYPE_CHECKING:
     from peerdisco.dataset.plan.stages import PhysicalPlan, Stage

@@ -49,7 +49,7 @@ from peerdisco.dataset.plan.python_steps import Read, Settle, Union
 from peerdisco.dataset.plan.repartitioning import Repartition
 from peerdisco.dataset.plan.scan_fusion import allows_pushdown
 from peerdisco.dataset.plan.sql_steps import Step
-from peerdisco.messages import Pruning, StageInput
+from peerdisco.spec.stage_messages import Pruning, StageInput
 
 
 @dataclass(eq=False)

@@ -23,7 +23,8 @@ from peerdisco.node.api.masking import mask_credentials
 from peerdisco.node.api.storage.blobs import BlobsApi
 from peerdisco.node.api.storage.tags import ENTRY_BYTES, TagsApi
 from peerdisco.node.coordination import Coordination
-from peerdisco.node.coordination.state.messages import DoneBatch, DoneRequest
+from peerdisco.node.coordination.state.messages import DoneRequest
+from peerdisco.node.coordination.state.status_messages import DoneBatch
 from peerdisco.spec.export_messages import IMAGE_BYTES_MAX, IMAGE_HEAD_BYTES, Export, image_type
 from peerdisco.spec.table_changes import parse_part_path
 from peerdisco.spec.written_output import COMMIT, EXTENSIONS, FORMATS, is_part

@@ -20,7 +20,7 @@ from peerdisco.node.coordination.scheduling.config import (
     SchedulerConfig,
 )
 from peerdisco.node.coordination.state.log_events import JobPhase
-from peerdisco.node.coordination.state.messages import (
+from peerdisco.node.coordination.state.status_messages import (
     ArchivedJob,
     Event,
     JobHandle,

@@ -11,7 +11,6 @@ import logging
 from collections.abc import Awaitable, Callable
 from typing import TypeVar, cast
 
-from peerdisco.messages import MoreInputs
 from peerdisco.node.coordination.details.messages import (
     Description,
     DescriptionRequest,
@@ -28,15 +27,12 @@ from peerdisco.node.coordination.state.messages import (
     BundleRequest,
     CallsAsked,
     Discard,
-    DoneBatches,
     DoneRequest,
     Form,
     Heartbeat,
     HeartbeatResponse,
     InputsRequest,
     JobRequest,
-    JobStatus,
-    JobSummaries,
     Kill,
     Offer,
     Over,
@@ -46,10 +42,12 @@ from peerdisco.node.coordination.state.messages import (
     Start,
     StatusRequest,
 )
+from peerdisco.node.coordination.state.status_messages import DoneBatches, JobStatus, JobSummaries
 from peerdisco.node.peers import Peers
 from peerdisco.node.status.pauses import FAULT_METHOD, Fault
 from peerdisco.spec.bundle_messages import BundleContents
 from peerdisco.spec.call_limits import CallResponse
+from peerdisco.spec.task_messages import MoreInputs
 from peerdisco.spec.wire_versions import Feature, supports
 from peerdisco_dht.calls import A, Method, Nothing, Q, pack, unpack
 

@@ -12,15 +12,17 @@ from __future__ import annotations
 
 import msgspec
 
-from peerdisco.messages import JobSpec, StoredTask
+from peerdisco.messages import JobSpec
 from peerdisco.node.coordination.catalog.job_records import JobRecords
 from peerdisco.node.coordination.ports import Ports
-from peerdisco.node.coordination.state.messages import JobRecord, JobStatus, Keeper
+from peerdisco.node.coordination.state.record_messages import JobRecord, Keeper
 from peerdisco.node.coordination.state.results import compute_resume_deadline
 from peerdisco.node.coordination.state.state import JobState
+from peerdisco.node.coordination.state.status_messages import JobStatus
 from peerdisco.node.coordination.state.task_keys import list_finished_tasks
 from peerdisco.node.output_cache.names import resume_tag
 from peerdisco.node.runner.paths import job_of, split_segment_url
+from peerdisco.spec.task_messages import StoredTask
 from peerdisco.spec.written_output import is_writing, resumed_writers
 from peerdisco_common.urls import SEGMENT
 from peerdisco_dht.pacing import in_steps

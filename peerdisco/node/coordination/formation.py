@@ -20,12 +20,8 @@ from peerdisco.node.coordination.errors import (
 )
 from peerdisco.node.coordination.ports import Ports
 from peerdisco.node.coordination.scheduling.config import CoordinationConfig
-from peerdisco.node.coordination.state.messages import (
-    Form,
-    JobRecord,
-    RecordState,
-    ResponseCode,
-)
+from peerdisco.node.coordination.state.messages import Form, ResponseCode
+from peerdisco.node.coordination.state.record_messages import JobRecord, RecordState
 from peerdisco.node.coordination.voters import choose_voters
 from peerdisco.spec.wire_versions import (
     Feature,

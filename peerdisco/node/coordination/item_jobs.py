@@ -10,7 +10,8 @@ from peerdisco.node.coordination.ports import Ports
 from peerdisco.node.coordination.scheduling.config import CoordinationConfig
 from peerdisco.node.coordination.state.captured_output import add_captured_output
 from peerdisco.node.coordination.state.log_events import JobPhase
-from peerdisco.node.coordination.state.messages import AddItems, DoneBatch, DoneBatches, DoneRequest
+from peerdisco.node.coordination.state.messages import AddItems, DoneRequest
+from peerdisco.node.coordination.state.status_messages import DoneBatch, DoneBatches
 from peerdisco.node.coordination.state.view import build_batch_page, build_empty_page
 
 

@@ -17,7 +17,7 @@ from collections import Counter
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field
 
-from peerdisco.messages import ErrorKind, JobSpec, TaskError
+from peerdisco.messages import JobSpec
 from peerdisco.node.coordination import calls
 from peerdisco.node.coordination.calls import J
 from peerdisco.node.coordination.catalog.job_records import PREFIX, JobRecords
@@ -40,19 +40,17 @@ from peerdisco.node.coordination.scheduling.config import CoordinationConfig
 from peerdisco.node.coordination.state.log_events import JobEnded, JobPhase
 from peerdisco.node.coordination.state.messages import (
     Form,
-    JobRecord,
     JobRequest,
-    JobStatus,
-    JobSummaries,
-    ListedJob,
     Over,
-    RecordState,
     Response,
     ResponseCode,
 )
+from peerdisco.node.coordination.state.record_messages import JobRecord, RecordState
 from peerdisco.node.coordination.state.results import compute_resume_deadline
+from peerdisco.node.coordination.state.status_messages import JobStatus, JobSummaries, ListedJob
 from peerdisco.node.coordination.state.view import hide_readiness, job_status, job_summary
 from peerdisco.node.coordination.voterless import VoterlessJobs
+from peerdisco.spec.task_messages import ErrorKind, TaskError
 from peerdisco_common.background import Bell, Spawn, background, each
 from peerdisco_common.bounded import BoundedDict
 from peerdisco_dht.calls import A, Method, Nothing, Q

@@ -50,18 +50,9 @@ from peerdisco.node.coordination.scheduling.placement import (
 )
 from peerdisco.node.coordination.state.giving_up import make_abandoned_error
 from peerdisco.node.coordination.state.log_events import JobPhase
-from peerdisco.node.coordination.state.messages import (
-    ArchivedJob,
-    JobHandle,
-    JobRecord,
-    JobRequest,
-    JobStatus,
-    Kill,
-    Over,
-    RecordState,
-    Start,
-    StatusRequest,
-)
+from peerdisco.node.coordination.state.messages import JobRequest, Kill, Over, Start, StatusRequest
+from peerdisco.node.coordination.state.record_messages import JobRecord, RecordState
+from peerdisco.node.coordination.state.status_messages import ArchivedJob, JobHandle, JobStatus
 from peerdisco.node.output_cache.names import resume_tag
 from peerdisco.spec.run_logs import journal_tag, output_tag
 from peerdisco.spec.variables import MissingSecret

@@ -29,10 +29,10 @@ from peerdisco.node.coordination.scheduling.config import CoordinationConfig
 from peerdisco.node.coordination.state.messages import (
     Heartbeat,
     HeartbeatResponse,
-    RecordState,
     Response,
     ResponseCode,
 )
+from peerdisco.node.coordination.state.record_messages import RecordState
 from peerdisco_common.codec import BadMessage, decode, encode
 from peerdisco_dht.calls import A, Method
 

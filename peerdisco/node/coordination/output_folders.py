@@ -20,14 +20,9 @@ from peerdisco.node.coordination.finished_work import FinishedWork
 from peerdisco.node.coordination.ports import Ports
 from peerdisco.node.coordination.scheduling.placement import filter_suitable
 from peerdisco.node.coordination.state.log_events import JobPhase
-from peerdisco.node.coordination.state.messages import (
-    ArchivedJob,
-    Discard,
-    JobStatus,
-    RecordState,
-    Response,
-    ResponseCode,
-)
+from peerdisco.node.coordination.state.messages import Discard, Response, ResponseCode
+from peerdisco.node.coordination.state.record_messages import RecordState
+from peerdisco.node.coordination.state.status_messages import ArchivedJob, JobStatus
 from peerdisco.spec.resources import resources_of
 from peerdisco.spec.written_output import is_folder, resumed_writers
 from peerdisco_common.background import Spawn

@@ -17,17 +17,7 @@ from contextlib import suppress
 import msgspec
 
 from peerdisco.functions.task import ANY, SIDE_BYTES_MAX
-from peerdisco.messages import (
-    RECOMPUTING,
-    Assignment,
-    ErrorKind,
-    Failed,
-    Input,
-    InputsLost,
-    Outcome,
-    Output,
-    TaskError,
-)
+from peerdisco.messages import Input
 from peerdisco.node.coordination import calls
 from peerdisco.node.coordination.catalog.archive import Archive
 from peerdisco.node.coordination.errors import JobOver, JobRefused, JobUnreachable, NoSuchJob
@@ -53,6 +43,16 @@ from peerdisco.node.runner.shuffle.client import OutputsMissing
 from peerdisco.spec.bundle_messages import BundleContents, Member
 from peerdisco.spec.contributions import MARK, Wanted, version_of
 from peerdisco.spec.output_index import count_of, entry_at
+from peerdisco.spec.task_messages import (
+    RECOMPUTING,
+    Assignment,
+    ErrorKind,
+    Failed,
+    InputsLost,
+    Outcome,
+    Output,
+    TaskError,
+)
 from peerdisco.spec.wire_versions import Feature, supports
 from peerdisco_common.background import each
 from peerdisco_common.bounded import BoundedDict

@@ -20,7 +20,7 @@ from peerdisco.node.coordination.jobs import Jobs
 from peerdisco.node.coordination.needed import Needed
 from peerdisco.node.coordination.ports import STORAGE_ERRORS, Ports
 from peerdisco.node.coordination.state.log_events import JobPhase
-from peerdisco.node.coordination.state.messages import ListedJob
+from peerdisco.node.coordination.state.status_messages import ListedJob
 from peerdisco.node.coordination.stray_uploads import StrayUploads
 from peerdisco_common.codec import BadMessage, Message, decode, encode
 from peerdisco_common.display import moment

@@ -13,7 +13,7 @@ from contextlib import suppress
 
 from peerdisco.node.coordination.catalog.job_records import JobRecords
 from peerdisco.node.coordination.ports import Ports
-from peerdisco.node.coordination.state.messages import RecordState
+from peerdisco.node.coordination.state.record_messages import RecordState
 from peerdisco_common.background import each
 from peerdisco_common.urls import INPUT_TAG, JOB_TAG
 from peerdisco_dht import Conflict

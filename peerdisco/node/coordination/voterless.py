@@ -20,15 +20,14 @@ from peerdisco.node.coordination.inputs.pins import InputPins
 from peerdisco.node.coordination.ports import Ports
 from peerdisco.node.coordination.scheduling.config import CoordinationConfig
 from peerdisco.node.coordination.state.log_events import JobPhase
-from peerdisco.node.coordination.state.messages import (
+from peerdisco.node.coordination.state.messages import Over
+from peerdisco.node.coordination.state.record_messages import JobRecord, RecordState
+from peerdisco.node.coordination.state.status_messages import (
     ArchivedJob,
     Event,
-    JobRecord,
     JobStatus,
     JobSummaries,
     ListedJob,
-    Over,
-    RecordState,
 )
 from peerdisco_common.background import each
 

@@ -21,7 +21,7 @@ from dataclasses import dataclass
 
 from msgspec.structs import replace
 
-from peerdisco.messages import JobSpec, StoredTask
+from peerdisco.messages import JobSpec
 from peerdisco.node.output_cache.last_runs import note_run
 from peerdisco.node.output_cache.names import (
     CUTS,
@@ -33,6 +33,7 @@ from peerdisco.node.output_cache.names import (
     resume_tag,
 )
 from peerdisco.node.output_cache.rows import EncodedEntry, Row, Table, characters, use_rows
+from peerdisco.spec.task_messages import StoredTask
 from peerdisco_common.background import each
 from peerdisco_common.urls import REUSE_TAG
 from peerdisco_dht import (

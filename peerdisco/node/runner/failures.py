@@ -12,8 +12,15 @@ from collections.abc import Iterable
 
 from msgspec.structs import replace
 
-from peerdisco.messages import Assignment, ErrorKind, Failed, InputsLost, Outcome, TaskError
 from peerdisco.node.runner.staging import Unreadable
+from peerdisco.spec.task_messages import (
+    Assignment,
+    ErrorKind,
+    Failed,
+    InputsLost,
+    Outcome,
+    TaskError,
+)
 
 
 class FailureReporter:

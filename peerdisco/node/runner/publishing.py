@@ -13,8 +13,8 @@ from collections.abc import Mapping
 from msgspec.structs import replace
 
 from peerdisco.machine import Disk
-from peerdisco.messages import Assignment, Finished, Output
 from peerdisco.node.runner.paths import segment_url
+from peerdisco.spec.task_messages import Assignment, Finished, Output
 from peerdisco_common.urls import blob_url
 from peerdisco_dht import Blobs
 

@@ -18,16 +18,7 @@ from dataclasses import dataclass
 from msgspec.structs import replace
 
 from peerdisco.machine import Machine
-from peerdisco.messages import (
-    NOT_CACHED,
-    NOT_REUSED,
-    Assignment,
-    Finished,
-    Input,
-    Library,
-    Outcome,
-    StoredTask,
-)
+from peerdisco.messages import Input, Library
 from peerdisco.node.runner.config import ExecutionConfig
 from peerdisco.node.runner.large_inputs import document_version
 from peerdisco.node.runner.restoring import OutputRestorer
@@ -43,6 +34,8 @@ from peerdisco.node.runner.stamps import (
     hash_of,
     hash_of_versions,
 )
+from peerdisco.spec.task_messages import Assignment, Finished, Outcome, StoredTask
+from peerdisco.spec.warning_texts import NOT_CACHED, NOT_REUSED
 from peerdisco.spec.wire_versions import Feature, supports
 from peerdisco.spec.written_output import COMMIT
 from peerdisco.worker.messages import IN_FOLDER, Check

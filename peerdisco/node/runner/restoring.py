@@ -19,7 +19,6 @@ from contextlib import aclosing, asynccontextmanager, suppress
 from msgspec.structs import replace
 
 from peerdisco.machine import Disk
-from peerdisco.messages import Assignment, Finished, StoredTask
 from peerdisco.node.runner.config import ExecutionConfig
 from peerdisco.node.runner.paths import segment_url, split_segment_url
 from peerdisco.node.runner.segments import DAMAGED, SegmentMissing
@@ -38,6 +37,7 @@ from peerdisco.spec.output_index import (
     entry_at,
     outputs_of,
 )
+from peerdisco.spec.task_messages import Assignment, Finished, StoredTask
 from peerdisco_common.background import each
 from peerdisco_common.bounded import BoundedDict
 from peerdisco_common.urls import blob_id, blob_url

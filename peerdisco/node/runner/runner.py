@@ -27,23 +27,7 @@ from functools import partial
 import msgspec
 
 from peerdisco.machine import Machine, OnProgress, Prepared
-from peerdisco.messages import (
-    LOGGED_BYTES_MAX,
-    YIELDED,
-    Assignment,
-    Capacity,
-    Environment,
-    ErrorKind,
-    Failed,
-    Finished,
-    Input,
-    InputsLost,
-    JobSpec,
-    Library,
-    MoreInputs,
-    Outcome,
-    TaskError,
-)
+from peerdisco.messages import LOGGED_BYTES_MAX, Capacity, Environment, Input, JobSpec, Library
 from peerdisco.node.peers import Peers
 from peerdisco.node.runner.config import ExecutionConfig
 from peerdisco.node.runner.discarding import Discarder
@@ -77,6 +61,17 @@ from peerdisco.spec.call_limits import CallRequest, CallResponse
 from peerdisco.spec.contributions import MARK
 from peerdisco.spec.disk_space import says_no_space
 from peerdisco.spec.resources import Reserved, reserved, taken_by, task_variables
+from peerdisco.spec.task_messages import (
+    YIELDED,
+    Assignment,
+    ErrorKind,
+    Failed,
+    Finished,
+    InputsLost,
+    MoreInputs,
+    Outcome,
+    TaskError,
+)
 from peerdisco.spec.timing import Phase, Stopwatch
 from peerdisco.spec.variables import MissingSecret
 from peerdisco.worker.messages import (

@@ -10,14 +10,10 @@ from itertools import accumulate, islice
 
 import msgspec
 
-from peerdisco.messages import (
-    Assignment,
-    InputsLost,
-    Outcome,
-)
 from peerdisco.node.runner.job_variables import NO_VARIABLES, ProcessVariables
 from peerdisco.spec.counters import Counters
 from peerdisco.spec.masking import Mask
+from peerdisco.spec.task_messages import Assignment, InputsLost, Outcome
 from peerdisco.spec.timing import Stopwatch, Timing, with_node
 from peerdisco.worker.messages import (
     Check,

@@ -24,7 +24,7 @@ from urllib.parse import unquote, urlsplit
 from msgspec.structs import replace
 
 from peerdisco.machine import Disk
-from peerdisco.messages import Assignment, Input
+from peerdisco.messages import Input
 from peerdisco.node.peers import Peers
 from peerdisco.node.runner.config import ExecutionConfig
 from peerdisco.node.runner.downloads import Downloads
@@ -44,6 +44,7 @@ from peerdisco.node.runner.spool import Spool, SpoolFile, SpoolFull
 from peerdisco.node.runner.stamps import FIXED, Dependencies, can_change
 from peerdisco.spec.bundle_messages import Bundle
 from peerdisco.spec.output_index import outputs_in
+from peerdisco.spec.task_messages import Assignment
 from peerdisco.worker.messages import InputKind, LocalInput, Stream
 from peerdisco_common.background import each
 from peerdisco_common.codec import decode

@@ -12,8 +12,9 @@ from dataclasses import dataclass, field
 
 from blake3 import blake3
 
-from peerdisco.messages import Assignment, Input
+from peerdisco.messages import Input
 from peerdisco.spec.input_versions import InputVersions
+from peerdisco.spec.task_messages import Assignment
 from peerdisco.worker.messages import Observed
 from peerdisco_common.codec import Message, decode, encode
 from peerdisco_common.urls import BLOB, RAW

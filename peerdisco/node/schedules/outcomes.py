@@ -14,7 +14,8 @@ from peerdisco.node.coordination.errors import NoSuchJob
 from peerdisco.node.coordination.jobs import Jobs
 from peerdisco.node.coordination.ports import Ports
 from peerdisco.node.coordination.state.log_events import JobPhase
-from peerdisco.node.coordination.state.messages import ArchivedJob, JobStatus, RecordState
+from peerdisco.node.coordination.state.record_messages import RecordState
+from peerdisco.node.coordination.state.status_messages import ArchivedJob, JobStatus
 from peerdisco.node.schedules.core import Outcome
 from peerdisco.spec import run_logs
 from peerdisco.spec.run_logs import TableAppend

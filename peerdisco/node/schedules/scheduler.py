@@ -22,7 +22,7 @@ from peerdisco.node.coordination.errors import JobRefused, JobUnreachable, NoSuc
 from peerdisco.node.coordination.jobs import Jobs
 from peerdisco.node.coordination.ports import STORAGE_ERRORS, Ports
 from peerdisco.node.coordination.state.giving_up import make_abandoned_error
-from peerdisco.node.coordination.state.messages import JobRecord, RecordState
+from peerdisco.node.coordination.state.record_messages import JobRecord, RecordState
 from peerdisco.node.schedules import core, requests
 from peerdisco.node.schedules.clock import read_clocks
 from peerdisco.node.schedules.core import Now, Outcome

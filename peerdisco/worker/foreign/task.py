@@ -37,8 +37,8 @@ from peerdisco.foreign.protocol import (
     WorkerFatal,
     WorkerInputs,
 )
-from peerdisco.messages import Grouping
 from peerdisco.spec.disk_space import check_space
+from peerdisco.spec.stage_messages import Grouping
 from peerdisco.worker.foreign.input_server import InputServer, file_url, serving
 from peerdisco.worker.foreign.outputs import OutputLocations
 from peerdisco.worker.foreign.program import ForeignWorker

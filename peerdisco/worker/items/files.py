@@ -6,7 +6,7 @@ import os
 from collections.abc import Callable
 from pathlib import Path
 
-from peerdisco.messages import FILES_LEFT
+from peerdisco.spec.warning_texts import FILES_LEFT
 
 LISTED_MAX = 1000
 """The most entries of a working directory that are listed, since every task lists it."""

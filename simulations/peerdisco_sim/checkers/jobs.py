@@ -11,15 +11,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from functools import partial
 
-from peerdisco.messages import (
-    Assignment,
-    Failed,
-    Finished,
-    InputsLost,
-    JobSpec,
-    MoreInputs,
-    Outcome,
-)
+from peerdisco.messages import JobSpec
 from peerdisco.node.coordination import JobPhase, NoSuchJob
 from peerdisco.node.coordination.catalog.job_records import PREFIX
 from peerdisco.node.coordination.catalog.listing import JobList
@@ -47,11 +39,19 @@ from peerdisco.node.coordination.state.log_events import (
     StageOpened,
     StageRepeated,
 )
-from peerdisco.node.coordination.state.messages import JobHandle, JobStatus
 from peerdisco.node.coordination.state.parts.items import can_item_cause
 from peerdisco.node.coordination.state.state import JobState
+from peerdisco.node.coordination.state.status_messages import JobHandle, JobStatus
 from peerdisco.node.node import Node
 from peerdisco.node.runner.paths import SEGMENTS, SPOOL, job_of
+from peerdisco.spec.task_messages import (
+    Assignment,
+    Failed,
+    Finished,
+    InputsLost,
+    MoreInputs,
+    Outcome,
+)
 from peerdisco.worker.messages import RunTask
 from peerdisco_common.codec import decode
 from peerdisco_common.urls import BLOB, blob_id

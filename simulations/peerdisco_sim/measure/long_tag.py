@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import msgspec
 
-from peerdisco.node.coordination.state.messages import JobStatus
+from peerdisco.node.coordination.state.status_messages import JobStatus
 from peerdisco.node.node import Node
 from peerdisco_common.urls import blob_url, tag_url
 from peerdisco_sim.measure.big_job import JOB, JOB_S_MAX, Plan, pack_of, start_cluster

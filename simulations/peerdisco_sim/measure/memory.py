@@ -10,7 +10,13 @@ from collections import deque
 from peerdisco.node.coordination.ports import Ports
 
 PLAIN = (dict, list, tuple, set, frozenset, deque, str, bytes, bytearray, array, int, float)
-OWNERS = ("peerdisco.node.coordination", "peerdisco.messages", "peerdisco_election")
+OWNERS = (
+    "peerdisco.node.coordination",
+    "peerdisco.messages",
+    "peerdisco.spec.stage_messages",
+    "peerdisco.spec.task_messages",
+    "peerdisco_election",
+)
 """The packages whose objects are counted, along with the plain data that they refer to."""
 
 

@@ -11,12 +11,13 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Generator, Sequence
 
-from peerdisco.messages import Assignment, Finished, Input, Output
+from peerdisco.messages import Input
 from peerdisco.node.node import Node
 from peerdisco.node.runner.shuffle.messages import Summed, SumRequest
 from peerdisco.node.runner.staging import UNKNOWN_BUNDLE, Staging, Unreadable
 from peerdisco.spec.bundle_messages import Bundle, Member, Sums
 from peerdisco.spec.output_index import digest_of
+from peerdisco.spec.task_messages import Assignment, Finished, Output
 from peerdisco.worker.messages import Completed, decode_request
 from peerdisco_common.codec import decode, encode
 from peerdisco_sim.world.files import SimFiles

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 
 from msgspec.structs import replace
 
-from peerdisco.messages import GPU, WIRE, Finished
+from peerdisco.messages import GPU, WIRE
 from peerdisco.node.coordination.agent.headroom import Devices, Headroom
 from peerdisco.node.coordination.leader.coordinator import Coordinator
 from peerdisco.node.coordination.leader.finalizer import Finalizer
@@ -21,6 +21,7 @@ from peerdisco.node.coordination.state.transitions import attempts, losses, muta
 from peerdisco.node.coordination.state.transitions.mutations import change_task
 from peerdisco.node.peers.service import Peers
 from peerdisco.spec.merges import Merge
+from peerdisco.spec.task_messages import Finished
 from peerdisco.worker import service
 from peerdisco.worker.inputs.input_streams import InputStreams
 from peerdisco.worker.messages import LocalInput, Stream

@@ -30,8 +30,8 @@ from peerdisco_sim.run.schedule import BadSchedule
 from peerdisco_sim.streams import Stream
 
 if TYPE_CHECKING:
-    from peerdisco.messages import Assignment
     from peerdisco.node.node import Node
+    from peerdisco.spec.task_messages import Assignment
     from peerdisco_sim.run.arena import Arena
 
 JOB_PREFIX = "job/"

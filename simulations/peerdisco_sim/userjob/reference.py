@@ -22,7 +22,8 @@ from typing import Any
 from peerdisco import jobpack
 from peerdisco.client.errors import JobError
 from peerdisco.dataflow import read_records
-from peerdisco.messages import Grouping, Input
+from peerdisco.messages import Input
+from peerdisco.spec.stage_messages import Grouping
 from peerdisco.worker.failure import explain
 from peerdisco.worker.loading import FunctionCache
 from peerdisco.worker.local import LocalRunner, Setting

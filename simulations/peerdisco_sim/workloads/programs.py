@@ -23,6 +23,7 @@ from peerdisco.client.submitting.stages import Stage
 from peerdisco.foreign.packs import build_disco
 from peerdisco.functions import Task, put
 from peerdisco.spec.job_options import DISCO_PACK
+from peerdisco.spec.stage_messages import StageSpec
 from peerdisco_sim.streams import Stream
 from peerdisco_sim.world.foreign import STAGES
 
@@ -62,7 +63,7 @@ class SampleProgram:
     truth: Counter[Any] = field(default_factory=Counter)
     ordered: bool = False
     fails: str = ""
-    stages: tuple[messages.StageSpec, ...] = ()
+    stages: tuple[StageSpec, ...] = ()
     options: messages.RunOptions = field(default_factory=messages.RunOptions)
     side_results: Mapping[str, bytes] = field(default_factory=dict)
     temporary: bool = False

@@ -14,11 +14,12 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 
 from peerdisco.jobpack import PYTHON, build
-from peerdisco.messages import WIRE, Grouping, JobSpec, RunInfo, StageSpec
+from peerdisco.messages import WIRE, JobSpec, RunInfo
 from peerdisco.node.coordination.replica import JobReplica
 from peerdisco.node.coordination.state.log_events import JobPhase
 from peerdisco.node.coordination.state.state import JobState
 from peerdisco.node.node import Node
+from peerdisco.spec.stage_messages import Grouping, StageSpec
 from peerdisco_common.rest.messages import Append
 from peerdisco_common.rest.schedules import NewSchedule
 from peerdisco_sim.checkers import taps

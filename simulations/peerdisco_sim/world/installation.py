@@ -14,8 +14,8 @@ from importlib.util import find_spec
 
 from msgspec.structs import replace
 
-from peerdisco.messages import Failed
 from peerdisco.program.modules import OURS
+from peerdisco.spec.task_messages import Failed
 from peerdisco.worker.messages import Completed, decode_response, encode
 
 

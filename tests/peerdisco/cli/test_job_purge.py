@@ -21,7 +21,7 @@ from peerdisco.node.coordination.catalog.archive import Archive
 from peerdisco.node.coordination.catalog.job_records import JobRecords
 from peerdisco.node.coordination.catalog.listing import Listing
 from peerdisco.node.coordination.retention import Limits, expired
-from peerdisco.node.coordination.state.messages import JobSummaries
+from peerdisco.node.coordination.state.status_messages import JobSummaries
 from peerdisco.node.coordination.stray_uploads import StrayUploads
 from peerdisco.node.status.facts import CLOCK_KEY, NodeClock
 from peerdisco.node.status.retention_warning import RetentionWarning

@@ -6,7 +6,8 @@ import pytest
 
 from peerdisco import jobpack
 from peerdisco.client.names import unique_job_name
-from peerdisco.messages import Grouping, JobSpec, StageSpec
+from peerdisco.messages import JobSpec
+from peerdisco.spec.stage_messages import Grouping, StageSpec
 
 
 def count(line, params):

@@ -6,7 +6,8 @@ import signal
 import pytest
 
 from peerdisco import Job, JobError, NotFound, Refused, jobpack
-from peerdisco.messages import Grouping, JobSpec, StageSpec
+from peerdisco.messages import JobSpec
+from peerdisco.spec.stage_messages import Grouping, StageSpec
 
 WAIT_S = 60
 

@@ -14,7 +14,8 @@ import pytest
 from peerdisco import DDFS, Job, NotFound, jobpack, result_iterator
 from peerdisco.client import Cluster
 from peerdisco.demo.nodes import DaemonProcess
-from peerdisco.messages import Grouping, JobSpec, StageSpec
+from peerdisco.messages import JobSpec
+from peerdisco.spec.stage_messages import Grouping, StageSpec
 
 Connect = Callable[[DaemonProcess], Cluster]
 TEXT = "the cat and the dog\nand the bird\n" * 50

@@ -14,8 +14,8 @@ import pytest
 import peerdisco
 from peerdisco.items import sharing, values
 from peerdisco.items.blocks import BlockMaker, CallMaker
-from peerdisco.messages import ItemBatch
 from peerdisco.program import cloudpickle_internals
+from peerdisco.spec.task_messages import ItemBatch
 from peerdisco.worker.items import loading as item_loading
 from tests.peerdisco.items.block_store import Store, mapped, results
 

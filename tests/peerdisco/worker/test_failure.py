@@ -13,8 +13,8 @@ import pytest
 from peerdisco import messages
 from peerdisco.dataflow.values.trust import loads_untrusted
 from peerdisco.functions import csv_reader, json_reader
-from peerdisco.messages import ErrorKind
 from peerdisco.spec import disk_space
+from peerdisco.spec.task_messages import ErrorKind
 from peerdisco.worker.failure import as_data, explain
 from peerdisco.worker.messages import InputKind, LocalInput
 

@@ -14,9 +14,10 @@ from zipfile import ZIP_DEFLATED, ZipFile
 import msgspec
 import pytest
 
-from peerdisco.messages import ErrorKind, Finished, Input
+from peerdisco.messages import Input
 from peerdisco.spec import disk_space
 from peerdisco.spec.running_task import RUNNING
+from peerdisco.spec.task_messages import ErrorKind, Finished
 from peerdisco.worker.foreign import program as foreign_worker
 from peerdisco.worker.foreign import task as foreign_task
 from peerdisco.worker.foreign.task import ForeignTask

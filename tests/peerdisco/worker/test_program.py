@@ -13,8 +13,9 @@ import cloudpickle
 import pytest
 
 from peerdisco import Job, jobpack
-from peerdisco.messages import Grouping, JobSpec, StageSpec
+from peerdisco.messages import JobSpec
 from peerdisco.program import files as program_files
+from peerdisco.spec.stage_messages import Grouping, StageSpec
 from peerdisco.worker.loading import CLASSES
 from peerdisco.worker.program.definitions import Definitions
 

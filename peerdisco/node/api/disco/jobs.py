@@ -17,7 +17,7 @@ from aiohttp import web
 
 from peerdisco import jobpack
 from peerdisco.foreign.packs import BadDiscoPack, DiscoPack, parse_disco
-from peerdisco.messages import Grouping, JobSpec, RunOptions, StageSpec
+from peerdisco.messages import JobSpec, RunOptions
 from peerdisco.node.api.disco.event_logs import EventLogs, to_disco_event
 from peerdisco.node.api.disco.outputs import DiscoOutputs, list_result_urls
 from peerdisco.node.api.disco.wire import read_value
@@ -32,6 +32,7 @@ from peerdisco.node.coordination.jobs import Jobs
 from peerdisco.node.coordination.outputs import OutputReader
 from peerdisco.spec.job_names import PREFIX_CHARACTERS_MAX
 from peerdisco.spec.job_options import DISCO_PACK
+from peerdisco.spec.stage_messages import Grouping, StageSpec
 from peerdisco_common.bounded import BoundedDict
 from peerdisco_common.rest.disco_urls import calendar
 from peerdisco_common.rest.errors import ApiError, RangeNotSatisfiable

@@ -33,7 +33,7 @@ from peerdisco.node.coordination.state.kept_outputs import (
     output_url,
     output_urls,
 )
-from peerdisco.node.coordination.state.messages import ResultSource
+from peerdisco.node.coordination.state.status_messages import ResultSource
 from peerdisco.node.runner.paths import SEGMENTS, job_directory, segment_url, split_segment_url
 from peerdisco_common.rest import errors
 from peerdisco_common.rest.disco_urls import NO_NAME, disco_blob_url, without_port

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from peerdisco.node.coordination.state.log_events import JobPhase
-from peerdisco.node.coordination.state.messages import JobStatus
+from peerdisco.node.coordination.state.status_messages import JobStatus
 from peerdisco.spec.call_limits import CallCounts
 from peerdisco_common.rest.jobs import CallsView
 

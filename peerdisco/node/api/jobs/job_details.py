@@ -7,13 +7,14 @@ from collections.abc import Callable, Iterator, Sequence
 
 from aiohttp import web
 
-from peerdisco.messages import GPU, JobSpec, PlanStep, RunOptions, StageSpec
+from peerdisco.messages import GPU, JobSpec, RunOptions
 from peerdisco.node.api.jobs.jobs import LIST_MAX, JobsApi, translate_job_errors
 from peerdisco.node.api.masking import mask_credentials
 from peerdisco.node.coordination.details.messages import DescriptionRequest
 from peerdisco.node.coordination.details.reader import DetailReader
 from peerdisco.spec.counters import JOIN_METHODS, ROWS, sum_counters
 from peerdisco.spec.error_groups import OTHERS, ErrorGroup
+from peerdisco.spec.stage_messages import PlanStep, StageSpec
 from peerdisco.spec.variables import MASK_ONLY
 from peerdisco_common.rest.job_details import (
     ErrorExample,

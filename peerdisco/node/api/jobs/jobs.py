@@ -11,7 +11,6 @@ from aiohttp import web
 from msgspec.structs import asdict
 
 from peerdisco import jobpack
-from peerdisco.messages import TASK_WARNING, TaskError
 from peerdisco.node.api.failures import translate_storage_errors
 from peerdisco.node.api.jobs.calls import describe_calls
 from peerdisco.node.api.masking import Mask, choose_mask, mask_credentials
@@ -38,7 +37,9 @@ from peerdisco.node.coordination.state.view import job_summary
 from peerdisco.spec.bad_records import bad_records_in
 from peerdisco.spec.counters import step_counts, sum_user_counters
 from peerdisco.spec.earlier_queries import is_earlier_query
+from peerdisco.spec.task_messages import TaskError
 from peerdisco.spec.timing import MICROSECONDS, Timing
+from peerdisco.spec.warning_texts import TASK_WARNING
 from peerdisco.spec.wire_versions import Feature, supports
 from peerdisco_common.rest import errors
 from peerdisco_common.rest.jobs import (

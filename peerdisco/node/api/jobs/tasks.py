@@ -19,7 +19,7 @@ from peerdisco.node.coordination.details.messages import (
     TasksRequest,
 )
 from peerdisco.node.coordination.details.reader import DetailReader
-from peerdisco.node.coordination.state.messages import TaskAttempt
+from peerdisco.node.coordination.state.status_messages import TaskAttempt
 from peerdisco_common.rest import errors
 from peerdisco_common.rest.tasks import (
     AttemptRecord,

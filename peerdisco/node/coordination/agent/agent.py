@@ -32,16 +32,6 @@ import random
 from collections.abc import Container, Iterator
 from contextlib import contextmanager, suppress
 
-from peerdisco.messages import (
-    RETURNED,
-    Assignment,
-    ErrorKind,
-    Failed,
-    Finished,
-    MoreInputs,
-    Outcome,
-    TaskError,
-)
 from peerdisco.node.coordination import calls
 from peerdisco.node.coordination.agent.leftovers import Leftovers
 from peerdisco.node.coordination.agent.preparation import Preparation
@@ -70,6 +60,16 @@ from peerdisco.node.coordination.state.messages import (
 from peerdisco.node.runner.memory import Intake
 from peerdisco.spec.call_limits import CallGrant, CallRequest, CallResponse
 from peerdisco.spec.disk_space import says_no_space
+from peerdisco.spec.task_messages import (
+    RETURNED,
+    Assignment,
+    ErrorKind,
+    Failed,
+    Finished,
+    MoreInputs,
+    Outcome,
+    TaskError,
+)
 from peerdisco.spec.wire_versions import Feature, supports
 from peerdisco_common.background import Spawn, background
 from peerdisco_common.bounded import BoundedDict

@@ -19,7 +19,7 @@ from peerdisco.node.coordination.catalog.job_records import JobRecords
 from peerdisco.node.coordination.finished_work import FinishedWork
 from peerdisco.node.coordination.ports import STORAGE_ERRORS, Ports
 from peerdisco.node.coordination.scheduling.config import CoordinationConfig
-from peerdisco.node.coordination.state.messages import RecordState
+from peerdisco.node.coordination.state.record_messages import RecordState
 
 logger = logging.getLogger(__name__)
 

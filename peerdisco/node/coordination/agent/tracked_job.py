@@ -7,10 +7,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
-from peerdisco.messages import (
-    Outcome,
-    Resources,
-)
+from peerdisco.messages import Resources
 from peerdisco.node.coordination.agent.preparation import Preparation
 from peerdisco.node.coordination.agent.slots import SlotClaim
 from peerdisco.node.coordination.leader_client import Route
@@ -19,6 +16,7 @@ from peerdisco.node.coordination.state.log_events import Printed
 from peerdisco.node.coordination.state.messages import (
     ReadyState,
 )
+from peerdisco.spec.task_messages import Outcome
 
 
 class EndedAttempt(NamedTuple):

@@ -23,7 +23,7 @@ from itertools import product
 
 import msgspec
 
-from peerdisco.node.coordination.state.messages import ArchivedJob
+from peerdisco.node.coordination.state.status_messages import ArchivedJob
 from peerdisco.spec.wire_versions import Feature, supports
 from peerdisco_common.background import each
 from peerdisco_common.bounded import BoundedDict

@@ -20,7 +20,7 @@ import msgspec
 
 from peerdisco.messages import WIRE
 from peerdisco.node.coordination.ports import STORAGE_ERRORS
-from peerdisco.node.coordination.state.messages import JobRecord, Keeper, RecordState
+from peerdisco.node.coordination.state.record_messages import JobRecord, Keeper, RecordState
 from peerdisco.spec.wire_versions import Feature, supports
 from peerdisco_common.bounded import BoundedDict
 from peerdisco_common.codec import BadMessage, Message, decode, encode

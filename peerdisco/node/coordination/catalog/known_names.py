@@ -12,7 +12,7 @@ from collections import deque
 from collections.abc import Sequence
 
 from peerdisco.node.coordination.catalog.archive import newest_first
-from peerdisco.node.coordination.state.messages import JobChange, JobSummaries
+from peerdisco.node.coordination.state.status_messages import JobChange, JobSummaries
 
 RECENT_S = 10.0
 """How long a node keeps reporting a change."""

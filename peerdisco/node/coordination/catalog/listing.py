@@ -25,7 +25,8 @@ from peerdisco.node.coordination.catalog.known_names import KnownNames
 from peerdisco.node.coordination.catalog.quiet_nodes import NODES_MIN, QUIET, QuietNodes
 from peerdisco.node.coordination.ports import STORAGE_ERRORS, Ports
 from peerdisco.node.coordination.scheduling.config import CoordinationConfig
-from peerdisco.node.coordination.state.messages import JobSummaries, ListedJob, RecordState
+from peerdisco.node.coordination.state.record_messages import RecordState
+from peerdisco.node.coordination.state.status_messages import JobSummaries, ListedJob
 from peerdisco.node.coordination.state.view import job_summary
 from peerdisco_common.background import AT_ONCE_MAX, each, set_within
 from peerdisco_common.bounded import BoundedDict

@@ -14,7 +14,7 @@ from collections.abc import Awaitable, Callable, Iterable
 
 from peerdisco.node.coordination import calls
 from peerdisco.node.coordination.ports import Ports
-from peerdisco.node.coordination.state.messages import JobSummaries
+from peerdisco.node.coordination.state.status_messages import JobSummaries
 from peerdisco_common.background import Spawn, background
 from peerdisco_common.codec import BadMessage
 from peerdisco_dht.calls import NOTHING

@@ -14,7 +14,6 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from peerdisco.messages import WHOLE, Grouping
 from peerdisco.node.coordination.details.lanes import MERGE_LANES_ABOVE, Lanes, merge_across_lanes
 from peerdisco.node.coordination.details.messages import (
     JobStatistics,
@@ -24,9 +23,11 @@ from peerdisco.node.coordination.details.messages import (
     StageStatistics,
 )
 from peerdisco.node.coordination.details.tasks import describe_running
-from peerdisco.node.coordination.state.messages import AttemptState, TaskAttempt
 from peerdisco.node.coordination.state.state import JobState
+from peerdisco.node.coordination.state.status_messages import AttemptState, TaskAttempt
 from peerdisco.node.coordination.state.tasks import JobTask
+from peerdisco.spec.stage_messages import Grouping
+from peerdisco.spec.task_messages import WHOLE
 from peerdisco.spec.timing import MICROSECONDS
 
 STEP_TASKS = 500

@@ -14,7 +14,7 @@ from statistics import median
 from typing import NamedTuple
 
 from peerdisco.node.coordination.details.messages import JobStatistics, Span
-from peerdisco.node.coordination.state.messages import AttemptState
+from peerdisco.node.coordination.state.status_messages import AttemptState
 from peerdisco.spec.sampling import STAGE_NAMES
 from peerdisco.spec.timing import MICROSECONDS
 from peerdisco.spec.written_output import COMMIT

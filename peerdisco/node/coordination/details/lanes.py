@@ -17,7 +17,7 @@ from operator import attrgetter
 from msgspec.structs import replace
 
 from peerdisco.node.coordination.details.messages import Span
-from peerdisco.node.coordination.state.messages import AttemptState
+from peerdisco.node.coordination.state.status_messages import AttemptState
 
 SPANS_MAX = 3000
 """The maximum number of spans across all nodes. It is exceeded if there are very many lanes."""

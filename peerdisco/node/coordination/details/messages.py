@@ -9,7 +9,8 @@ from __future__ import annotations
 import enum
 
 from peerdisco.messages import JobSpec
-from peerdisco.node.coordination.state.messages import AttemptState, JobRequest, TaskAttempt
+from peerdisco.node.coordination.state.messages import JobRequest
+from peerdisco.node.coordination.state.status_messages import AttemptState, TaskAttempt
 from peerdisco.spec.error_groups import ErrorGroup
 from peerdisco.spec.timing import Timing
 from peerdisco_common.codec import Message

@@ -14,8 +14,9 @@ from msgspec.structs import replace
 from peerdisco.messages import Capacity
 from peerdisco.node.coordination.details.messages import JobStatistics, Span
 from peerdisco.node.coordination.scheduling.eligibility import ALL_ELIGIBLE, NodeEligibility
-from peerdisco.node.coordination.state.messages import Heartbeat, JobStatus, LiveAttempt
+from peerdisco.node.coordination.state.messages import Heartbeat, LiveAttempt
 from peerdisco.node.coordination.state.state import JobState
+from peerdisco.node.coordination.state.status_messages import JobStatus
 from peerdisco.node.coordination.state.tasks import Attempt
 from peerdisco.spec.counters import SPREAD, sum_counters, sum_user_counters
 from peerdisco.spec.resources import tasks_at_once

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 
-from peerdisco.messages import WHOLE, Grouping
 from peerdisco.node.coordination.details.messages import (
     JobStatistics,
     TaskDetail,
@@ -15,11 +14,13 @@ from peerdisco.node.coordination.details.messages import (
 )
 from peerdisco.node.coordination.state.dependencies import can_start_task
 from peerdisco.node.coordination.state.log_events import JobPhase
-from peerdisco.node.coordination.state.messages import AttemptState, TaskAttempt
 from peerdisco.node.coordination.state.state import JobState
+from peerdisco.node.coordination.state.status_messages import AttemptState, TaskAttempt
 from peerdisco.node.coordination.state.task_keys import compute_cache_key, has_cache_keys
 from peerdisco.node.coordination.state.tasks import BY_NODE, READING_ALL, Attempt, JobTask
 from peerdisco.node.coordination.state.view import has_task_failed
+from peerdisco.spec.stage_messages import Grouping
+from peerdisco.spec.task_messages import WHOLE
 from peerdisco_common.urls import SEGMENT
 
 RESULTS_SHOWN_MAX = 10

@@ -10,7 +10,7 @@ import logging
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from itertools import islice
 
-from peerdisco.messages import ErrorKind, Input, JobSpec, TaskError
+from peerdisco.messages import Input, JobSpec
 from peerdisco.node.coordination.inputs.resolving import (
     Unresolvable,
     in_one_entry,
@@ -23,6 +23,7 @@ from peerdisco.node.coordination.scheduling.config import CoordinationConfig
 from peerdisco.node.coordination.scheduling.core import CoordinatorCore
 from peerdisco.node.coordination.state.input_list import PIECE_INPUTS
 from peerdisco.spec.splits import split_inputs
+from peerdisco.spec.task_messages import ErrorKind, TaskError
 from peerdisco.spec.wire_versions import Feature, supports
 
 logger = logging.getLogger(__name__)

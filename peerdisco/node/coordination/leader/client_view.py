@@ -12,8 +12,9 @@ from peerdisco.node.coordination.leader.finalizer import Finalizer
 from peerdisco.node.coordination.replica import JobGroup
 from peerdisco.node.coordination.state.captured_output import add_captured_output, has_new_lines
 from peerdisco.node.coordination.state.log_events import JobPhase
-from peerdisco.node.coordination.state.messages import DoneBatches, DoneRequest, JobStatus
+from peerdisco.node.coordination.state.messages import DoneRequest
 from peerdisco.node.coordination.state.results import has_kept_stages
+from peerdisco.node.coordination.state.status_messages import DoneBatches, JobStatus
 from peerdisco.node.coordination.state.view import build_batch_page, build_empty_page, job_status
 
 

@@ -27,7 +27,6 @@ from functools import partial
 
 from msgspec.structs import replace
 
-from peerdisco.messages import Finished, MoreInputs, TaskError
 from peerdisco.node.coordination import calls
 from peerdisco.node.coordination.catalog.job_records import JobRecords
 from peerdisco.node.coordination.details.progress import LiveProgress
@@ -58,12 +57,10 @@ from peerdisco.node.coordination.state.messages import (
     AddItems,
     BundleRequest,
     CallsAsked,
-    DoneBatches,
     DoneRequest,
     Heartbeat,
     HeartbeatResponse,
     InputsRequest,
-    JobStatus,
     Offer,
     SideResultsRequest,
     SideResultUrls,
@@ -72,6 +69,7 @@ from peerdisco.node.coordination.state.messages import (
 )
 from peerdisco.node.coordination.state.results import list_kept_outputs
 from peerdisco.node.coordination.state.side_results import look_up
+from peerdisco.node.coordination.state.status_messages import DoneBatches, JobStatus
 from peerdisco.node.coordination.state.task_inputs import (
     count_unfinished_producers,
     list_new_inputs,
@@ -80,6 +78,7 @@ from peerdisco.node.coordination.voters import VoterUpkeep
 from peerdisco.node.status.pauses import Fault
 from peerdisco.spec.bundle_messages import BundleContents
 from peerdisco.spec.call_limits import CallResponse
+from peerdisco.spec.task_messages import Finished, MoreInputs, TaskError
 from peerdisco_common.background import Bell, Spawn, background
 from peerdisco_dht.calls import NOTHING, Nothing
 

@@ -42,8 +42,9 @@ from peerdisco.node.coordination.state.log_events import (
     LogEvent,
     ResultsWithheld,
 )
-from peerdisco.node.coordination.state.messages import ArchivedJob, Event, JobStatus, RecordState
+from peerdisco.node.coordination.state.record_messages import RecordState
 from peerdisco.node.coordination.state.results import compute_resume_deadline, has_kept_stages
+from peerdisco.node.coordination.state.status_messages import ArchivedJob, Event, JobStatus
 from peerdisco.node.coordination.state.view import hide_readiness
 from peerdisco.spec.wire_versions import Feature, supports
 from peerdisco.spec.written_output import is_tag

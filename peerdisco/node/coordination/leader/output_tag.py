@@ -5,11 +5,12 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 
-from peerdisco.messages import ErrorKind, JobSpec, TaskError
+from peerdisco.messages import JobSpec
 from peerdisco.node.coordination.ports import Ports
 from peerdisco.node.coordination.state.parts.commit import list_written_blobs
 from peerdisco.node.coordination.state.state import JobState
 from peerdisco.spec.table_changes import REPLACE, Misfit, Write
+from peerdisco.spec.task_messages import ErrorKind, TaskError
 from peerdisco.spec.write_summaries import summarize_write
 from peerdisco.spec.written_output import PATHS, final_parts, part_names
 from peerdisco_common.codec import decode

@@ -14,13 +14,14 @@ from contextlib import suppress
 from functools import partial
 from typing import TypeVar
 
-from peerdisco.messages import ErrorKind, JobSpec, Reuse, StoredTask, TaskError
+from peerdisco.messages import JobSpec, Reuse
 from peerdisco.node.coordination.ports import STORAGE_ERRORS, Ports
 from peerdisco.node.coordination.scheduling.config import CoordinationConfig
 from peerdisco.node.coordination.scheduling.core import CoordinatorCore
 from peerdisco.node.coordination.state.log_events import JobPhase
 from peerdisco.node.output_cache.names import cache_tag, resume_tag
 from peerdisco.node.runner.stamps import Stamp
+from peerdisco.spec.task_messages import ErrorKind, StoredTask, TaskError
 from peerdisco_common.background import each
 from peerdisco_common.codec import BadMessage
 from peerdisco_dht.pacing import in_steps

@@ -26,7 +26,8 @@ from peerdisco.node.coordination.leader_client import LeaderClient
 from peerdisco.node.coordination.ports import STORAGE_ERRORS, Ports
 from peerdisco.node.coordination.scheduling.config import CoordinationConfig
 from peerdisco.node.coordination.state.log_events import JobPhase
-from peerdisco.node.coordination.state.messages import RecordState, StatusRequest
+from peerdisco.node.coordination.state.messages import StatusRequest
+from peerdisco.node.coordination.state.record_messages import RecordState
 from peerdisco_common.background import each
 from peerdisco_common.codec import Message, decode, encode
 

@@ -15,7 +15,6 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from peerdisco.messages import ErrorKind, TaskError
 from peerdisco.node.coordination.limits.gate import CONFIRMED_S, Gate
 from peerdisco.node.coordination.limits.job_queue import JobQueue
 from peerdisco.node.coordination.limits.results import RememberedResults, Unusable
@@ -31,6 +30,7 @@ from peerdisco.spec.call_limits import (
     CallRequest,
     Claim,
 )
+from peerdisco.spec.task_messages import ErrorKind, TaskError
 from peerdisco_common.background import each, set_within
 from peerdisco_common.bounded import BoundedDict
 from peerdisco_dht import Denied, OverQuota

@@ -16,12 +16,12 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator
 
-from peerdisco.messages import Finished
 from peerdisco.node.coordination.scheduling.commit_batcher import CommitBatcher
 from peerdisco.node.coordination.scheduling.config import CoordinationConfig
 from peerdisco.node.coordination.state.log_events import Assigned, AttemptEnded, LogEvent
 from peerdisco.node.coordination.state.state import JobState
 from peerdisco.node.coordination.state.tasks import JobTask, TaskKey
+from peerdisco.spec.task_messages import Finished
 
 
 class Absences:

@@ -9,7 +9,6 @@ from __future__ import annotations
 import math
 from collections.abc import Sequence
 
-from peerdisco.messages import Assignment, MoreInputs
 from peerdisco.node.coordination.scheduling.context import Context
 from peerdisco.node.coordination.scheduling.heartbeats import ResponseBuilder
 from peerdisco.node.coordination.scheduling.liveness import Liveness
@@ -29,6 +28,7 @@ from peerdisco.node.coordination.state.results import compute_logged_bytes_max
 from peerdisco.node.coordination.state.task_inputs import is_only_reader, list_initial_inputs
 from peerdisco.node.coordination.state.tasks import TaskKey
 from peerdisco.spec.resources import has_own_memory, memory_limit
+from peerdisco.spec.task_messages import Assignment, MoreInputs
 from peerdisco.spec.wire_versions import Feature, supports
 
 

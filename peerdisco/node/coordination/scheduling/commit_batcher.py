@@ -13,7 +13,6 @@ This module is pure.
 
 from __future__ import annotations
 
-from peerdisco.messages import Finished
 from peerdisco.node.coordination.scheduling.config import CoordinationConfig
 from peerdisco.node.coordination.state.log_events import (
     Assigned,
@@ -27,6 +26,7 @@ from peerdisco.node.coordination.state.log_events import (
     StageOpened,
 )
 from peerdisco.node.coordination.state.state import JobState
+from peerdisco.spec.task_messages import Finished
 from peerdisco.spec.wire_versions import Feature, supports
 
 AHEAD_MAX = 16

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass, field
 
-from peerdisco.messages import Input, TaskError
+from peerdisco.messages import Input
 from peerdisco.node.coordination.scheduling.batches import BatchCutter
 from peerdisco.node.coordination.scheduling.commit_batcher import CommitBatcher
 from peerdisco.node.coordination.scheduling.config import CoordinationConfig
@@ -25,6 +25,7 @@ from peerdisco.node.coordination.state.giving_up import NodeFaults
 from peerdisco.node.coordination.state.log_events import ForecastMade, JobEnded, JobPhase, LogEvent
 from peerdisco.node.coordination.state.state import JobState
 from peerdisco.node.coordination.state.transitions.apply import apply
+from peerdisco.spec.task_messages import TaskError
 from peerdisco.spec.wire_versions import Feature, supports
 
 

@@ -53,7 +53,7 @@ from collections.abc import Callable, Sequence
 
 from msgspec.structs import replace
 
-from peerdisco.messages import Input, JobSpec, TaskError
+from peerdisco.messages import Input, JobSpec
 from peerdisco.node.coordination.scheduling import checks
 from peerdisco.node.coordination.scheduling.assigning import announce_needs, assign_tasks
 from peerdisco.node.coordination.scheduling.config import CoordinationConfig
@@ -80,6 +80,7 @@ from peerdisco.node.coordination.state.messages import Heartbeat
 from peerdisco.node.coordination.state.state import JobState
 from peerdisco.node.coordination.state.view import count_waiting
 from peerdisco.spec.call_limits import CallCounts
+from peerdisco.spec.task_messages import TaskError
 
 
 class CoordinatorCore:

@@ -7,13 +7,14 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
-from peerdisco.messages import Assignment, Resources
+from peerdisco.messages import Resources
 from peerdisco.node.coordination.scheduling.context import Context
 from peerdisco.node.coordination.scheduling.decisions import DueResponse
 from peerdisco.node.coordination.scheduling.offers import Peer
 from peerdisco.node.coordination.state.messages import Heartbeat, HeartbeatResponse
 from peerdisco.node.coordination.state.results import compute_resume_deadline, has_kept_stages
 from peerdisco.node.coordination.state.state import JobState
+from peerdisco.spec.task_messages import Assignment
 from peerdisco.spec.wire_versions import Feature, supports
 
 

@@ -13,7 +13,6 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 
-from peerdisco.messages import ErrorKind, Finished, TaskError
 from peerdisco.node.coordination.scheduling.config import CoordinationConfig
 from peerdisco.node.coordination.scheduling.offers import Peer
 from peerdisco.node.coordination.scheduling.readiness_events import ReadinessEvents
@@ -25,6 +24,7 @@ from peerdisco.node.coordination.state.messages import (
     Requirements,
 )
 from peerdisco.node.coordination.state.state import JobState
+from peerdisco.spec.task_messages import ErrorKind, Finished, TaskError
 from peerdisco.spec.wire_versions import Feature, supports
 
 GONE_WAIT_S = 600.0

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from peerdisco.messages import RETURNED, YIELDED, Failed, Finished, InputsLost, Outcome, TaskError
 from peerdisco.node.coordination.scheduling.batches import validate_batch
 from peerdisco.node.coordination.scheduling.context import Context
 from peerdisco.node.coordination.scheduling.retries import MACHINE_ERRORS
@@ -30,6 +29,15 @@ from peerdisco.node.coordination.state.tasks import Attempt
 from peerdisco.node.coordination.state.transitions.attempts import has_unrecorded_lines
 from peerdisco.spec.counters import SPREAD
 from peerdisco.spec.resources import memory_limit
+from peerdisco.spec.task_messages import (
+    RETURNED,
+    YIELDED,
+    Failed,
+    Finished,
+    InputsLost,
+    Outcome,
+    TaskError,
+)
 from peerdisco.spec.wire_versions import Feature, supports
 
 

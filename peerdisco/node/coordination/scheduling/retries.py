@@ -23,13 +23,13 @@ from dataclasses import dataclass
 from heapq import heappop, heappush
 from itertools import islice
 
-from peerdisco.messages import ErrorKind
 from peerdisco.node.coordination.scheduling.config import SchedulerConfig
 from peerdisco.node.coordination.scheduling.locality import Locality
 from peerdisco.node.coordination.scheduling.placement import Placement
 from peerdisco.node.coordination.state.dependencies import is_task_ready
 from peerdisco.node.coordination.state.state import JobState
 from peerdisco.node.coordination.state.tasks import IdleTasks, TaskKey
+from peerdisco.spec.task_messages import ErrorKind
 
 ELSEWHERE_FACTOR = 8
 """The factor by which a task's wait for a different node grows with each machine error."""

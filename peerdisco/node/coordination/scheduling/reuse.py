@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 
-from peerdisco.messages import CachePlace, Input, StoredTask
+from peerdisco.messages import Input
 from peerdisco.node.coordination.state.dependencies import is_task_ready
 from peerdisco.node.coordination.state.state import JobState
 from peerdisco.node.coordination.state.task_inputs import list_inputs
@@ -19,6 +19,7 @@ from peerdisco.node.coordination.state.task_keys import compute_cache_key, has_c
 from peerdisco.node.coordination.state.tasks import TaskKey
 from peerdisco.node.output_cache.names import cache_tag
 from peerdisco.spec.bad_records import bad_records_in
+from peerdisco.spec.task_messages import CachePlace, StoredTask
 from peerdisco_common.urls import FILE
 
 ByStage = Sequence[Mapping[bytes, StoredTask]]

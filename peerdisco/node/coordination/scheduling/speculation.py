@@ -19,7 +19,7 @@ from collections import deque
 from collections.abc import Collection, Mapping, Sequence
 from itertools import islice, takewhile
 
-from peerdisco.messages import Grouping, Resources
+from peerdisco.messages import Resources
 from peerdisco.node.coordination.scheduling.config import SchedulerConfig
 from peerdisco.node.coordination.scheduling.decisions import Choice
 from peerdisco.node.coordination.scheduling.locality import Locality
@@ -29,6 +29,7 @@ from peerdisco.node.coordination.state.state import JobState
 from peerdisco.node.coordination.state.task_inputs import list_inputs
 from peerdisco.node.coordination.state.tasks import Attempt, JobTask, TaskKey
 from peerdisco.spec.resources import resources_of
+from peerdisco.spec.stage_messages import Grouping
 
 SEARCH_LASTS_S = 0.001
 """How long a search for overdue attempts is reused, per running attempt, to bound its cost."""

@@ -13,10 +13,10 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection
 
-from peerdisco.messages import NO_SLOT
 from peerdisco.node.coordination.scheduling.placement import Placement
 from peerdisco.node.coordination.state.messages import Heartbeat
 from peerdisco.node.coordination.state.state import JobState
+from peerdisco.spec.warning_texts import NO_SLOT
 from peerdisco.spec.wire_versions import Feature, supports
 
 STARVED_S = 60.0

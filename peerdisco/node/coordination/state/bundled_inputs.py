@@ -5,11 +5,11 @@
 
 from __future__ import annotations
 
-from peerdisco.messages import Grouping
 from peerdisco.node.coordination.state.bundles import Bundles
 from peerdisco.node.coordination.state.state import JobState
 from peerdisco.node.coordination.state.tasks import READING_ALL, TaskKey
 from peerdisco.spec.bundle_messages import Bundled
+from peerdisco.spec.stage_messages import Grouping
 from peerdisco.spec.wire_versions import Feature, supports
 
 

@@ -12,7 +12,8 @@ from operator import attrgetter
 from msgspec.structs import replace
 
 from peerdisco.node.coordination.state.history import PRINTED_MAX, JobHistory
-from peerdisco.node.coordination.state.messages import DoneBatches, DoneRequest, Event
+from peerdisco.node.coordination.state.messages import DoneRequest
+from peerdisco.node.coordination.state.status_messages import DoneBatches, Event
 from peerdisco.spec.call_warnings import CALL_WARNING
 
 PRINTED = "MSG: "

@@ -12,11 +12,11 @@ from __future__ import annotations
 
 from collections.abc import Collection
 
-from peerdisco.messages import Failed, Finished, Outcome
 from peerdisco.node.coordination.state.forecasts import SizeConfig, estimate_remaining_bytes
 from peerdisco.node.coordination.state.log_events import OutputsReleased
 from peerdisco.node.coordination.state.state import JobState
 from peerdisco.spec.disk_space import says_no_space
+from peerdisco.spec.task_messages import Failed, Finished, Outcome
 
 RELEASED_TASKS_MAX = 2000
 """The maximum number of tasks whose outputs are released in one turn."""

@@ -11,9 +11,10 @@ from collections import Counter
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 
-from peerdisco.messages import Finished, Grouping
 from peerdisco.node.coordination.state.history import FORECAST, select_forecasts
 from peerdisco.node.coordination.state.state import JobState
+from peerdisco.spec.stage_messages import Grouping
+from peerdisco.spec.task_messages import Finished
 from peerdisco.spec.written_output import COMMIT
 from peerdisco_common.units import format_size
 

@@ -11,8 +11,9 @@ from collections.abc import Collection
 
 import msgspec
 
-from peerdisco.messages import RETURNED, ErrorKind, Failed, JobSpec, Outcome, TaskError
+from peerdisco.messages import JobSpec
 from peerdisco.node.coordination.state.tasks import JobTask
+from peerdisco.spec.task_messages import RETURNED, ErrorKind, Failed, Outcome, TaskError
 from peerdisco.spec.wire_versions import Feature, supports
 
 RETRIES = 5

@@ -14,10 +14,12 @@ from typing import assert_never
 import msgspec
 from msgspec.structs import replace
 
-from peerdisco.messages import WHOLE, FileGroups, Grouping, Input, StageSpec
+from peerdisco.messages import FileGroups, Input
 from peerdisco.node.coordination.state.partitions import plan_label_ranges
 from peerdisco.node.coordination.state.tasks import BY_NODE, JobTask, StageState
 from peerdisco.spec.file_groups import group_files
+from peerdisco.spec.stage_messages import Grouping, StageSpec
+from peerdisco.spec.task_messages import WHOLE
 
 
 class TaskOutput(msgspec.Struct, frozen=True, gc=False):

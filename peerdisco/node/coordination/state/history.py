@@ -14,15 +14,15 @@ from dataclasses import dataclass, field
 from heapq import merge
 from operator import attrgetter
 
-from peerdisco.messages import ALWAYS_SHOWN, FILES_LEFT, NO_SLOT
 from peerdisco.node.coordination.state.log_events import NodeChecked
-from peerdisco.node.coordination.state.messages import Event, JobStatus
+from peerdisco.node.coordination.state.status_messages import Event, JobStatus
 from peerdisco.spec.call_limits import SERVER_WARNING
 from peerdisco.spec.call_warnings import CALL_WARNING
 from peerdisco.spec.column_orders import Order, order_warnings
 from peerdisco.spec.counters import Counters
 from peerdisco.spec.error_groups import ErrorGroup, locate_group, with_group
 from peerdisco.spec.library_notes import PREPARING, VERSIONS_WARNINGS
+from peerdisco.spec.warning_texts import ALWAYS_SHOWN, FILES_LEFT, NO_SLOT
 
 EVENTS_MAX = 200
 PRINTED_MAX = 200

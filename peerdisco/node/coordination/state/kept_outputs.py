@@ -18,8 +18,8 @@ from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 from urllib.parse import urlsplit
 
-from peerdisco.messages import Output, TaskError
 from peerdisco.node.coordination.state.messages import JobRequest
+from peerdisco.spec.task_messages import Output, TaskError
 from peerdisco_common.codec import Message
 from peerdisco_common.urls import JOB
 

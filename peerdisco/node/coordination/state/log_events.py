@@ -17,9 +17,10 @@ from __future__ import annotations
 
 import enum
 
-from peerdisco.messages import Block, Input, JobSpec, Outcome, TaskError
+from peerdisco.messages import Block, Input, JobSpec
 from peerdisco.spec.bundle_messages import Sums
 from peerdisco.spec.call_limits import CallCounts
+from peerdisco.spec.task_messages import Outcome, TaskError
 from peerdisco_common.codec import Message
 
 

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from peerdisco.node.coordination.state.messages import Estimate
 from peerdisco.node.coordination.state.state import JobState
+from peerdisco.node.coordination.state.status_messages import Estimate
 
 MEASURED_MIN = 3
 OBSERVED_S_MIN = 3.0

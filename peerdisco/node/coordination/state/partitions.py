@@ -16,8 +16,8 @@ from __future__ import annotations
 import math
 from collections.abc import Iterator, Sequence
 
-from peerdisco.messages import StageSpec
 from peerdisco.spec.bundle_messages import Sums
+from peerdisco.spec.stage_messages import StageSpec
 
 TASK_BYTES = 64 << 20
 TASK_RECORDS = 4_000_000

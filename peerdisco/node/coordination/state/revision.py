@@ -20,11 +20,11 @@ from dataclasses import dataclass, field
 
 import msgspec
 
-from peerdisco.messages import Grouping, StageSpec
 from peerdisco.node.coordination.state.grouping import InputGroup, TaskOutput, group, group_bundles
-from peerdisco.node.coordination.state.messages import AttemptState, TaskAttempt
+from peerdisco.node.coordination.state.status_messages import AttemptState, TaskAttempt
 from peerdisco.node.coordination.state.tasks import READING_ALL, JobTask, StageState
 from peerdisco.spec.output_index import NO_OUTPUTS
+from peerdisco.spec.stage_messages import Grouping, StageSpec
 
 INPUTS_CHANGED = "its inputs have changed"
 VOID = {

@@ -10,11 +10,11 @@ from collections.abc import Sequence
 from msgspec.structs import replace
 
 from peerdisco.functions.task import ANY
-from peerdisco.messages import SideResults
 from peerdisco.node.coordination.state.contributions import collect_contributions
 from peerdisco.node.coordination.state.state import JobState
 from peerdisco.node.coordination.state.tasks import TaskKey
 from peerdisco.spec.contributions import MARK
+from peerdisco.spec.task_messages import SideResults
 
 
 def list_side_results(state: JobState, *, with_outdated: bool = False) -> tuple[SideResults, ...]:

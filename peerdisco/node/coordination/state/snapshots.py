@@ -7,17 +7,18 @@ from collections.abc import Iterator
 import msgspec
 from msgspec.structs import replace
 
-from peerdisco.messages import Input, JobSpec, TaskError
+from peerdisco.messages import Input, JobSpec
 from peerdisco.node.coordination.state.dependencies import can_grow_first_stage
 from peerdisco.node.coordination.state.input_list import InputList
 from peerdisco.node.coordination.state.log_events import JobPhase
-from peerdisco.node.coordination.state.messages import Event
 from peerdisco.node.coordination.state.parts.items import Items
 from peerdisco.node.coordination.state.state import JobState
+from peerdisco.node.coordination.state.status_messages import Event
 from peerdisco.node.coordination.state.tasks import Attempt, IdleTasks, StageState, has_segments
 from peerdisco.spec.call_limits import CallCounts
 from peerdisco.spec.counters import Counters
 from peerdisco.spec.error_groups import ErrorGroup
+from peerdisco.spec.task_messages import TaskError
 from peerdisco_common.codec import array_head, decode, encode
 
 

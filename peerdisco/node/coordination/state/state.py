@@ -25,16 +25,7 @@ from typing import Self
 
 from msgspec.structs import replace
 
-from peerdisco.messages import (
-    FileGroups,
-    Grouping,
-    Input,
-    JobSpec,
-    Resources,
-    Reuse,
-    StageSpec,
-    TaskError,
-)
+from peerdisco.messages import FileGroups, Input, JobSpec, Resources, Reuse
 from peerdisco.node.coordination.state.caches import Caches
 from peerdisco.node.coordination.state.history import JobHistory
 from peerdisco.node.coordination.state.log_events import JobPhase
@@ -57,6 +48,8 @@ from peerdisco.spec.auto_labels import label_count
 from peerdisco.spec.call_limits import CallCounts
 from peerdisco.spec.resources import resources_of
 from peerdisco.spec.sampling import STAGE_NAMES
+from peerdisco.spec.stage_messages import Grouping, StageSpec
+from peerdisco.spec.task_messages import TaskError
 from peerdisco.spec.wire_versions import Feature, supports
 
 

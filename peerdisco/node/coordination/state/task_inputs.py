@@ -10,11 +10,13 @@ from __future__ import annotations
 from bisect import bisect_left
 from collections.abc import Collection, Iterable, Sequence
 
-from peerdisco.messages import Grouping, Input, MoreInputs
+from peerdisco.messages import Input
 from peerdisco.node.coordination.state.dependencies import is_task_ready
 from peerdisco.node.coordination.state.messages import InputsRequest
 from peerdisco.node.coordination.state.state import JobState
 from peerdisco.node.coordination.state.tasks import READING_ALL, JobTask, TaskKey
+from peerdisco.spec.stage_messages import Grouping
+from peerdisco.spec.task_messages import MoreInputs
 
 
 def list_inputs(state: JobState, key: TaskKey) -> tuple[Input, ...]:

@@ -15,7 +15,7 @@ from contextlib import suppress
 
 from blake3 import blake3
 
-from peerdisco.messages import WHOLE, Finished, Input, StoredTask
+from peerdisco.messages import Input
 from peerdisco.node.coordination.state.contributions import collect_contributions
 from peerdisco.node.coordination.state.kept_outputs import output_address
 from peerdisco.node.coordination.state.repetition import collect_findings
@@ -23,6 +23,7 @@ from peerdisco.node.coordination.state.state import JobState
 from peerdisco.node.coordination.state.tasks import READING_ALL, JobTask, TaskKey
 from peerdisco.spec.counters import name_counters, unpack_counters
 from peerdisco.spec.output_index import NO_OUTPUTS
+from peerdisco.spec.task_messages import WHOLE, Finished, StoredTask
 from peerdisco.spec.wire_versions import Feature, outputs_wire, supports
 from peerdisco_common.codec import encode
 from peerdisco_common.urls import JOB

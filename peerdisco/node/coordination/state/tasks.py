@@ -13,24 +13,24 @@ from itertools import chain
 
 import msgspec
 
-from peerdisco.messages import (
+from peerdisco.node.coordination.state.status_messages import AttemptState, TaskAttempt
+from peerdisco.spec.bad_records import Tally
+from peerdisco.spec.bundle_messages import Sums
+from peerdisco.spec.counters import unpack_counters
+from peerdisco.spec.findings import Findings
+from peerdisco.spec.stage_messages import Grouping
+from peerdisco.spec.task_messages import (
     RETURNED,
     WHOLE,
     YIELDED,
     ErrorKind,
     Failed,
     Finished,
-    Grouping,
     InputsLost,
     Outcome,
     Output,
     SideResults,
 )
-from peerdisco.node.coordination.state.messages import AttemptState, TaskAttempt
-from peerdisco.spec.bad_records import Tally
-from peerdisco.spec.bundle_messages import Sums
-from peerdisco.spec.counters import unpack_counters
-from peerdisco.spec.findings import Findings
 from peerdisco.spec.timing import Timing
 from peerdisco_common.urls import SEGMENT
 

@@ -7,12 +7,17 @@ from itertools import islice
 
 from msgspec.structs import replace
 
-from peerdisco.messages import JobSpec, TaskError
+from peerdisco.messages import JobSpec
 from peerdisco.node.coordination.state.contributions import describe_decisions
 from peerdisco.node.coordination.state.dependencies import can_start_task, is_stage_blocked
 from peerdisco.node.coordination.state.history import select_urgent
 from peerdisco.node.coordination.state.log_events import JobPhase
-from peerdisco.node.coordination.state.messages import (
+from peerdisco.node.coordination.state.pace import estimate_end
+from peerdisco.node.coordination.state.repetition import collect_findings
+from peerdisco.node.coordination.state.results import compute_resume_deadline
+from peerdisco.node.coordination.state.side_results import list_side_results
+from peerdisco.node.coordination.state.state import JobState
+from peerdisco.node.coordination.state.status_messages import (
     AttemptState,
     DoneBatch,
     DoneBatches,
@@ -23,11 +28,6 @@ from peerdisco.node.coordination.state.messages import (
     RunningAttempt,
     StageStatus,
 )
-from peerdisco.node.coordination.state.pace import estimate_end
-from peerdisco.node.coordination.state.repetition import collect_findings
-from peerdisco.node.coordination.state.results import compute_resume_deadline
-from peerdisco.node.coordination.state.side_results import list_side_results
-from peerdisco.node.coordination.state.state import JobState
 from peerdisco.node.coordination.state.tasks import TaskKey
 from peerdisco.spec.call_limits import CallCounts
 from peerdisco.spec.counters import INTERNAL, STEP, name_counters
@@ -35,6 +35,7 @@ from peerdisco.spec.error_groups import commands_failed
 from peerdisco.spec.query_labels import label_query
 from peerdisco.spec.sampling import STAGE_NAMES
 from peerdisco.spec.table_changes import APPEND
+from peerdisco.spec.task_messages import TaskError
 
 RUNNING_SHOWN_MAX = 100
 BATCHES_SHOWN_MAX = 1000

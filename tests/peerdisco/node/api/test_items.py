@@ -12,10 +12,12 @@ from peerdisco.client.errors import NotFound, Refused
 from peerdisco.client.items.item_job import ItemJob
 from peerdisco.client.job import Job
 from peerdisco.client.names import unique_job_name
-from peerdisco.messages import BLOCK_LOGGED_BYTES_MAX, Block, Grouping, JobSpec, StageSpec
+from peerdisco.messages import BLOCK_LOGGED_BYTES_MAX, Block, JobSpec
 from peerdisco.node.coordination import JobPhase, JobStatus
 from peerdisco.node.coordination.catalog.archive import Archive
-from peerdisco.node.coordination.state.messages import ArchivedJob, DoneRequest
+from peerdisco.node.coordination.state.messages import DoneRequest
+from peerdisco.node.coordination.state.status_messages import ArchivedJob
+from peerdisco.spec.stage_messages import Grouping, StageSpec
 from peerdisco_common.urls import blob_id
 
 BLOB = "blob:b3-" + "0" * 64

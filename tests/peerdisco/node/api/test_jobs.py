@@ -8,11 +8,12 @@ import pytest
 
 from peerdisco import jobpack
 from peerdisco.client.names import unique_job_name
-from peerdisco.messages import Grouping, JobSpec, StageSpec
+from peerdisco.messages import JobSpec
 from peerdisco.node.api.jobs.jobs import JobsApi
 from peerdisco.node.coordination import JobPhase, JobStatus, ListedJob
 from peerdisco.node.coordination.catalog.listing import JobList
-from peerdisco.node.coordination.state.messages import Event
+from peerdisco.node.coordination.state.status_messages import Event
+from peerdisco.spec.stage_messages import Grouping, StageSpec
 
 pytestmark = pytest.mark.quick
 

@@ -6,22 +6,21 @@ from collections import Counter
 
 import msgspec
 
-from peerdisco.messages import (
-    YIELDED,
-    Assignment,
-    Capacity,
-    ErrorKind,
-    Failed,
-    Finished,
-    Input,
-    InputsLost,
-    Output,
-    TaskError,
-)
+from peerdisco.messages import Capacity, Input
 from peerdisco.node.runner.config import ExecutionConfig
 from peerdisco.node.runner.memory import MemoryWatch
 from peerdisco.node.runner.shuffle.messages import Summed
 from peerdisco.spec.bundle_messages import Bundle, Sums
+from peerdisco.spec.task_messages import (
+    YIELDED,
+    Assignment,
+    ErrorKind,
+    Failed,
+    Finished,
+    InputsLost,
+    Output,
+    TaskError,
+)
 from peerdisco_common.codec import decode, encode
 from peerdisco_dht import StorageError
 

@@ -6,19 +6,20 @@ from dataclasses import replace
 
 import pytest
 
-from peerdisco.messages import ErrorKind, Grouping, RunOptions, StageSpec
+from peerdisco.messages import RunOptions
 from peerdisco.node.coordination import JobPhase, JobRefused, NoSuchJob
 from peerdisco.node.coordination.leader import coordinator
 from peerdisco.node.coordination.state.log_events import Assigned, CoordinatorElected
 from peerdisco.node.coordination.state.messages import (
     Form,
-    JobRecord,
     JobRequest,
-    RecordState,
     Response,
     ResponseCode,
     StatusRequest,
 )
+from peerdisco.node.coordination.state.record_messages import JobRecord, RecordState
+from peerdisco.spec.stage_messages import Grouping, StageSpec
+from peerdisco.spec.task_messages import ErrorKind
 from peerdisco_common.codec import decode, encode
 from peerdisco_dht import Blobs, Registers
 from peerdisco_election.messages import Envelope, Frame, Heartbeat

@@ -8,7 +8,8 @@ import pytest
 
 from peerdisco.node.coordination import JobUnreachable
 from peerdisco.node.coordination.leader.coordinator import Coordinator
-from peerdisco.node.coordination.state.messages import Form, JobRecord, RecordState, ResponseCode
+from peerdisco.node.coordination.state.messages import Form, ResponseCode
+from peerdisco.node.coordination.state.record_messages import JobRecord, RecordState
 from peerdisco_common.codec import encode
 
 pytestmark = pytest.mark.quick

@@ -7,7 +7,7 @@ import pytest
 
 from peerdisco.node.coordination import JobPhase, JobUnreachable, NoSuchJob
 from peerdisco.node.coordination.errors import JobLost
-from peerdisco.node.coordination.state.messages import RecordState
+from peerdisco.node.coordination.state.record_messages import RecordState
 
 VOTERS = ("a", "b", "c")
 JOB = "job@1"

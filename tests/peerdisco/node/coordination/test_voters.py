@@ -10,11 +10,8 @@ import pytest
 
 from peerdisco.node.coordination.replica import JobReplica, command
 from peerdisco.node.coordination.state.log_events import CoordinatorElected
-from peerdisco.node.coordination.state.messages import (
-    Form,
-    JobRecord,
-    RecordState,
-)
+from peerdisco.node.coordination.state.messages import Form
+from peerdisco.node.coordination.state.record_messages import JobRecord, RecordState
 from peerdisco.node.coordination.voters import VoterUpkeep, choose_voters, plan_voters
 from peerdisco_common.codec import decode, encode
 from tests.peerdisco.node.coordination.world import RAFT

@@ -9,13 +9,8 @@ from peerdisco.messages import WIRE
 from peerdisco.node.coordination import JobUnreachable
 from peerdisco.node.coordination.catalog.job_records import decode_record, owner_of
 from peerdisco.node.coordination.state.log_events import JobSubmitted
-from peerdisco.node.coordination.state.messages import (
-    Form,
-    JobRecord,
-    RecordState,
-    Response,
-    ResponseCode,
-)
+from peerdisco.node.coordination.state.messages import Form, Response, ResponseCode
+from peerdisco.node.coordination.state.record_messages import JobRecord, RecordState
 from peerdisco.spec.wire_versions import common_wire, supporting_nodes
 from peerdisco_common.codec import BadMessage, decode, encode
 

@@ -7,10 +7,11 @@ import pytest
 from msgspec.structs import replace
 
 from peerdisco import per_process
-from peerdisco.messages import GPU, Failed, Resources
+from peerdisco.messages import GPU, Resources
 from peerdisco.node.runner.config import ExecutionConfig
 from peerdisco.node.runner.persistent import Allocation
 from peerdisco.node.runner.pool import WorkerPool
+from peerdisco.spec.task_messages import Failed
 from tests.peerdisco.node.runner.conftest import (
     alive,
     nothing,

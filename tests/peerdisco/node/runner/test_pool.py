@@ -7,9 +7,9 @@ from unittest.mock import AsyncMock
 import pytest
 from msgspec.structs import replace
 
-from peerdisco.messages import Finished
 from peerdisco.node.runner.config import ExecutionConfig
 from peerdisco.node.runner.pool import STARTS_MAX, NoSlot, WorkerLost, WorkerPool
+from peerdisco.spec.task_messages import Finished
 from peerdisco.worker.messages import (
     InputsArrived,
     InputsWanted,

@@ -12,12 +12,12 @@ import msgspec
 import pytest
 
 from peerdisco.functions import plain_output_stream
-from peerdisco.messages import (
+from peerdisco.messages import Input
+from peerdisco.spec.task_messages import (
     YIELDED,
     ErrorKind,
     Failed,
     Finished,
-    Input,
     InputsLost,
     MoreInputs,
 )

@@ -3,12 +3,13 @@
 import pytest
 from msgspec.structs import replace
 
-from peerdisco.messages import Finished, Input, InputsLost
+from peerdisco.messages import Input
 from peerdisco.node.runner.shuffle import merging
 from peerdisco.node.runner.shuffle.client import decode_summed
 from peerdisco.node.runner.shuffle.messages import READ_METHOD, OutputSelection
 from peerdisco.spec import merges
 from peerdisco.spec.bundle_messages import Bundle, BundleContents, Bundled, Member
+from peerdisco.spec.task_messages import Finished, InputsLost
 from peerdisco.worker.inputs import input_streams
 from peerdisco_common.codec import encode
 from tests.peerdisco.node.runner.conftest import (

@@ -6,10 +6,11 @@ from collections import Counter
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 
-from peerdisco.messages import Input, JobSpec, TaskError
+from peerdisco.messages import Input, JobSpec
 from peerdisco.node.coordination.state.giving_up import explain_failed_inputs
 from peerdisco.node.coordination.state.tasks import StageState
 from peerdisco.spec.stage_inputs import HAND_OVER
+from peerdisco.spec.task_messages import TaskError
 
 
 @dataclass(slots=True)

@@ -6,18 +6,6 @@ from typing import assert_never
 
 from msgspec.structs import replace
 
-from peerdisco.messages import (
-    RECOMPUTING,
-    RETURNED,
-    YIELDED,
-    ErrorKind,
-    Failed,
-    Finished,
-    Grouping,
-    InputsLost,
-    SideResults,
-    TaskError,
-)
 from peerdisco.node.coordination.state.giving_up import MEMORY_FAILURES, is_permanent
 from peerdisco.node.coordination.state.log_events import (
     Assigned,
@@ -27,9 +15,9 @@ from peerdisco.node.coordination.state.log_events import (
     NodeLost,
     Printed,
 )
-from peerdisco.node.coordination.state.messages import AttemptState
 from peerdisco.node.coordination.state.parts.items import Items, can_item_cause
 from peerdisco.node.coordination.state.state import JobState
+from peerdisco.node.coordination.state.status_messages import AttemptState
 from peerdisco.node.coordination.state.tasks import (
     Attempt,
     describe_outcome,
@@ -54,6 +42,18 @@ from peerdisco.spec.counters import pack_counters
 from peerdisco.spec.error_groups import Example, Failing, create_group
 from peerdisco.spec.output_index import NO_OUTPUTS
 from peerdisco.spec.stage_inputs import HAND_OVER
+from peerdisco.spec.stage_messages import Grouping
+from peerdisco.spec.task_messages import (
+    RECOMPUTING,
+    RETURNED,
+    YIELDED,
+    ErrorKind,
+    Failed,
+    Finished,
+    InputsLost,
+    SideResults,
+    TaskError,
+)
 from peerdisco.spec.wire_versions import Feature, supports
 from peerdisco_common.urls import SEGMENT
 

@@ -5,10 +5,6 @@ from __future__ import annotations
 from collections.abc import Mapping
 from itertools import takewhile
 
-from peerdisco.messages import (
-    ErrorKind,
-    TaskError,
-)
 from peerdisco.node.coordination.state.history import REUSED
 from peerdisco.node.coordination.state.log_events import (
     CacheOpened,
@@ -21,14 +17,15 @@ from peerdisco.node.coordination.state.log_events import (
     LogEvent,
     ResultsWithheld,
 )
-from peerdisco.node.coordination.state.messages import AttemptState
 from peerdisco.node.coordination.state.results import list_results
 from peerdisco.node.coordination.state.state import JobState
+from peerdisco.node.coordination.state.status_messages import AttemptState
 from peerdisco.node.coordination.state.tasks import StageState
 from peerdisco.node.coordination.state.transitions.losses import close_reopened
 from peerdisco.node.coordination.state.transitions.mutations import discard_all_work, retire_attempt
 from peerdisco.spec.bad_records import COUNTER, Tally, add_to, over_count, over_share
 from peerdisco.spec.counters import unpack_counters
+from peerdisco.spec.task_messages import ErrorKind, TaskError
 from peerdisco.spec.wire_versions import Feature, supports
 
 COORDINATORS_MAX = 100

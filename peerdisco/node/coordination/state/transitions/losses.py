@@ -7,7 +7,6 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from peerdisco.messages import Grouping
 from peerdisco.node.coordination.state.log_events import OutputsLost, OutputsReleased
 from peerdisco.node.coordination.state.results import can_recompute_for_readers
 from peerdisco.node.coordination.state.state import JobState
@@ -17,6 +16,7 @@ from peerdisco.node.coordination.state.transitions.mutations import (
     count_done,
     reopen_task,
 )
+from peerdisco.spec.stage_messages import Grouping
 
 
 def on_outputs_lost(state: JobState, event: OutputsLost) -> None:

@@ -7,8 +7,8 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from peerdisco.node.coordination.state.messages import AttemptState, TaskAttempt
 from peerdisco.node.coordination.state.state import JobState
+from peerdisco.node.coordination.state.status_messages import AttemptState, TaskAttempt
 from peerdisco.node.coordination.state.tasks import PAST_MAX, Attempt, JobTask
 from peerdisco.spec.timing import Timing
 

@@ -9,12 +9,10 @@ from collections.abc import Sequence
 
 from msgspec.structs import replace
 
-from peerdisco.messages import Grouping, SideResults
 from peerdisco.node.coordination.state.bundled_inputs import can_bundle_outputs
 from peerdisco.node.coordination.state.bundles import TASKS_LISTED_MAX
 from peerdisco.node.coordination.state.contributions import list_scan_groups
 from peerdisco.node.coordination.state.grouping import InputGroup
-from peerdisco.node.coordination.state.messages import AttemptState
 from peerdisco.node.coordination.state.revision import (
     INPUTS_CHANGED,
     VOID,
@@ -22,9 +20,12 @@ from peerdisco.node.coordination.state.revision import (
     plan_revision,
 )
 from peerdisco.node.coordination.state.state import JobState
+from peerdisco.node.coordination.state.status_messages import AttemptState
 from peerdisco.node.coordination.state.tasks import JobTask, TaskKey
 from peerdisco.node.coordination.state.transitions.mutations import change_task, retire_attempt
 from peerdisco.spec.output_index import NO_OUTPUTS
+from peerdisco.spec.stage_messages import Grouping
+from peerdisco.spec.task_messages import SideResults
 from peerdisco.spec.wire_versions import Feature, supports
 
 

@@ -2,10 +2,6 @@
 
 from __future__ import annotations
 
-from peerdisco.messages import (
-    ErrorKind,
-    TaskError,
-)
 from peerdisco.node.coordination.state.contributions import list_scan_groups
 from peerdisco.node.coordination.state.dependencies import can_grow_first_stage, find_next_stage
 from peerdisco.node.coordination.state.grouping import (
@@ -35,6 +31,7 @@ from peerdisco.node.coordination.state.transitions.revising import revise_stage
 from peerdisco.spec.findings import BYTES_MAX, TOO_LARGE, merge_findings, size_of
 from peerdisco.spec.sampling import choose_sample_inputs
 from peerdisco.spec.stage_inputs import read_later
+from peerdisco.spec.task_messages import ErrorKind, TaskError
 from peerdisco.spec.wire_versions import Feature, supports
 
 REPEATED = "Stage %s runs once more, with what its tasks have found out about their inputs"

@@ -8,27 +8,24 @@ from dataclasses import replace
 import msgspec
 import pytest
 
-from peerdisco.messages import (
-    RETURNED,
-    WIRE,
-    Assignment,
-    Block,
-    ErrorKind,
-    Failed,
-    Finished,
-    Input,
-    ItemBatch,
-)
+from peerdisco.messages import WIRE, Block, Input
 from peerdisco.node.coordination.agent.agent import Agent
 from peerdisco.node.coordination.scheduling.config import Policy
 from peerdisco.node.coordination.state.messages import (
     Heartbeat,
     HeartbeatResponse,
-    JobRecord,
     Offer,
-    RecordState,
     Response,
     ResponseCode,
+)
+from peerdisco.node.coordination.state.record_messages import JobRecord, RecordState
+from peerdisco.spec.task_messages import (
+    RETURNED,
+    Assignment,
+    ErrorKind,
+    Failed,
+    Finished,
+    ItemBatch,
 )
 from peerdisco_common.codec import decode, encode
 

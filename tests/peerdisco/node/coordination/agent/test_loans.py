@@ -11,7 +11,7 @@ from peerdisco.messages import GPU, Capacity
 from peerdisco.node.coordination.agent.slots import SlotClaim, SlotQueue
 from peerdisco.node.coordination.scheduling.config import Policy
 from peerdisco.node.coordination.state.history import select_urgent
-from peerdisco.node.coordination.state.messages import Event
+from peerdisco.node.coordination.state.status_messages import Event
 from tests.peerdisco.node.coordination.scheduling.sites import GB, Site
 
 

@@ -4,8 +4,9 @@ import asyncio
 
 import pytest
 
-from peerdisco.messages import GPU, WIRE, Grouping, RunInfo, RunOptions, StageSpec
+from peerdisco.messages import GPU, WIRE, RunInfo, RunOptions
 from peerdisco.node.coordination import CoordinationConfig, NoNodeFits
+from peerdisco.spec.stage_messages import Grouping, StageSpec
 from tests.peerdisco.node.coordination.scheduling.sites import GB, Site
 
 pytestmark = pytest.mark.quick

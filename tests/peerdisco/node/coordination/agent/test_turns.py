@@ -5,12 +5,13 @@ from itertools import groupby
 
 import pytest
 
-from peerdisco.messages import GPU, Grouping, StageSpec
+from peerdisco.messages import GPU
 from peerdisco.node.coordination import CoordinationConfig
 from peerdisco.node.coordination.agent.throttled import THROTTLED_PER_SLOT
 from peerdisco.node.coordination.leader_client import LeaderClient
 from peerdisco.node.coordination.state.messages import CallsAsked
 from peerdisco.spec.call_limits import CallGrant, CallRequest, CallResponse
+from peerdisco.spec.stage_messages import Grouping, StageSpec
 from tests.peerdisco.node.coordination.scheduling.sites import GB, Site
 
 pytestmark = pytest.mark.quick

@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from peerdisco.node.coordination import JobPhase, JobStatus
 from peerdisco.node.coordination.catalog.archive import NAMES_PER_PAGE, Archive, newest_first
-from peerdisco.node.coordination.state.messages import ArchivedJob
+from peerdisco.node.coordination.state.status_messages import ArchivedJob
 from peerdisco_common.background import AT_ONCE_MAX, each
 from peerdisco_common.urls import JOB_TAG
 from peerdisco_dht import Unavailable

@@ -3,7 +3,7 @@
 import pytest
 
 from peerdisco.node.coordination.catalog.job_records import JobRecords
-from peerdisco.node.coordination.state.messages import JobRecord, RecordState
+from peerdisco.node.coordination.state.record_messages import JobRecord, RecordState
 
 pytestmark = pytest.mark.quick
 

@@ -7,7 +7,7 @@ import pytest
 
 from peerdisco.node.coordination import calls
 from peerdisco.node.coordination.catalog import known_names, listing
-from peerdisco.node.coordination.state.messages import JobSummaries
+from peerdisco.node.coordination.state.status_messages import JobSummaries
 from peerdisco_common.background import each
 from tests.peerdisco.node.coordination.world import RAFT
 

@@ -1,16 +1,6 @@
 """A job's state that tests build by applying log events."""
 
-from peerdisco.messages import (
-    ErrorKind,
-    Failed,
-    Finished,
-    Grouping,
-    Input,
-    JobSpec,
-    Output,
-    StageSpec,
-    TaskError,
-)
+from peerdisco.messages import Input, JobSpec
 from peerdisco.node.coordination.details.live import LiveDetails
 from peerdisco.node.coordination.details.messages import (
     TaskFilter,
@@ -26,6 +16,8 @@ from peerdisco.node.coordination.state.log_events import (
 )
 from peerdisco.node.coordination.state.state import JobState
 from peerdisco.node.coordination.state.transitions.apply import apply
+from peerdisco.spec.stage_messages import Grouping, StageSpec
+from peerdisco.spec.task_messages import ErrorKind, Failed, Finished, Output, TaskError
 
 STAGES = (StageSpec("map", Grouping.SPLIT), StageSpec("reduce", Grouping.GROUP_LABEL))
 

@@ -26,7 +26,7 @@ from peerdisco.node.coordination.state.log_events import (
     NodeLost,
     StageOpened,
 )
-from peerdisco.node.coordination.state.messages import AttemptState
+from peerdisco.node.coordination.state.status_messages import AttemptState
 from peerdisco.node.coordination.state.view import job_status
 from peerdisco_common.codec import decode
 from tests.peerdisco.node.coordination.details.logged_job import Job

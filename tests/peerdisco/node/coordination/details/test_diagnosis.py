@@ -5,7 +5,7 @@ import random
 import pytest
 from msgspec.structs import replace
 
-from peerdisco.messages import Capacity, Finished, Output, PlanStep, RunOptions
+from peerdisco.messages import Capacity, RunOptions
 from peerdisco.node.coordination.details.diagnosis import describe_longest_wait, diagnose
 from peerdisco.node.coordination.details.progress import LiveProgress
 from peerdisco.node.coordination.scheduling.eligibility import ALL_ELIGIBLE
@@ -15,6 +15,8 @@ from peerdisco.node.coordination.state.snapshots import decode_state, encode_sna
 from peerdisco.node.coordination.state.view import job_status
 from peerdisco.spec.counters import SPREAD
 from peerdisco.spec.library_notes import PREPARING
+from peerdisco.spec.stage_messages import PlanStep
+from peerdisco.spec.task_messages import Finished, Output
 from peerdisco.spec.timing import MICROSECONDS, Timing
 from tests.peerdisco.node.coordination.details.logged_job import STAGES, Job
 

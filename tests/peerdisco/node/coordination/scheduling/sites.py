@@ -5,13 +5,10 @@ from __future__ import annotations
 import asyncio
 from dataclasses import dataclass, field
 
-from peerdisco.messages import (
-    Assignment,
-    Grouping,
-    RunOptions,
-    StageSpec,
-)
+from peerdisco.messages import RunOptions
 from peerdisco.node.coordination import JobPhase
+from peerdisco.spec.stage_messages import Grouping, StageSpec
+from peerdisco.spec.task_messages import Assignment
 
 GB = 1 << 30
 

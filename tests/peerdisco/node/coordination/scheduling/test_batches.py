@@ -8,19 +8,7 @@ from itertools import count
 
 import pytest
 
-from peerdisco.messages import (
-    WIRE,
-    Block,
-    ErrorKind,
-    Failed,
-    Finished,
-    Grouping,
-    JobSpec,
-    Output,
-    RunOptions,
-    StageSpec,
-    TaskError,
-)
+from peerdisco.messages import WIRE, Block, JobSpec, RunOptions
 from peerdisco.node.coordination.scheduling import batches
 from peerdisco.node.coordination.scheduling.config import CoordinationConfig
 from peerdisco.node.coordination.scheduling.core import CoordinatorCore
@@ -30,6 +18,8 @@ from peerdisco.node.coordination.state.parts import items
 from peerdisco.node.coordination.state.snapshots import decode_state, encode_snapshot
 from peerdisco.node.coordination.state.state import JobState
 from peerdisco.node.coordination.state.transitions.apply import apply
+from peerdisco.spec.stage_messages import Grouping, StageSpec
+from peerdisco.spec.task_messages import ErrorKind, Failed, Finished, Output, TaskError
 from peerdisco_common.codec import decode, encode
 
 NODES = ["n0", "n1", "n2"]

@@ -9,19 +9,7 @@ from types import MappingProxyType
 import pytest
 from msgspec.structs import replace
 
-from peerdisco.messages import (
-    ErrorKind,
-    Failed,
-    Finished,
-    Grouping,
-    Input,
-    InputsLost,
-    JobSpec,
-    Output,
-    RunOptions,
-    StageSpec,
-    TaskError,
-)
+from peerdisco.messages import Input, JobSpec, RunOptions
 from peerdisco.node.coordination.scheduling.config import CoordinationConfig
 from peerdisco.node.coordination.scheduling.core import CoordinatorCore
 from peerdisco.node.coordination.scheduling.eligibility import NodeEligibility
@@ -47,6 +35,8 @@ from peerdisco.node.coordination.state.snapshots import decode_state, encode_sna
 from peerdisco.node.coordination.state.state import JobState
 from peerdisco.node.coordination.state.transitions.apply import apply
 from peerdisco.spec.counters import SPREAD
+from peerdisco.spec.stage_messages import Grouping, StageSpec
+from peerdisco.spec.task_messages import ErrorKind, Failed, Finished, InputsLost, Output, TaskError
 from peerdisco_common.codec import decode, encode
 
 pytestmark = pytest.mark.quick

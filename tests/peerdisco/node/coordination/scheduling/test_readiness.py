@@ -8,18 +8,10 @@ from dataclasses import replace
 import pytest
 
 from peerdisco.machine import NoEnvironment, Prepared
-from peerdisco.messages import (
-    GPU,
-    Environment,
-    ErrorKind,
-    Failed,
-    Grouping,
-    Library,
-    Need,
-    StageSpec,
-    TaskError,
-)
+from peerdisco.messages import GPU, Environment, Library, Need
 from peerdisco.node.coordination import JobPhase
+from peerdisco.spec.stage_messages import Grouping, StageSpec
+from peerdisco.spec.task_messages import ErrorKind, Failed, TaskError
 
 INSTALLERS = {
     "n1": "peerdisco deploy --upgrade ada@n1",

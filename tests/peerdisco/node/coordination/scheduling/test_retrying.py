@@ -4,18 +4,7 @@ from itertools import pairwise
 
 import pytest
 
-from peerdisco.messages import (
-    ErrorKind,
-    Failed,
-    Finished,
-    Grouping,
-    Input,
-    JobSpec,
-    Output,
-    RunOptions,
-    StageSpec,
-    TaskError,
-)
+from peerdisco.messages import Input, JobSpec, RunOptions
 from peerdisco.node.coordination.scheduling.config import (
     CoordinationConfig,
     JobDefaults,
@@ -36,6 +25,8 @@ from peerdisco.node.coordination.state.snapshots import decode_state, encode_sna
 from peerdisco.node.coordination.state.state import JobState
 from peerdisco.node.coordination.state.task_inputs import list_inputs
 from peerdisco.node.coordination.state.transitions.apply import apply
+from peerdisco.spec.stage_messages import Grouping, StageSpec
+from peerdisco.spec.task_messages import ErrorKind, Failed, Finished, Output, TaskError
 from peerdisco_common.codec import encode
 
 pytestmark = pytest.mark.quick

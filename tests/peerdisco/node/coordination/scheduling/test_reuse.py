@@ -5,24 +5,7 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from peerdisco.messages import (
-    WIRE,
-    ErrorKind,
-    Failed,
-    Finished,
-    Grouping,
-    Input,
-    JobSpec,
-    Output,
-    Recipe,
-    Reuse,
-    RunOptions,
-    SideResults,
-    Split,
-    StageSpec,
-    StoredTask,
-    TaskError,
-)
+from peerdisco.messages import WIRE, Input, JobSpec, Recipe, Reuse, RunOptions, Split
 from peerdisco.node.coordination.scheduling.config import CoordinationConfig
 from peerdisco.node.coordination.scheduling.core import CoordinatorCore
 from peerdisco.node.coordination.state.log_events import JobPhase
@@ -30,6 +13,16 @@ from peerdisco.node.coordination.state.messages import Heartbeat, TaskReport
 from peerdisco.node.coordination.state.state import JobState
 from peerdisco.node.coordination.state.task_keys import list_finished_tasks
 from peerdisco.node.coordination.state.transitions.apply import apply
+from peerdisco.spec.stage_messages import Grouping, StageSpec
+from peerdisco.spec.task_messages import (
+    ErrorKind,
+    Failed,
+    Finished,
+    Output,
+    SideResults,
+    StoredTask,
+    TaskError,
+)
 
 pytestmark = pytest.mark.quick
 

@@ -7,18 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
-from peerdisco.messages import (
-    RECOMPUTING,
-    ErrorKind,
-    Failed,
-    Finished,
-    Grouping,
-    Input,
-    JobSpec,
-    Output,
-    StageSpec,
-    TaskError,
-)
+from peerdisco.messages import Input, JobSpec
 from peerdisco.node.coordination.scheduling.config import SchedulerConfig
 from peerdisco.node.coordination.scheduling.decisions import Choice
 from peerdisco.node.coordination.scheduling.scheduler import Scheduler
@@ -33,6 +22,8 @@ from peerdisco.node.coordination.state.log_events import (
 )
 from peerdisco.node.coordination.state.state import JobState
 from peerdisco.node.coordination.state.transitions.apply import apply
+from peerdisco.spec.stage_messages import Grouping, StageSpec
+from peerdisco.spec.task_messages import RECOMPUTING, ErrorKind, Failed, Finished, Output, TaskError
 
 pytestmark = pytest.mark.quick
 

@@ -4,8 +4,9 @@ import asyncio
 
 import pytest
 
-from peerdisco.messages import Finished, Grouping, Output, StageSpec
 from peerdisco.node.coordination.state.history import select_forecasts
+from peerdisco.spec.stage_messages import Grouping, StageSpec
+from peerdisco.spec.task_messages import Finished, Output
 from tests.peerdisco.node.coordination.world import STORAGE
 
 SINGLE = (StageSpec("map", Grouping.SPLIT), StageSpec("reduce", Grouping.GROUP_ALL))

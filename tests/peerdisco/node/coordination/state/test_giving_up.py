@@ -4,8 +4,9 @@ import asyncio
 
 import pytest
 
-from peerdisco.messages import ErrorKind, Failed, RunOptions, TaskError
+from peerdisco.messages import RunOptions
 from peerdisco.node.coordination import CoordinationConfig
+from peerdisco.spec.task_messages import ErrorKind, Failed, TaskError
 
 NODES = ("n0", "n1", "n2")
 MANY = 5000

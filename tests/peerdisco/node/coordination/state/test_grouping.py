@@ -6,8 +6,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from peerdisco.messages import Grouping
 from peerdisco.node.coordination.state.grouping import InputGroup, TaskOutput, group
+from peerdisco.spec.stage_messages import Grouping
 
 pytestmark = pytest.mark.quick
 

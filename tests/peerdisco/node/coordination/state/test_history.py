@@ -11,7 +11,7 @@ from peerdisco.node.coordination.state.history import (
     JobHistory,
     number_events,
 )
-from peerdisco.node.coordination.state.messages import Event
+from peerdisco.node.coordination.state.status_messages import Event
 from peerdisco.spec.column_orders import order_of
 
 pytestmark = pytest.mark.quick

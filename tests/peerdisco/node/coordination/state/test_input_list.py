@@ -2,13 +2,15 @@
 
 import pytest
 
-from peerdisco.messages import Finished, Grouping, Input, JobSpec, SideResults, StageSpec
+from peerdisco.messages import Input, JobSpec
 from peerdisco.node.coordination.replica import JobReplica, command
 from peerdisco.node.coordination.scheduling.config import CoordinationConfig
 from peerdisco.node.coordination.scheduling.core import CoordinatorCore
 from peerdisco.node.coordination.state.input_list import InputList
 from peerdisco.node.coordination.state.messages import Heartbeat, TaskReport
 from peerdisco.node.coordination.state.view import job_status
+from peerdisco.spec.stage_messages import Grouping, StageSpec
+from peerdisco.spec.task_messages import Finished, SideResults
 from peerdisco_common.codec import encode
 
 pytestmark = pytest.mark.quick

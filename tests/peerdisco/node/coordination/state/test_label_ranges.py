@@ -4,9 +4,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from peerdisco.messages import Grouping, StageSpec
 from peerdisco.node.coordination.state.partitions import SHARES_MAX, TASK_RECORDS, plan_label_ranges
 from peerdisco.spec.bundle_messages import Sums
+from peerdisco.spec.stage_messages import Grouping, StageSpec
 
 pytestmark = pytest.mark.quick
 

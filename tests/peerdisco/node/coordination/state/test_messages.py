@@ -7,21 +7,20 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from peerdisco.messages import (
+from peerdisco.messages import Input, JobSpec
+from peerdisco.node.coordination.state import log_events as f
+from peerdisco.node.coordination.state import messages as m
+from peerdisco.node.coordination.state import record_messages, status_messages
+from peerdisco.spec.stage_messages import Grouping, StageSpec
+from peerdisco.spec.task_messages import (
     Assignment,
     ErrorKind,
     Failed,
     Finished,
-    Grouping,
-    Input,
     InputsLost,
-    JobSpec,
     Output,
-    StageSpec,
     TaskError,
 )
-from peerdisco.node.coordination.state import log_events as f
-from peerdisco.node.coordination.state import messages as m
 from peerdisco_common.codec import BadMessage, decode, encode
 
 pytestmark = pytest.mark.quick
@@ -30,15 +29,15 @@ SPEC = JobSpec("j@1", "me@here", (StageSpec("map", Grouping.SPLIT),), (("tag://t
 ERROR = TaskError(ErrorKind.USER, "boom", "trace", "raw://x", 7, "n0")
 DONE = Finished((Output(0, "segment://n0/x", 10, 2),), 3, 2, 0.5)
 READ = Input(("blob:b3-1",), 0, 10, -1, 2)
-STATUS = m.JobStatus(
+STATUS = status_messages.JobStatus(
     "j@1",
     "me",
     f.JobPhase.DEAD,
     9,
-    (m.StageStatus("map", 0, 0, 0, 1, 2, 3, 2, 0.5, opened=True),),
+    (status_messages.StageStatus("map", 0, 0, 0, 1, 2, 3, 2, 0.5, opened=True),),
     error=ERROR,
-    events=(m.Event(1.0, "n0", "hello"),),
-    running=(m.RunningAttempt("map", 0, 1, "n0", 1.0),),
+    events=(status_messages.Event(1.0, "n0", "hello"),),
+    running=(status_messages.RunningAttempt("map", 0, 1, "n0", 1.0),),
 )
 ASSIGNMENT = Assignment("j@1", "b3-p", 0, "map", 0, 1, 0, (READ,), 2, False)
 
@@ -93,11 +92,11 @@ GOLDEN: list[tuple[object, str]] = [
         "818185696a6f625f656e646564657265616479818169626c6f623a62332d72f6fb3ff0000000000000",
     ),
     (
-        m.JobRecord(m.RecordState.ACTIVE, ("n0", "n1"), b"digest"),
+        record_messages.JobRecord(record_messages.RecordState.ACTIVE, ("n0", "n1"), b"digest"),
         "846661637469766582626e30626e314664696765737480",
     ),
     (
-        m.ArchivedJob(STATUS, SPEC, "b3-p"),
+        status_messages.ArchivedJob(STATUS, SPEC, "b3-p"),
         (
             "8391636a4031626d65646465616409818a636d617000000001020302fb3fe0000000000000f50060"
             "0080fb0000000000000000fb000000000000000089647573657264626f6f6d657472616365677261"
@@ -106,7 +105,7 @@ GOLDEN: list[tuple[object, str]] = [
             "748181677461673a2f2f740264332e313104fb000000000000000060f4806462332d70"
         ),
     ),
-    (m.JobHandle("j@1", "n0", ("n0",)), "83636a4031626e3081626e30"),
+    (status_messages.JobHandle("j@1", "n0", ("n0",)), "83636a4031626e3081626e30"),
     (
         m.Response(m.ResponseCode.NOT_LEADER, b"", "n1", ("n0", "n1")),
         "856a6e6f745f6c656164657240626e3182626e30626e3160",
@@ -134,7 +133,9 @@ GOLDEN: list[tuple[object, str]] = [
         "84818a636a40316462332d7000636d617000010081868169626c6f623a62332d31000a20026002f48103f4f4",
     ),
     (
-        m.JobSummaries((m.ListedJob("j@1", "me", f.JobPhase.ACTIVE, 1.0),)),
+        status_messages.JobSummaries(
+            (status_messages.ListedJob("j@1", "me", f.JobPhase.ACTIVE, 1.0),)
+        ),
         "818188636a4031626d6566616374697665fb3ff0000000000000fb0000000000000000600000",
     ),
 ]
@@ -169,7 +170,7 @@ def test_lost_inputs_in_the_log_of_an_earlier_version_are_lost_for_good():
 
 @given(st.binary(max_size=200))
 def test_junk_is_a_bad_message_and_nothing_else(junk):
-    for kind in (f.EventBatch, m.Heartbeat, m.JobRecord, m.Response):
+    for kind in (f.EventBatch, m.Heartbeat, record_messages.JobRecord, m.Response):
         try:
             decode(junk, kind)
         except BadMessage:

@@ -10,25 +10,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from peerdisco.messages import (
-    YIELDED,
-    Decision,
-    ErrorKind,
-    Failed,
-    FileGroups,
-    Finished,
-    Grouping,
-    Input,
-    InputsLost,
-    JobSpec,
-    Output,
-    Pruning,
-    RunOptions,
-    SideResults,
-    StageInput,
-    StageSpec,
-    TaskError,
-)
+from peerdisco.messages import FileGroups, Input, JobSpec, RunOptions
 from peerdisco.node.coordination.state.bundled_inputs import (
     can_bundle_outputs,
     describe_bundled_inputs,
@@ -65,6 +47,17 @@ from peerdisco.spec import bad_records
 from peerdisco.spec.bundle_messages import Bundle, Sums
 from peerdisco.spec.output_index import digest_of
 from peerdisco.spec.pruning import encode_files, encode_marks
+from peerdisco.spec.stage_messages import Decision, Grouping, Pruning, StageInput, StageSpec
+from peerdisco.spec.task_messages import (
+    YIELDED,
+    ErrorKind,
+    Failed,
+    Finished,
+    InputsLost,
+    Output,
+    SideResults,
+    TaskError,
+)
 from peerdisco_common.codec import decode
 
 NODES = ("n0", "n1", "n2")

@@ -10,19 +10,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from peerdisco.messages import (
-    YIELDED,
-    ErrorKind,
-    Failed,
-    Finished,
-    Grouping,
-    Input,
-    InputsLost,
-    JobSpec,
-    Output,
-    StageSpec,
-    TaskError,
-)
+from peerdisco.messages import Input, JobSpec
 from peerdisco.node.coordination.replica import ENTRY_BYTES_MAX, JobReplica, command, commands
 from peerdisco.node.coordination.state.dependencies import (
     can_start_task,
@@ -61,6 +49,16 @@ from peerdisco.node.coordination.state.task_inputs import (
 )
 from peerdisco.node.coordination.state.tasks import LOSSES_MAX, STARVED_MAX, Attempt
 from peerdisco.node.coordination.state.transitions.apply import apply
+from peerdisco.spec.stage_messages import Grouping, StageSpec
+from peerdisco.spec.task_messages import (
+    YIELDED,
+    ErrorKind,
+    Failed,
+    Finished,
+    InputsLost,
+    Output,
+    TaskError,
+)
 from peerdisco_common.codec import decode, encode
 
 pytestmark = pytest.mark.quick

@@ -5,7 +5,7 @@ import random
 from hypothesis import given
 from hypothesis import strategies as st
 
-from peerdisco.messages import Finished, Grouping, Input, JobSpec, Output, StageSpec
+from peerdisco.messages import Input, JobSpec
 from peerdisco.node.coordination.state import task_blocks as subject
 from peerdisco.node.coordination.state.log_events import (
     Assigned,
@@ -23,6 +23,8 @@ from peerdisco.node.coordination.state.snapshots import (
 )
 from peerdisco.node.coordination.state.state import JobState
 from peerdisco.node.coordination.state.transitions.apply import apply
+from peerdisco.spec.stage_messages import Grouping, StageSpec
+from peerdisco.spec.task_messages import Finished, Output
 from peerdisco_common.codec import decode, encode
 
 STAGES = (StageSpec("map", Grouping.SPLIT), StageSpec("reduce", Grouping.GROUP_LABEL))

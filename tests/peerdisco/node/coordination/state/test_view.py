@@ -2,17 +2,7 @@
 
 import pytest
 
-from peerdisco.messages import (
-    ErrorKind,
-    Failed,
-    Finished,
-    Grouping,
-    Input,
-    JobSpec,
-    Output,
-    StageSpec,
-    TaskError,
-)
+from peerdisco.messages import Input, JobSpec
 from peerdisco.node.coordination.state.log_events import (
     Assigned,
     AttemptEnded,
@@ -22,10 +12,12 @@ from peerdisco.node.coordination.state.log_events import (
     JobSubmitted,
     StageOpened,
 )
-from peerdisco.node.coordination.state.messages import RunningAttempt, StageStatus
 from peerdisco.node.coordination.state.state import JobState
+from peerdisco.node.coordination.state.status_messages import RunningAttempt, StageStatus
 from peerdisco.node.coordination.state.transitions.apply import apply
 from peerdisco.node.coordination.state.view import job_status, job_summary
+from peerdisco.spec.stage_messages import Grouping, StageSpec
+from peerdisco.spec.task_messages import ErrorKind, Failed, Finished, Output, TaskError
 
 pytestmark = pytest.mark.quick
 

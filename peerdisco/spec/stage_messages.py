@@ -1,0 +1,128 @@
+"""The messages that describe the stages of a job, as parts of a `JobSpec`. This module is pure.
+
+`peerdisco/messages.py` explains how messages are encoded and changed.
+"""
+
+from __future__ import annotations
+
+import enum
+
+from peerdisco.spec.call_limits import CallLimits
+from peerdisco_common.codec import Message
+
+
+class Grouping(enum.StrEnum):
+    """How the outputs of one stage are grouped into the tasks of the next (Disco's names)."""
+
+    SPLIT = "split"
+    GROUP_LABEL = "group_label"
+    GROUP_NODE = "group_node"
+    GROUP_NODE_LABEL = "group_node_label"
+    GROUP_ALL = "group_all"
+
+
+class StageInput(Message, frozen=True, array_like=True):
+    """Assigns one of the job's named inputs to a stage, possibly depending on `Decision` results.
+
+    Attributes:
+        within: The stage reads the input only if all of these decisions are within their limits.
+        beyond: The stage reads the input only if all of these decisions exceed their limits.
+        pool: If set, the allowed fractions of failed inputs and bad records also apply separately
+            to the inputs that have this pool name.
+        team: If not 0, one task reads the neighbouring inputs that have this number.
+    """
+
+    name: str
+    within: tuple[str, ...] = ()
+    beyond: tuple[str, ...] = ()
+    pool: str = ""
+    team: int = 0
+
+
+class Decision(Message, frozen=True, array_like=True):
+    """A run-time choice that depends on whether a total size stays within `limit`.
+
+    The total is the sum of the sizes that tasks contribute under `name` (`spec/contributions.py`).
+
+    Attributes:
+        if_within, if_beyond: The optional message for users in each case. `{size}` is replaced with
+            the total.
+    """
+
+    name: str
+    limit: int
+    if_within: str
+    if_beyond: str
+
+
+class Pruning(Message, frozen=True, array_like=True):
+    """The inputs that later stages may skip, depending on one side of a join (`spec/pruning.py`).
+
+    Attributes:
+        sizes: The names of the side's contributions, whose totals are all 0 if it has no rows. The
+            marks belong to the first name.
+        inputs: The names of the inputs that are skipped if the side has no rows.
+        files: For each partition column that is a join key, an input's name and its files' marks.
+        optional: Those of `inputs` that need no task at all, since no later step waits for them.
+    """
+
+    sizes: tuple[str, ...]
+    inputs: tuple[str, ...]
+    files: tuple[tuple[str, bytes], ...] = ()
+    optional: tuple[str, ...] = ()
+
+
+class PlanStep(Message, frozen=True, array_like=True):
+    """One step of a query's plan, for display.
+
+    Attributes:
+        inputs: The indexes of the earlier steps that provide its rows, with the main input first.
+        operators: The numbers of the operators whose counters describe it; see `spec/counters.py`.
+        stage: The stage that is planned to run the step. Another stage may take it over.
+        sql: In the last step, the SQL that the user wrote for the query, if any.
+    """
+
+    text: str
+    inputs: tuple[int, ...]
+    operators: tuple[int, ...]
+    stage: str = ""
+    sql: str = ""
+
+
+class StageSpec(Message, frozen=True, array_like=True):
+    """The definition of one stage of a job's pipeline.
+
+    The fields from `cpus` to `labels` are as in `Resources`. If one is None, the job's value holds.
+
+    Attributes:
+        name: The stage's name, which is unique within the job.
+        grouping: How the outputs of the previous stage are grouped into this stage's tasks.
+        concurrent: True if tasks may start while the previous stage is still running.
+        inputs: The job inputs that this stage reads with *scan tasks*; see `spec/stage_inputs.py`.
+        decisions: The decisions that are made when this stage is complete.
+        tasks_min: The desired minimum number of tasks; see `coordination/state/partitions.py`.
+        divides: True if a skewed label may be split among several tasks.
+        subject: In the first stage, a description of what the job reads or writes, for job lists.
+        calls: The limits on calls of the stage's functions.
+        beside: The other stages whose records count towards this stage's fraction of bad records.
+        plan: In the first stage of a query, the steps of the whole query.
+        prunings: The inputs that later stages may skip, depending on this stage's contributions.
+    """
+
+    name: str
+    grouping: Grouping
+    concurrent: bool = False
+    cpus: int | None = None
+    memory_bytes: int | None = None
+    gpus: int | None = None
+    labels: tuple[str, ...] | None = None
+    description: str = ""
+    inputs: tuple[StageInput, ...] = ()
+    decisions: tuple[Decision, ...] = ()
+    tasks_min: int = 0
+    divides: bool = False
+    subject: str = ""
+    calls: tuple[CallLimits, ...] = ()
+    beside: tuple[int, ...] = ()
+    plan: tuple[PlanStep, ...] = ()
+    prunings: tuple[Pruning, ...] = ()
