@@ -21,7 +21,7 @@ from peerdisco.dataflow.errors import BadRow
 from peerdisco.dataflow.texts import compression
 from peerdisco.dataflow.texts.csv_rows import TableParser
 from peerdisco.dataflow.texts.decoding import utf8
-from peerdisco.dataflow.texts.streams import joined, peek
+from peerdisco.dataflow.texts.streams import join_blocks, peek
 from peerdisco.dataflow.values import display
 from peerdisco.dataflow.writing.cells import row_of, with_columns
 from peerdisco.dataflow.writing.content import Content
@@ -59,7 +59,7 @@ def preview(export: Export, sources: Sources) -> Preview:
         if form is formats.PARQUET and table.has_more:
             table = _with_row_count(table, sources)
         return replace(table, formats=("csv", "jsonl", *[PARQUET] * bool(find_spec("pyarrow"))))
-    head, file = peek(joined(contents.text_blocks(export, sources)))
+    head, file = peek(join_blocks(contents.text_blocks(export, sources)))
     if export.sources == 1 and image_type(head):
         if next(iter(sources))[0].size > IMAGE_BYTES_MAX:
             return _no_preview(f"the image has more than {IMAGE_BYTES_MAX >> 20} MiB")
@@ -87,12 +87,12 @@ def _preview_content(content: Content) -> Preview:
             content.columns, map(row_of, content.records, repeat(content.columns))
         )
     from peerdisco.dataflow.columns.arrays import values_of
-    from peerdisco.dataflow.writing.widening import widened
+    from peerdisco.dataflow.writing.widening import concatenate_and_widen
 
     # Collect one row more than is shown, to find out whether there are more.
-    head = widened([first.slice(0, ROWS_MAX + 1)])
+    head = concatenate_and_widen([first.slice(0, ROWS_MAX + 1)])
     while head.num_rows <= ROWS_MAX and (batch := next(tables, None)) is not None:
-        head = widened([head, batch.slice(0, ROWS_MAX + 1 - head.num_rows)])
+        head = concatenate_and_widen([head, batch.slice(0, ROWS_MAX + 1 - head.num_rows)])
     table = with_columns(head, content.columns)
     columns = map(values_of, table.columns[:COLUMNS_MAX])
     types = tuple(_cell(str(column_type)) for column_type in table.schema.types[:COLUMNS_MAX])

@@ -1,6 +1,6 @@
-"""How peerdisco's own functions pass sizes and small tables to the tasks of later stages.
+"""Lets peerdisco's own functions pass sizes and small tables to the tasks of later stages.
 
-Not for users. Next: `spec/contributions.py`.
+This is internal. `spec/contributions.py` explains contributions.
 """
 
 from __future__ import annotations
@@ -14,12 +14,13 @@ from peerdisco.spec.running_task import RUNNING, TaskFacts
 SIZE_MAX = 1 << 62
 
 
-def contribute(name: str, size: int, data: bytes, records: int = 0) -> None:
+def contribute(name: str, size: int, data: bytes, records: int = 0, marks: bytes = b"") -> None:
     """Publish this task's data and its size under `name`, for later stages to read.
 
     If the task succeeds, `size` is added to `total(name)`, and `data` to `contributions(name)`.
 
-    The `records` in the data count among those that the task has made.
+    The `records` in the data count among those that the task has made. `marks` is a bitmap of the
+    data's join keys, for the coordinator (`spec/pruning.py`).
     Raises ValueError for a second call with the name, and if `data` is larger than `room()`.
     """
     facts = _facts()
@@ -31,6 +32,8 @@ def contribute(name: str, size: int, data: bytes, records: int = 0) -> None:
         raise ValueError(f"the side results of the task have no room for its part of {name}")
     facts.side_results[MARK + name], facts.sizes[name] = bytes(data), int(size)
     facts.contributed_records[name] = records
+    if marks:
+        facts.marks[name] = marks
 
 
 def room() -> int:
@@ -45,7 +48,7 @@ def total(name: str) -> int:
     The sizes from this stage are not part of the task's cache key, so the task's outputs must be
     correct for any such sizes.
     """
-    return _told(name).total
+    return _find_summary(name).total
 
 
 def contributions(name: str) -> Iterator[bytes]:
@@ -53,9 +56,22 @@ def contributions(name: str) -> Iterator[bytes]:
 
     Raises ConnectionError if the data cannot be fetched.
     """
-    told = _told(name)
-    for place in range(told.count):
-        yield RUNNING.ask(Wanted(name, told.version, place).key)[MARK + name]
+    summary = _find_summary(name)
+    prefetched = _facts().prefetched
+    if (name, summary.version) in prefetched:
+        yield prefetched.pop((name, summary.version))
+        return
+    for place in range(summary.count):
+        results = RUNNING.ask(Wanted(name, summary.version, place).key)
+        # The contributions of one task arrive together, and a star join needs all of them.
+        for other in _facts().contributed if summary.count == 1 else ():
+            if (
+                other.name != name
+                and other.version == summary.version
+                and MARK + other.name in results
+            ):
+                prefetched[other.name, other.version] = results[MARK + other.name]
+        yield results[MARK + name]
 
 
 def contributions_version() -> Hashable:
@@ -63,11 +79,15 @@ def contributions_version() -> Hashable:
 
     The key is equal in tasks that receive the same data under every name.
     """
-    return tuple((one.name, one.version) for one in _facts().contributed if one.count)
+    return tuple(
+        (summary.name, summary.version) for summary in _facts().contributed if summary.count
+    )
 
 
-def _told(name: str) -> Contributed:
-    return next((one for one in _facts().contributed if one.name == name), Contributed(name, 0))
+def _find_summary(name: str) -> Contributed:
+    return next(
+        (summary for summary in _facts().contributed if summary.name == name), Contributed(name, 0)
+    )
 
 
 def _facts() -> TaskFacts:

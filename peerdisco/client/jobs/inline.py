@@ -22,7 +22,7 @@ from typing import Any, NamedTuple
 
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import BadJob, JobError, NotFound
-from peerdisco.client.jobs.output import check_target, store_parts
+from peerdisco.client.jobs.output import check_output, store_parts
 from peerdisco.client.jobs.packing import packed
 from peerdisco.client.jobs.planning import planned
 from peerdisco.client.opening import open_any
@@ -35,16 +35,18 @@ from peerdisco.client.transport.connection import Body
 from peerdisco.client.warnings import warn
 from peerdisco.dataflow.record_stream import Batch, RecordWriter
 from peerdisco.jobpack import Pack, parse, payload
-from peerdisco.messages import WHOLE, Grouping, Input, JobSpec
+from peerdisco.messages import Input, JobSpec
 from peerdisco.node.coordination.state.grouping import InputGroup, TaskOutput, group, group_inputs
 from peerdisco.node.coordination.state.kept_outputs import node_of, output_address
 from peerdisco.spec.bad_records import TooManyBadRecords
-from peerdisco.spec.counters import visible
+from peerdisco.spec.counters import sum_user_counters
 from peerdisco.spec.file_groups import group_files
 from peerdisco.spec.job_options import AUTO, is_total
 from peerdisco.spec.sampling import STAGE_NAMES
 from peerdisco.spec.splits import split_inputs
 from peerdisco.spec.stage_inputs import decided, read_later, scanned_by
+from peerdisco.spec.stage_messages import Grouping
+from peerdisco.spec.task_messages import WHOLE
 from peerdisco.spec.variables import MissingSecret, secrets_from
 from peerdisco.spec.written_output import (
     MANIFEST,
@@ -96,7 +98,7 @@ class InlineJob:
         if plan.values.pop("packages", None) is not None:
             warn(OWN_LIBRARIES.format("runner='inline'"))
         self.cluster = _Workspace(peer)
-        check_target(self.cluster, plan.values.get("output", ""))
+        check_output(self.cluster, plan.values.get("output", ""))
         # Packing also refuses the jobs that could not be sent to a cluster.
         pack, _ = packed(_LocalUploads(self.cluster), name, plan)
         self._outputs: list[list[str]] = []
@@ -175,7 +177,7 @@ class InlineJob:
             inputs=len(inputs),
             bad_records=self._bad_records.total,
             stages=tuple(stages),
-            counters=visible(pair for one in stages for pair in one.counters.items()),
+            counters=sum_user_counters(pair for one in stages for pair in one.counters.items()),
             results=tuple((url,) for url in self._outputs[-1]),
             side_results=self._write_side_results(runner.side_results),
             findings=runner.findings,
@@ -231,7 +233,7 @@ def _describe_stage(
         records_out=runner.records_out.get(stage, 0),
         bytes_in=runner.bytes_in.get(stage, 0),
         bytes_out=sum(output.size for labelled in outputs.values() for output in labelled),
-        counters=visible(runner.counters.get(stage, {}).items()),
+        counters=sum_user_counters(runner.counters.get(stage, {}).items()),
         description=step.description,
         decided=decided(spec.stages, stage, runner.contributions_before),
         repeated=stage in runner.repeated,

@@ -1,14 +1,17 @@
-"""Whether a row group of Parquet may have a row within some bounds, judged by its statistics."""
+"""Uses the statistics of a Parquet row group to decide whether it can contain matching rows."""
 
 from __future__ import annotations
 
 import re
+from bisect import bisect_left
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from typing import Any
 
 Bound = tuple[str, str, Any]
 """A column, an operator and a value."""
+AMONG = "among sorted keys"
+"""An internal operator, whose value is an ascending list."""
 
 _EXCLUDES: dict[str, Callable[[Any, Any, Any], bool]] = {
     "=": lambda least, most, value: value < least or most < value,
@@ -22,23 +25,38 @@ _UNKNOWN = (AttributeError, KeyError, TypeError, ValueError, ArithmeticError, No
 """Statistics may be missing, of another type, or of one that this pyarrow cannot decode."""
 
 
-def may_hold(bounds: Iterable[Bound], constants: Mapping[str, object], group: Any) -> bool:
-    """False if no row can be within all bounds; `constants` are the columns of folders."""
-    chunks = (group.column(number) for number in range(group.num_columns))
+def may_hold(
+    bounds: Iterable[Bound],
+    constants: Mapping[str, object],
+    group: Any,
+    columns: Iterable[int] | None = None,
+) -> bool:
+    """Return False if no row of the group can satisfy all bounds. `constants` are partition values.
+
+    `columns` saves time for a wide table: only the columns with these indexes are inspected.
+    """
+    chunks = map(group.column, range(group.num_columns) if columns is None else columns)
     by_path: dict[str, Any] = {}
     for chunk in chunks:  # the column "a.b" and the field b of a have the same path
         by_path[chunk.path_in_schema] = None if chunk.path_in_schema in by_path else chunk
     for column, operator, value in bounds:
-        if operator not in _EXCLUDES:
+        excludes = _excludes_all if operator == AMONG else _EXCLUDES.get(operator)
+        if excludes is None:
             raise ValueError(f"unknown operator {operator!r}: use one of {', '.join(_EXCLUDES)}")
         with suppress(*_UNKNOWN):
             if column in by_path:
-                least, most = (known := by_path[column].statistics).min, known.max
+                statistics = by_path[column].statistics
+                least, most = statistics.min, statistics.max
             else:
                 least = most = constants[column]
-            if _EXCLUDES[operator](least, most, value):
+            if excludes(least, most, value):
                 return False
     return True
+
+
+def _excludes_all(least: Any, most: Any, keys: Any) -> bool:
+    position = bisect_left(keys, least)
+    return position == len(keys) or bool(most < keys[position])
 
 
 def has_misordered_decimals(metadata: Any) -> bool:

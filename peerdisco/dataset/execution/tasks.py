@@ -1,6 +1,6 @@
 """The entry point of a dataset task.
 
-A task reads either files of one source, or tables from exchanges. It forwards the tables that are
+A task reads either files of sources, or tables from exchanges. It forwards the tables that are
 destined for a later stage. For all other rows, it runs every operator that they reach, up to the
 next exchanges. `evaluation.py` computes the rows, and `sending.py` writes them.
 """
@@ -22,12 +22,12 @@ from peerdisco.dataflow.heavy_keys import HeavyKeys
 from peerdisco.dataset.execution.evaluation import Evaluation
 from peerdisco.dataset.execution.folders import Layout
 from peerdisco.dataset.execution.inference import Bindings, own_notes, request_rerun_for_types
+from peerdisco.dataset.execution.pruned_scans import find_published_bounds, open_source
 from peerdisco.dataset.execution.rounds import NamedTables, Rounds, try_hand_over
 from peerdisco.dataset.execution.row_counts import count_joins
 from peerdisco.dataset.execution.sending import Sender, as_part, as_result
 from peerdisco.dataset.execution.session import Session
 from peerdisco.dataset.execution.small_sides import contributed_tables, is_broadcast
-from peerdisco.dataset.execution.source_files import SourceFiles
 from peerdisco.dataset.execution.spool import Spools
 from peerdisco.dataset.plan.exchanges import Exchange, LargeSide, Sharing, SmallSide
 from peerdisco.dataset.plan.programs import NO_ROWS, Operator, Program, find_reachable
@@ -36,7 +36,7 @@ from peerdisco.dataset.plan.sql_steps import EVERY, describe_keys
 from peerdisco.dataset.tables.schemas import lowercase_names
 from peerdisco.errors import BadQuery
 from peerdisco.functions.findings import findings
-from peerdisco.functions.task import Task, values_with
+from peerdisco.functions.task import values_with
 from peerdisco.spec.stage_inputs import HAND_OVER
 
 SPOOL_FRACTION = 1 / 2
@@ -86,7 +86,10 @@ class Process:
             for node in (*program.inputs.values(), *program.operators)
         ]
         trait = operators, [node.number for node in program.bypassable], program.shuffles
-        return (trait, HAND_OVER) if program.may_hand_over else trait
+        whole = (trait, HAND_OVER) if program.may_hand_over else trait
+        # A pruned output lacks rows that another kind of join in a later stage would need.
+        pruned = [(name, limits.name, pairs) for name, limits, pairs in program.pruned]
+        return (whole, pruned) if pruned else whole
 
     def __call__(self, interface: Any, _state: None, _label: int, records: Any) -> None:
         session = self.session(interface.memory_bytes)
@@ -104,14 +107,17 @@ class Process:
                     rounds.take_over(name)
                 rounds.run(evaluation)
             else:
-                task = DatasetTask(self.program, records, sender, spools)
+                task = DatasetTask(self.program, records, sender, spools, session)
                 task.run(interface.share, evaluation, is_alone=interface.is_alone)
 
 
 class DatasetTask:
     """Reads the input of one query task, runs the operators, and sends their output."""
 
-    def __init__(self, program: Program, records: Any, sender: Sender, spools: Spools) -> None:
+    def __init__(
+        self, program: Program, records: Any, sender: Sender, spools: Spools, session: Session
+    ) -> None:
+        self._find_bounds = partial(find_published_bounds, session)
         self._program = program
         self._records = records
         self._sender = sender
@@ -134,13 +140,20 @@ class DatasetTask:
         If a skewed partition is split among tasks, `share` is this task's index and the number of
         those tasks. Otherwise it is `(0, 1)`. `is_alone` is True if the stage has no other task.
         """
-        assert Task.unasked is not None
         self._records.point_at(None)
-        name = Task.unasked.input_name()
-        entry_nodes = self._open_input(name) if name else self._receive(share, is_alone)
+        names = dict.fromkeys(self._records.source_files.names)
+        for name in names:  # A team of scans has several names.
+            self._run_from(self._open_input(name), name, evaluation)
+        if not names:
+            self._run_from(self._receive(share, is_alone), "", evaluation)
+
+    def _run_from(
+        self, entry_nodes: list[Operator], name: str, evaluation: Callable[..., Evaluation]
+    ) -> None:
         running, sent = find_reachable(self._program.operators, entry_nodes, self._bypassed)
         count_joins(running)
-        files = SourceFiles(self._records.source_files, "" if name.endswith(NO_ROWS) else name)
+        source = "" if name.endswith(NO_ROWS) else name
+        files = open_source(self._program, self._records.source_files, source, self._find_bounds)
         try:
             with ExitStack() as ending:
                 rows = evaluation(running, sent, files, self._records, self._spools, ending)

@@ -22,7 +22,8 @@ so exactly one of them reads it. If the large side comes from an earlier shuffle
 source, a broadcast lets its tasks *bypass* the exchange and run the join one stage early.
 
 Anything that depends on the size of a small side runs in a later stage than that side.
-`programs.py` defines the part of the plan that tasks receive.
+`pruning.py` then lets small sides shorten the later scans. `programs.py` defines the part
+of the plan that tasks receive.
 """
 
 from __future__ import annotations
@@ -48,7 +49,7 @@ from peerdisco.dataset.plan.python_steps import Read, Settle, Union
 from peerdisco.dataset.plan.repartitioning import Repartition
 from peerdisco.dataset.plan.scan_fusion import allows_pushdown
 from peerdisco.dataset.plan.sql_steps import Step
-from peerdisco.messages import StageInput
+from peerdisco.spec.stage_messages import Pruning, StageInput
 
 
 @dataclass(eq=False)
@@ -61,6 +62,7 @@ class Stage:
         resources: The resources that its tasks need, or None if the stage has no fragment.
         inputs: The job inputs that the stage reads, possibly depending on broadcast decisions.
         beside: The stages that run other branches of the same unions. See `_link_branches`.
+        prunings: The files that later stages may skip, depending on the stage's join sides.
     """
 
     nodes: list[Operator] = field(default_factory=list)
@@ -68,6 +70,7 @@ class Stage:
     resources: Mapping[str, Any] | None = None
     inputs: list[StageInput] = field(default_factory=list)
     beside: set[int] = field(default_factory=set)
+    prunings: list[Pruning] = field(default_factory=list)
     program: Program = field(init=False)
 
     @property

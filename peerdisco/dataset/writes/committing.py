@@ -13,8 +13,9 @@ from msgspec.structs import replace
 from peerdisco.client.errors import BadInput, JobError, WriteConflict
 from peerdisco.client.job import Job
 from peerdisco.client.jobs.output import committed_parts, parts_in
+from peerdisco.dataset.execution.finished import Result
 from peerdisco.dataset.execution.folders import Layout
-from peerdisco.dataset.execution.running import Result, Run
+from peerdisco.dataset.execution.running import Run
 from peerdisco.dataset.plan.binding import build_node
 from peerdisco.dataset.plan.nodes import Node
 from peerdisco.dataset.plan.partitions import Partition
@@ -23,9 +24,15 @@ from peerdisco.dataset.sources.listing import Listing
 from peerdisco.dataset.writes.request import Request
 from peerdisco.errors import BadQuery
 from peerdisco.messages import TableChange, TableSnapshot
-from peerdisco.spec.table_changes import CONFLICT, REPLACE_PARTITIONS, Misfit, Write, parsed
+from peerdisco.spec.table_changes import (
+    CONFLICT,
+    REPLACE_PARTITIONS,
+    Misfit,
+    Write,
+    parse_part_path,
+)
 from peerdisco.spec.wire_versions import Feature
-from peerdisco.spec.written_output import is_folder, shown
+from peerdisco.spec.write_target import WriteTarget
 
 
 def commit(
@@ -41,7 +48,7 @@ def commit(
     target = request.target
     try:
         return run.result(
-            rows, layout, output=target, output_format=request.format, output_change=change
+            rows, layout, output=target.location, output_format=request.format, output_change=change
         )
     except Exception as error:  # an inline job raises the errors of its tasks as they are
         failure = error.__cause__ if isinstance(error.__cause__, JobError) else error
@@ -56,21 +63,21 @@ def commit(
         raise WriteConflict("", message) from None
 
 
-def _removed_while_read(target: str, snapshot: TableSnapshot | None, error: str) -> str:
+def _removed_while_read(target: WriteTarget, snapshot: TableSnapshot | None, error: str) -> str:
     """Return the part file named in `error` if another write has deleted it, otherwise ""."""
-    if snapshot is not None and is_folder(target):
+    if snapshot is not None and not target.is_tag:
         with suppress(BadInput):
-            removed = sorted(set(snapshot.listed).difference(committed_parts(target)))
+            removed = sorted(set(snapshot.listed).difference(committed_parts(target.location)))
             return next((path for path in removed if path.rpartition("/")[2] in error), "")
     return ""
 
 
-def conflict(target: str, difference: str) -> WriteConflict:
+def conflict(target: WriteTarget, difference: str) -> WriteConflict:
     """Build the WriteConflict error for a conflict that the client has detected."""
-    return WriteConflict("", f"cannot write the output {shown(target)}: {Misfit(difference)}")
+    return WriteConflict("", f"cannot write the output {target}: {Misfit(difference)}")
 
 
-def build_snapshot(target: str, listings: Sequence[Listing]) -> TableSnapshot | None:
+def build_snapshot(target: WriteTarget, listings: Sequence[Listing]) -> TableSnapshot | None:
     """Return a snapshot that lists the files that a query has read from its target table.
 
     Returns None if the query does not read that table.
@@ -101,12 +108,14 @@ def note_own_write(job: Job, request: Request, listings: Sequence[Listing]) -> N
         return
     write = Write(job.name, TableChange(request.mode))
     present = {
-        path: part for path in parts_in(job.cluster, request.target) if (part := parsed(path))
+        path: part
+        for path in parts_in(job.cluster, request.target)
+        if (part := parse_part_path(path))
     }
     own = {path: part for path, part in present.items() if part.mark == write.mark}
     if not own:  # Another write has already replaced these files.
         return
-    earlier = {path: part.folder for path in read if (part := parsed(path))}
+    earlier = {path: part.folder for path in read if (part := parse_part_path(path))}
     own_folders = {part.folder for part in own.values() if not part.keeps_columns}
     replaced = write.replaced(earlier.values(), own_folders)
     kept = {path for path, folder in earlier.items() if folder not in replaced}

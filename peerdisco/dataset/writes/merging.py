@@ -26,9 +26,9 @@ from peerdisco.client.errors import BadJob, WriteConflict
 from peerdisco.client.job import Job
 from peerdisco.client.resolve import Peer
 from peerdisco.client.warnings import warn
-from peerdisco.dataflow.columns.folders import noted
+from peerdisco.dataflow.columns.folders import decode_note
+from peerdisco.dataset.execution.finished import Result
 from peerdisco.dataset.execution.folders import Layout
-from peerdisco.dataset.execution.running import Result
 from peerdisco.dataset.plan.binding import build_node
 from peerdisco.dataset.plan.nodes import Node, has_unsampled_column
 from peerdisco.dataset.plan.python_steps import Read, Union
@@ -50,8 +50,7 @@ from peerdisco.dataset.writes.table import Table
 from peerdisco.errors import BadQuery
 from peerdisco.functions.readers import parquet_reader
 from peerdisco.messages import TableSnapshot
-from peerdisco.spec.table_changes import in_partitions, parsed
-from peerdisco.spec.written_output import is_tag
+from peerdisco.spec.table_changes import in_partitions, parse_part_path
 
 COMMITS_MAX = 8
 """The maximum number of commit attempts while other writes are changing unrelated files."""
@@ -91,7 +90,7 @@ def merge(
 
 def _new_schema(request: Request, layout: Layout, rows: pa.Schema) -> pa.Schema:
     """Check the columns of the new rows, and return the table's schema after the write."""
-    schema, _ = noted(layout.note(rows, has_rows=False))
+    schema, _ = decode_note(layout.note(rows, has_rows=False))
     if UNKNOWN in rows.names and not layout.target:
         return schema
     if request.condition is not None:
@@ -197,7 +196,7 @@ class _Merge:
 
     def _count_rows(self, paths: Sequence[str]) -> int | None:
         """Count the rows of a tag's parts. A folder has no history, so nothing is read there."""
-        if is_tag(self._request.target):
+        if self._request.target.is_tag:
             with suppress(BadJob):  # A restarted run may have removed the parts already.
                 return sum(int(footer.num_rows) for footer in self._table.footers(paths))
         return None
@@ -230,7 +229,7 @@ class _Merge:
         """Return a source that reads the given part files with the table's new schema."""
         partition_by = self._table.partition_by
         return Source(
-            self._request.target,
+            self._request.target.location,
             [self._table.files[path].job_input for path in paths],
             Read(decoding.tables, False, self._schema),
             partial(parquet_reader, text_partitions=partition_by, allow_missing_columns=True),
@@ -245,7 +244,7 @@ class _Merge:
 
         `changed` contains the files that were added or removed since the query read the table.
         """
-        parts = {path: part for path in sorted(changed) if (part := parsed(path))}
+        parts = {path: part for path in sorted(changed) if (part := parse_part_path(path))}
         folders = in_partitions(
             (part.folder for part in parts.values()), ["/".join(match.folders(table))]
         )

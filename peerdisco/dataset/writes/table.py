@@ -11,7 +11,7 @@ import pyarrow as pa
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import BadJob
 from peerdisco.client.jobs.output import parts_in
-from peerdisco.dataflow.columns.folders import NOTE, note_of, noted
+from peerdisco.dataflow.columns.folders import NOTE, decode_note, note_of
 from peerdisco.dataflow.columns.footers import metadata_of
 from peerdisco.dataflow.columns.value_ranges import columns_with_large_values, empty_columns
 from peerdisco.dataset.execution.folders import Layout
@@ -22,8 +22,9 @@ from peerdisco.dataset.tables.uniting import unite_files
 from peerdisco.dataset.writes.request import Request
 from peerdisco.errors import BadQuery
 from peerdisco.messages import TableChange
-from peerdisco.spec.table_changes import kind_of, parsed
-from peerdisco.spec.written_output import PARQUET, shown, without_credentials
+from peerdisco.spec.table_changes import kind_of, parse_part_path
+from peerdisco.spec.write_target import WriteTarget
+from peerdisco.spec.written_output import PARQUET, without_credentials
 
 FOOTERS_AT_ONCE = 256
 """The maximum number of Parquet footers to hold in memory at once."""
@@ -40,23 +41,23 @@ class Table:
         note: The serialized schema and partition columns, as stored in the footers of new parts.
     """
 
-    def __init__(self, cluster: Cluster, target: str) -> None:
+    def __init__(self, cluster: Cluster, target: WriteTarget) -> None:
         self._cluster = cluster
         self._target = target
         places = parts_in(cluster, target)
-        self.parts = {path: part for path in places if (part := parsed(path))}
+        self.parts = {path: part for path in places if (part := parse_part_path(path))}
         self.files = {path: File(places[path], path, places[path]) for path in self.parts}
         other = next((path for path in self.parts if not path.endswith(PARQUET)), None)
         if other:
-            raise BadJob(
-                f"{shown(target)} has {other}, and only Parquet can be added to: replace it"
-            )
+            raise BadJob(f"{target} has {other}, and only Parquet can be added to: replace it")
         # Files with the same schema ID (`kind`) have the same schema, so read one footer per ID.
         samples = {part.kind: path for path, part in self.parts.items()}
         notes = map(_note_in, self.footers(samples.values()))
         self._notes = dict(zip(samples, notes, strict=True))
         self.note = self._unite_notes() if self.parts else b""
-        self.schema, self.partition_by = noted(self.note) if self.note else (pa.schema([]), ())
+        self.schema, self.partition_by = (
+            decode_note(self.note) if self.note else (pa.schema([]), ())
+        )
 
     @property
     def paths_with_rows(self) -> list[str]:
@@ -69,10 +70,11 @@ class Table:
         while batch := files[start : start + min(start + 1, FOOTERS_AT_ONCE)]:
             footers = inspect_files(self._cluster, batch, lambda content, _: metadata_of(content))
             if isinstance(footers, Exception):
-                reason = without_credentials(f"{type(footers).__name__}: {footers}", self._target)
+                reason = without_credentials(
+                    f"{type(footers).__name__}: {footers}", self._target.location
+                )
                 raise BadJob(
-                    f"cannot read the columns of {shown(self._target)}, which rows must fit: "
-                    f"{reason}"
+                    f"cannot read the columns of {self._target}, which rows must fit: {reason}"
                 )
             yield from footers
             start += len(batch)
@@ -82,7 +84,7 @@ class Table:
         if self.parts and list(map(str.lower, current)) != list(map(str.lower, partition_by)):
             has = f"is partitioned by {', '.join(current)}" if current else "has no partitions"
             raise BadJob(
-                f"{shown(self._target)} {has}: pass partition_by={list(current) or None}, or "
+                f"{self._target} {has}: pass partition_by={list(current) or None}, or "
                 "replace all of it"
             )
 
@@ -104,7 +106,7 @@ class Table:
         )
         if rows is not None:
             layout.note(rows, has_rows=False)
-        equal = [kind for kind, note in self._notes.items() if noted(note)[0] == self.schema]
+        equal = [kind for kind, note in self._notes.items() if decode_note(note)[0] == self.schema]
         has_evolved = len(equal) < len(self._notes)
         may_evolve = layout.rules is not None or has_untyped_values(self.schema)
         return layout, TableChange(
@@ -160,8 +162,8 @@ class Table:
         return tuple(empty) if has_rows else ()
 
     def _unite_notes(self) -> bytes:
-        schemas, partitionings = zip(*map(noted, self._notes.values()), strict=True)
-        problem = f"the parts of {shown(self._target)} differ in their columns"
+        schemas, partitionings = zip(*map(decode_note, self._notes.values()), strict=True)
+        problem = f"the parts of {self._target} differ in their columns"
         if len(set(partitionings)) > 1:
             raise BadJob(f"{problem}: replace it")
         try:
@@ -169,7 +171,7 @@ class Table:
         except BadQuery as error:
             raise BadJob(f"{problem}: {error}") from None
         # Another version of pyarrow might encode the same schema as other bytes.
-        stored = (note for note in self._notes.values() if noted(note)[0] == schema)
+        stored = (note for note in self._notes.values() if decode_note(note)[0] == schema)
         return next(stored, note_of(schema, partitionings[0]))
 
     def _empty_columns_by_kind(self) -> list[set[str]]:
