@@ -6,8 +6,8 @@
     for key, value in result_iterator(job.wait(show=True)):
         ...
 
-The names below are imported when they are first used: a worker or a node that imports this package
-pays for none of them.
+The public names are imported on first use, so a worker or a node that imports this package does
+not load them.
 """
 
 from __future__ import annotations
@@ -124,7 +124,7 @@ _NOT_STARRED = [
     "run_interval",
     "once",
 ]
-"""Public too, but `import *` must not hide a builtin, or a name that programs have used."""
+"""Public names that `import *` omits, because they could hide a builtin or a program's own name."""
 
 _HOMES = {
     **dict.fromkeys(("read", "read_sql", "from_items"), "peerdisco.dataset.creating"),
@@ -158,7 +158,7 @@ _HINTS = (
     (("concat",), ": use first.union(second)"),
     (("execute",), ': use query("select * from t", t=ds)'),
 )
-"""The beginnings of other libraries' function names, with advice for users who try them."""
+"""Prefixes of other libraries' function names, with advice for users who try them here."""
 
 
 def __dir__() -> list[str]:
@@ -166,7 +166,10 @@ def __dir__() -> list[str]:
 
     # `help` and `inspect` get every name that is listed, and datasets need an extra.
     has_extra = find_spec("duckdb") and find_spec("pyarrow") and find_spec("numpy")
-    return [*__all__, *(one for one in _NOT_STARRED if has_extra or ".dataset." not in _HOMES[one])]
+    return [
+        *__all__,
+        *(name for name in _NOT_STARRED if has_extra or ".dataset." not in _HOMES[name]),
+    ]
 
 
 if not TYPE_CHECKING:  # hidden from type checkers, so that they still report unknown names

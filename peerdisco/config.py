@@ -1,4 +1,4 @@
-"""Defines the settings that a node starts with. `node/startup/` reads them from the outside."""
+"""Defines the settings that a node starts with. `node/startup/` reads them at startup."""
 
 from __future__ import annotations
 

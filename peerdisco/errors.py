@@ -1,8 +1,9 @@
-"""Errors that end a command, each with its exit code. Pure.
+"""The base exceptions of peerdisco, each with the exit code of a command that it ends. Pure.
 
-A message says what happened, where, and what to do; nothing was changed unless it says so. The exit
-codes: 1 error, 2 usage, 3 job failed, 4 no cluster reachable, 5 timeout, 6 done in part, 78 bad
-configuration (for systemd's RestartPreventExitStatus).
+A message says what happened, where, and what to do. Nothing was changed unless the message says so.
+The exit codes are 1 for an error, 2 for bad usage, 3 for a failed job, 4 if no cluster is
+reachable, 5 for a timeout, 6 for partial success, and 78 for bad configuration (for systemd's
+RestartPreventExitStatus).
 """
 
 from __future__ import annotations
@@ -15,27 +16,29 @@ class PeerdiscoError(Exception):
 
 
 class ConfigurationError(PeerdiscoError):
-    """The settings, the data directory or the environment cannot work as they are."""
+    """The settings, the data directory or the environment are invalid."""
 
     exit_code = 78
 
 
 class StoreFailed(PeerdiscoError):
-    """The node stopped because its disk refused a write; what was acknowledged is safe."""
+    """The node stopped because a write to its disk failed. Acknowledged data is safe."""
 
 
 class DataError(PeerdiscoError):
     """Data could not be read. A Disco task that raises it is retried on another node.
 
     Attributes:
-        msg: What happened.
-        url: Where; empty when the message says it.
-        code: The status of the HTTP response; None if there was none.
+        msg: A description of the error.
+        url: The URL of the data, or an empty string if the message already names it.
+        code: The status of the HTTP response, or None if there was no response.
     """
 
     def __init__(self, msg: str = "", url: str = "", code: int | None = None) -> None:
         super().__init__(msg, url, code)
-        self.msg, self.url, self.code = msg, url, code
+        self.msg = msg
+        self.url = url
+        self.code = code
 
     def __str__(self) -> str:
         code = "" if self.code is None else f" ({self.code})"
@@ -60,18 +63,18 @@ class TimedOut(PeerdiscoError):
 
 
 class BadQuery(PeerdiscoError):
-    """A dataset's SQL, columns or types do not fit each other, or its rows."""
+    """A dataset's SQL is invalid, or does not match the dataset's columns, types or values."""
 
     exit_code = 2
 
 
 class JoinFailed(PeerdiscoError):
-    """The node could not become a member; its own data is unchanged."""
+    """The node could not join the cluster. Its own data is unchanged."""
 
     exit_code = 4
 
 
 class JoinRefused(JoinFailed):
-    """The cluster or the node itself refused; retrying will not help."""
+    """The cluster or the node itself rejected the join, so retrying will not help."""
 
     exit_code = 78

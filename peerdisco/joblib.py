@@ -35,7 +35,7 @@ NOT_COMPARABLE = frozenset({"initializer", "initargs", "required_files"})
 """Settings that rule out reusing an executor: equal values may have a different effect later."""
 
 _spare: deque[tuple[peerdisco.Executor, dict[str, Any]]] = deque(maxlen=1)
-"""The executor that was used last, with its arguments: its processes serve the next loop."""
+"""The most recently used executor and its arguments, kept so that the next loop can reuse it."""
 
 
 class PeerdiscoBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[misc]  # untyped
@@ -58,14 +58,19 @@ class PeerdiscoBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[
         """How long the calls of the latest batch took."""
 
     def effective_n_jobs(self, n_jobs: int | None) -> int:
-        """Resolve `n_jobs`; negative values count back from how many calls fit into the cluster."""
+        """Resolve `n_jobs`.
+
+        Negative values count down from the number of calls that the cluster fits.
+        """
         if n_jobs == 0:
             raise ValueError("n_jobs == 0 in Parallel has no meaning")
         if is_in_task():
             return int(ThreadingBackend().effective_n_jobs(n_jobs))
         if n_jobs is not None and n_jobs > 0:
             return n_jobs
-        return max(2, self._fitting(n_jobs or -1))  # with 1, joblib would run the calls itself
+        return max(
+            2, self._resolve_negative(n_jobs or -1)
+        )  # with 1, joblib would run the calls itself
 
     def configure(self, n_jobs: int = 1, parallel: Any = None, **given: Any) -> int:
         """Set up an executor for a `Parallel`, and return how many calls may run at a time."""
@@ -75,10 +80,15 @@ class PeerdiscoBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[
             # `parallel_config` shares one backend among `Parallel`s, and an abort names none.
             raise FallbackToBackend(self._copy_for(parallel, given))
         effective = self.effective_n_jobs(n_jobs)
-        limit = None if n_jobs == -1 else n_jobs if n_jobs > 0 else max(1, self._fitting(n_jobs))
+        if n_jobs == -1:
+            limit = None
+        elif n_jobs > 0:
+            limit = n_jobs
+        else:
+            limit = max(1, self._resolve_negative(n_jobs))
         peer = peerdisco.connect(self.backend_kwargs.get("peer"))
         self._arguments = {"max_workers": limit, **self._settings(), "peer": peer}
-        self._workers = _executor(self._arguments)
+        self._workers = _get_executor(self._arguments)
         return effective
 
     def submit(self, func: Callable[[], Any], callback: Any = None) -> Future[Any]:
@@ -100,21 +110,24 @@ class PeerdiscoBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[
         return results
 
     def batch_completed(self, batch_size: int, duration: float) -> None:
-        """Size batches by their working time: a round trip alone may exceed the ideal duration.
+        """Size batches by their working time, because a round trip may exceed the ideal duration.
 
-        A very long round trip does count, to keep batches of quick calls with large values small.
+        A very long round trip does count, which keeps batches of quick calls with large values
+        small.
         """
         is_long = duration > self.MAX_IDEAL_BATCH_DURATION
         super().batch_completed(batch_size, duration if is_long else self._work_s)
 
     def terminate(self) -> None:
-        workers, self._workers = self._workers, None
+        workers = self._workers
+        self._workers = None
         if workers is not None and self._arguments.keys().isdisjoint(NOT_COMPARABLE):
             _spare.append((workers, self._arguments))
         self.reset_batch_stats()
 
     def abort_everything(self, ensure_ready: bool = True) -> None:
-        workers, self._workers = self._workers, None
+        workers = self._workers
+        self._workers = None
         if workers is not None:
             workers.kill_workers()
         if ensure_ready:
@@ -131,13 +144,14 @@ class PeerdiscoBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[
         return copy
 
     def _settings(self) -> dict[str, Any]:
-        """The executor's keyword arguments, with joblib's thread limit passed as `cpus`."""
-        settings, threads = dict(self.backend_kwargs), self.inner_max_num_threads
+        """Return the executor's keyword arguments, with joblib's thread limit passed as `cpus`."""
+        settings = dict(self.backend_kwargs)
+        threads = self.inner_max_num_threads
         if threads is not None and settings.setdefault("cpus", threads) != threads:
             raise ValueError("cpus and inner_max_num_threads both set the threads: pass only one")
         return settings
 
-    def _fitting(self, n_jobs: int) -> int:
+    def _resolve_negative(self, n_jobs: int) -> int:
         slots = peerdisco.connect(self.backend_kwargs.get("peer")).status().slots
         cpus = self._settings().get("cpus")
         if isinstance(cpus, int) and cpus > 0:  # the executor refuses other values
@@ -145,11 +159,11 @@ class PeerdiscoBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[
         return slots + 1 + n_jobs
 
 
-def _executor(arguments: dict[str, Any]) -> peerdisco.Executor:
-    """Reuse the spare executor if its arguments match; else drop it, ending it, for a new one."""
+def _get_executor(arguments: dict[str, Any]) -> peerdisco.Executor:
+    """Return the spare executor if its arguments match, or else discard it and create a new one."""
     with suppress(IndexError):
-        spare, own = _spare.pop()
-        if arguments.keys().isdisjoint(NOT_COMPARABLE) and arguments == own:
+        spare, spare_arguments = _spare.pop()
+        if arguments.keys().isdisjoint(NOT_COMPARABLE) and arguments == spare_arguments:
             return spare
     return peerdisco.Executor(**arguments)
 

@@ -1,13 +1,13 @@
-"""The job pack: what a client sends so that workers can run its functions.
+"""The job pack, the serialized form of a job that a client sends to the cluster.
 
     8 bytes   MAGIC, with the version in its last byte
     4 bytes   length of the header
     header    CBOR: the JobSpec and the version of cloudpickle that made the payload
     payload   CBOR: two pickles, the functions and the parameters, and files of the program
 
-Daemons read the header only, and everything that can be refused is refused there: another Python
-minor would load the functions and crash when it calls them. Only `peerdisco/worker` unpickles the
-payload. `build` runs at the client, where the functions are; `parse` anywhere.
+Nodes read only the header, which contains everything needed to reject a job. For example, another
+minor version of Python would load the functions, but crash when calling them. Only
+`peerdisco/worker` unpickles the payload. `build` runs in the client, and `parse` can run anywhere.
 """
 
 from __future__ import annotations
@@ -49,10 +49,10 @@ from peerdisco_common.codec import BadMessage, Message, decode, encode
 from peerdisco_common.urls import BLOB, split_token
 
 MAGIC = b"\x89PDJOB\n\x01"
-"""A pack's first bytes, unlike any text. The last is the lowest wire version that can run it."""
+"""The first bytes of a job pack. The last byte is the lowest wire version that can run the job."""
 
 BLOCK_ITEMS_MAX = 1 << 32
-"""The most items in a block, so that the numbers of a job's items fit into 64 bits and JSON."""
+"""The maximum number of items in a block, so that item numbers fit into 64 bits and JSON."""
 PACK_BYTES_MAX = 256 << 20
 
 HEADER_BYTES_MAX = 64 << 20
@@ -63,10 +63,10 @@ NAME = re.compile(r"[A-Za-z0-9_\-@:]{1,256}")
 
 FUNCTION_CHARACTERS_MAX = 60
 OWNER_CHARACTERS_MAX = 255
-"""The limit for owners of tags, since a job's owner also owns tags."""
+"""The maximum length of a job's owner, which is the same as for the owner of a tag."""
 
 ITEMS_MAX = 20 * INPUTS_MAX
-"""Maximum number of reads in decoding a header; a text needs up to three, and a list one."""
+"""The maximum number of reads while decoding a header. A string needs up to three, a list one."""
 
 PLAIN_HEADER_BYTES = 1 << 20
 """A header up to this size cannot exceed `ITEMS_MAX`, and is quick to decode."""
@@ -83,11 +83,11 @@ _HEAD = struct.Struct(">8sI")
 
 
 class BadPack(ValueError):
-    """Not a job pack that can be used here. Nothing of it was unpickled."""
+    """The data is not a usable job pack. None of it was unpickled."""
 
 
 class PythonMismatch(BadPack):
-    """The pack was made by another Python minor than the one that should run it."""
+    """The job pack was built with a different minor version of Python than the node's."""
 
 
 class PackHeader(Message, frozen=True, array_like=True):
@@ -102,7 +102,7 @@ class PackHeader(Message, frozen=True, array_like=True):
 
 
 class Payload(Message, frozen=True, array_like=True):
-    """The pickles of a pack.
+    """The part of a job pack that contains the pickled functions and parameters.
 
     Attributes:
         functions: A pickled mapping from names to functions and options.
@@ -122,7 +122,7 @@ class Payload(Message, frozen=True, array_like=True):
 
 
 class Pack(NamedTuple):
-    """A job pack whose header was read and whose payload was not."""
+    """A job pack's decoded header, and the offset of its payload, which has not been decoded."""
 
     spec: JobSpec
     cloudpickle: str
@@ -130,7 +130,7 @@ class Pack(NamedTuple):
 
 
 def classic_stages(*, maps: bool, reduces: bool, partitions: int | str) -> tuple[StageSpec, ...]:
-    """The stages of a job with a map, a reduce, or both."""
+    """Return the stages of a job that has a map function, a reduce function, or both."""
     stages = [StageSpec("map", Grouping.SPLIT)] if maps else []
     if reduces:
         many = maps and partitions not in (0, 1)
@@ -181,12 +181,13 @@ def build(
     warn: Callable[[str], None] = lambda _: None,
     imports: Imports | None = None,
 ) -> bytes:
-    """Pack a job.
+    """Serialize a job into a job pack.
 
-    `functions` maps the names of the options that go to workers, `params` among them, to their
-    values. The user's own modules are pickled by value. `warn` gets what will differ in the tasks.
-    The spec gets the `libraries` of the functions, and of `imports` that are pickled elsewhere.
-    Raises Unpicklable, and BadPack as `check_new` does.
+    `functions` maps the names of the options that workers need, including `params`, to their
+    values. The user's own modules are pickled by value. `warn` is called about anything that will
+    behave differently in the tasks. The spec records the libraries that the functions import, and
+    those in `imports`, which belong to values pickled elsewhere. Raises Unpicklable, or BadPack as
+    `check_new` does.
     """
     import cloudpickle
 
@@ -209,60 +210,65 @@ def build(
             warn(contents.about_generators())
         if libraries := libraries_of(merged(imports or {}, imports_of(contents)), functions):
             spec = msgspec.structs.replace(spec, libraries=libraries)
+    spec = msgspec.structs.replace(spec, wire=_required_wire(spec, functions, pickles))
+    header = encode(PackHeader(spec, cloudpickle.__version__))
+    return _HEAD.pack(MAGIC[:-1] + bytes([spec.wire]), len(header)) + header + encode(payload)
+
+
+def _required_wire(spec: JobSpec, functions: Mapping[str, Any], pickles: tuple[bytes, ...]) -> int:
+    """Return the lowest wire version whose nodes support everything that the pickles refer to.
+
+    `pickles` contains the pickled functions, followed by the pickled params.
+    """
+
+    def code_mentions(*names: str, prefix: str = "") -> bool:
+        return any(is_named(prefix + name, pickles[:1]) for name in names)
+
+    dataset = "peerdisco.dataset."
     used = {
         Feature.READY_MADE: is_named(READY_MADE_MODULE, pickles),
         Feature.PER_PROCESS: is_named(PER_PROCESS_MODULE, pickles),
         Feature.COUNTERS: is_named("increment_counter", pickles),
         Feature.TABLES: STAGES in functions and any(map(_TABLE_WRITERS.search, pickles)),
-        Feature.DATASETS: any(
-            is_named(one, pickles[:1]) for one in ("skip_unless", "allow_missing_columns")
+        Feature.DATASETS: code_mentions("skip_unless", "allow_missing_columns"),
+        Feature.FINDINGS: code_mentions("peerdisco.dataset", "peerdisco.functions.findings"),
+        Feature.CONTRIBUTIONS: code_mentions("peerdisco.functions.contributions"),
+        Feature.SAFE_WRITES: code_mentions(
+            "sources.filenames", "sources.json_files", "plan.repeatable", prefix=dataset
         ),
-        Feature.FINDINGS: any(
-            is_named(one, pickles[:1])
-            for one in ("peerdisco.dataset", "peerdisco.functions.findings")
+        Feature.CONNECTORS: code_mentions("databases", "sources.delta", prefix=dataset),
+        Feature.SUMMARIES: code_mentions("NumericCells"),
+        Feature.REPARTITION: code_mentions("plan.repartitioning", prefix=dataset),
+        Feature.PARTIAL_VARIANCES: code_mentions("VarianceDivision"),
+        Feature.MORE_FORMATS: code_mentions(
+            "sources.arrow", "sources.csv.nulls", "sources.excel", prefix=dataset
         ),
-        Feature.CONTRIBUTIONS: is_named("peerdisco.functions.contributions", pickles[:1]),
-        Feature.SAFE_WRITES: any(
-            is_named(f"peerdisco.dataset.{one}", pickles[:1])
-            for one in ("sources.filenames", "sources.json_files", "plan.repeatable")
-        ),
-        Feature.CONNECTORS: any(
-            is_named(f"peerdisco.dataset.{one}", pickles[:1])
-            for one in ("databases", "sources.delta")
-        ),
-        Feature.SUMMARIES: is_named("NumericCells", pickles[:1]),
-        Feature.REPARTITION: is_named("peerdisco.dataset.plan.repartitioning", pickles[:1]),
-        Feature.PARTIAL_VARIANCES: is_named("VarianceDivision", pickles[:1]),
-        Feature.MORE_FORMATS: any(
-            is_named(f"peerdisco.dataset.sources.{one}", pickles[:1])
-            for one in ("arrow", "csv.nulls", "excel")
-        ),
-        Feature.SHOWN_RESULTS: is_named("peerdisco.dataflow.remembered", pickles[:1])
-        and is_named("shown_rows", pickles[:1]),
+        Feature.SHOWN_RESULTS: code_mentions("peerdisco.dataflow.remembered")
+        and code_mentions("shown_rows"),
         Feature.ENVIRONMENTS: spec.environment is not None,
     }
     needed = [feature.since for feature, is_used in used.items() if is_used]
-    spec = msgspec.structs.replace(spec, wire=max([spec.wire, *needed]))
-    header = encode(PackHeader(spec, cloudpickle.__version__))
-    return _HEAD.pack(MAGIC[:-1] + bytes([spec.wire]), len(header)) + header + encode(payload)
+    return max([spec.wire, *needed])
 
 
 def is_named(module: str, pickles: tuple[bytes, ...]) -> bool:
-    """Whether a module is named in pickles, other than as a part of a longer word."""
+    """Return True if a name occurs in any of the pickles, other than as part of a longer name."""
     name = module.encode()
     # A pickled string follows its length, whose last byte may look like a letter. The name comes
     # first, since only a pattern that begins with a literal is quick on megabytes of data.
-    before = (b"(?<=%b.{%d})" % (one, len(name)) for one in (rb"\x8c.", rb"X.{4}", rb"[^\w.]"))
+    before = (
+        b"(?<=%b.{%d})" % (prefix, len(name)) for prefix in (rb"\x8c.", rb"X.{4}", rb"[^\w.]")
+    )
     whole = rb"%b(?!\w)(?:%b)" % (re.escape(name), b"|".join(before))
     # A program may have hundreds of modules, and compiling a pattern takes long.
-    return any(name in one and re.search(whole, one, re.DOTALL) for one in pickles)
+    return any(name in data and re.search(whole, data, re.DOTALL) for data in pickles)
 
 
 def parse(data: bytes, *, python: str | None = PYTHON) -> Pack:
-    """Read the header of a pack; the payload follows it, untouched.
+    """Decode the header of a job pack, without touching the payload.
 
-    `python` is the minor that shall run it; None accepts any, for nodes that only pass it on.
-    Raises BadPack, and PythonMismatch naming both minors.
+    `python` is the minor version that must run the job. None accepts any version, for nodes that
+    only pass the pack on. Raises BadPack, or PythonMismatch if the versions differ.
     """
     if len(data) < _HEAD.size:
         raise BadPack(_explain_start(data))
@@ -288,7 +294,7 @@ def parse(data: bytes, *, python: str | None = PYTHON) -> Pack:
 
 
 def check_python(spec: JobSpec, python: str) -> None:
-    """Raise PythonMismatch if the job needs another Python minor and brings no environment."""
+    """Raise PythonMismatch if a job needs another Python version and brings no environment."""
     if spec.environment is None and python not in ("", spec.python):
         raise _mismatch(spec, python)
 
@@ -303,14 +309,14 @@ def _mismatch(spec: JobSpec, python: str) -> PythonMismatch:
 
 
 def header_end(data: bytes) -> int:
-    """The offset at which a pack's header ends, read from the pack's first bytes."""
+    """Return the offset at which a pack's header ends, given the first bytes of the pack."""
     return _HEAD.size + (_HEAD.unpack_from(data)[1] if len(data) >= _HEAD.size else 0)
 
 
 def check_new(spec: JobSpec) -> None:
-    """Raises BadPack for a spec that a new job must not have; every submission is checked here.
+    """Raise BadPack if a new job's spec is invalid. Every submission is checked here.
 
-    Jobs that earlier releases have accepted are not checked, so that they can still be read.
+    Jobs that earlier releases have already accepted are not checked, so they remain readable.
     """
     check_no_tokens(spec.inputs)
     if spec.blocks is not None:
@@ -330,7 +336,9 @@ def check_new(spec: JobSpec) -> None:
     except limits.OverLimit as error:
         raise BadPack(str(error)) from None
     try:
-        for asked in dict.fromkeys(resources_of(spec, n) for n in range(len(spec.stages))):
+        for asked in dict.fromkeys(
+            resources_of(spec, number) for number in range(len(spec.stages))
+        ):
             check_resources(asked)
     except ValueError as error:
         raise BadPack(f"invalid resources of a stage: {error}") from None
@@ -351,7 +359,7 @@ def _check_items(spec: JobSpec) -> None:
 
 
 def check_blocks(blocks: Sequence[Block]) -> None:
-    """Raises BadPack for blocks that no worker could read."""
+    """Raise BadPack if the item blocks of a `peerdisco.map` job are invalid."""
     if len(blocks) > INPUTS_MAX:
         raise BadPack(f"a job's items can have at most {INPUTS_MAX} blocks: use several jobs")
     for block in blocks:
@@ -366,7 +374,7 @@ def check_blocks(blocks: Sequence[Block]) -> None:
 
 
 def check_no_tokens(inputs: Iterable[Iterable[str]]) -> None:
-    """Raises BadPack if an input has a tag's token, since every user can read a job's pack."""
+    """Raise BadPack if an input URL contains a tag's token, since any user can read a pack."""
     for urls in inputs:
         for url in urls:
             tag, token = split_token(url)
@@ -378,7 +386,7 @@ def check_no_tokens(inputs: Iterable[Iterable[str]]) -> None:
                 )
 
 
-def repacked(data: bytes, pack: Pack, spec: JobSpec) -> bytes:
+def replace_spec(data: bytes, pack: Pack, spec: JobSpec) -> bytes:
     """Return a copy of a pack with its spec replaced."""
     header = encode(PackHeader(spec, pack.cloudpickle))
     magic = MAGIC[:-1] + bytes([max(spec.wire, data[len(MAGIC) - 1])])
@@ -386,7 +394,7 @@ def repacked(data: bytes, pack: Pack, spec: JobSpec) -> bytes:
 
 
 async def read_spec(pack: bytes, pythons: Callable[[], Iterable[str]] = tuple) -> JobSpec:
-    """Parse and check a new job's spec; `pythons` lists the nodes' versions. Raises BadPack."""
+    """Parse and validate a new job's spec. `pythons` lists the nodes' versions. Raises BadPack."""
 
     def read() -> JobSpec:
         spec = parse(pack, python=None).spec
@@ -421,9 +429,10 @@ def _header(data: bytes) -> PackHeader:
 
 
 class _CountingReader:
-    """Reads a header, and ends early after `ITEMS_MAX` reads: a few bytes can decode to a gigabyte.
+    """A reader for decoding a header, which reports the end of the data after `ITEMS_MAX` reads.
 
-    Since it is Python code, other threads can run between its reads.
+    The limit is needed because a few bytes can decode to a gigabyte of objects. Since this reader
+    is Python code, other threads can run between its reads.
     """
 
     def __init__(self, data: bytes) -> None:
@@ -433,19 +442,23 @@ class _CountingReader:
 
     def read(self, size: int) -> bytes:
         self.left -= 1
-        start, self._at = self._at, self._at + size
+        start = self._at
+        self._at = self._at + size
         return self._data[start : self._at] if self.left >= 0 else b""
 
     def readable(self) -> bool:
         return True
 
     def seekable(self) -> bool:
-        """False, so that the decoder does not read ahead and every item is counted."""
+        """Return False, so that the decoder does not read ahead and every item is counted."""
         return False
 
 
 def payload(data: bytes, pack: Pack) -> Payload:
-    """The payload of a parsed pack, still pickled. Raises BadPack if it is truncated."""
+    """Return the payload of a parsed pack, without unpickling it.
+
+    Raises BadPack if it is damaged.
+    """
     try:
         return decode(data[pack.payload_offset :], Payload)
     except BadMessage as error:

@@ -1,7 +1,8 @@
-"""Distinguishes a slow seed from an unreachable one, and waits for the slow one.
+"""Distinguishes a slow seed node from an unreachable one, and keeps waiting for a slow seed.
 
-The kernel accepts connections for a busy process, whereas a firewall lets none through. And a node
-also listens for UDP on its port, unlike another program that stays silent there.
+The kernel accepts connections on behalf of a busy process, whereas a firewall lets none through. A
+node also listens for UDP on the same port, which distinguishes it from another program that accepts
+connections and stays silent.
 """
 
 from __future__ import annotations
@@ -19,9 +20,9 @@ from peerdisco_common.addresses import Address, format_address
 from peerdisco_common.background import background
 
 SLOW_SEED_TIMEOUT_S = 120.0
-"""No further try begins after this time."""
+"""How long to keep retrying a slow seed. No new attempt starts after this time."""
 PROMPT_S = 1.0
-"""A seed that takes longer for a TLS handshake is slow."""
+"""A seed is considered slow if its TLS handshake takes longer than this."""
 
 logger = logging.getLogger(__name__)
 
@@ -29,9 +30,10 @@ T = TypeVar("T")
 
 
 async def while_slow(seeds: Sequence[Address], attempt: Callable[[int], Awaitable[T]]) -> T:
-    """Call `attempt` with the try's number, and repeat while it fails and a seed is slow."""
+    """Call `attempt` with increasing numbers from 1, retrying while it fails and a seed is slow."""
     loop = asyncio.get_running_loop()
-    started_at, numbers = loop.time(), itertools.count(1)
+    started_at = loop.time()
+    numbers = itertools.count(1)
     while True:
         slow: list[Address] = []
         async with background() as spawn:
@@ -43,7 +45,8 @@ async def while_slow(seeds: Sequence[Address], attempt: Callable[[int], Awaitabl
                 failure = error
         if not slow or type(failure) is not JoinFailed:
             raise failure
-        names, waited_s = ", ".join(map(format_address, slow)), loop.time() - started_at
+        names = ", ".join(map(format_address, slow))
+        waited_s = loop.time() - started_at
         if waited_s > SLOW_SEED_TIMEOUT_S:
             raise JoinFailed(
                 f"could not join: {names} accepts connections, but has not responded in time for "
@@ -72,7 +75,7 @@ async def _watch(seed: Address, slow: list[Address]) -> None:
 
 
 async def _takes_datagrams(seed: Address) -> bool:
-    """Whether a host accepts a datagram on that port. A node drops it unread."""
+    """Return True unless the host refuses a UDP datagram on the seed's port. A node ignores it."""
     refused = asyncio.Event()
 
     class Probe(asyncio.DatagramProtocol):

@@ -1,7 +1,7 @@
 """Small helpers for map and reduce functions, with the names that Disco gave them.
 
-They run inside workers, for every record, so they are thin over `itertools`. Nothing here knows
-of jobs or nodes.
+They run inside workers for every record, so they are thin wrappers around `itertools`. They do not
+depend on jobs or nodes.
 """
 
 from __future__ import annotations

@@ -201,7 +201,7 @@ def show(name: str, cluster: Cluster, output: Printer) -> None:
     """Show the stages, counters, times and error of a job."""
     from peerdisco.client.errors import JobError, Unavailable
     from peerdisco.client.jobs.progress import may_reuse, reuse_tally, why_nothing_resumed
-    from peerdisco.client.jobs.resumed_job import obstacle_of
+    from peerdisco.client.jobs.resumed_job import find_resume_obstacle
     from peerdisco_common.display import (
         bad_record_tally,
         item_tally,
@@ -247,7 +247,7 @@ def show(name: str, cluster: Cluster, output: Printer) -> None:
         with suppress(Unavailable):
             if not cluster.resumable_stages(view.name):  # the outputs were dropped
                 return
-            if obstacle := obstacle_of(cluster, view):
+            if obstacle := find_resume_obstacle(cluster, view):
                 tell(f"Its finished tasks cannot be taken over, since {obstacle}.")
                 return
         if hint:
@@ -482,7 +482,7 @@ def deref(
     Tags and indexes are expanded, and other URLs are printed unchanged. Without INPUT, the inputs
     are read from standard input.
     """
-    from peerdisco.client.indexes import expand_indexes, resolved
+    from peerdisco.client.indexes import expand_indexes, replica_http_urls
     from peerdisco.client.job import Job
     from peerdisco.client.tagging.tagnames import default_token
     from peerdisco.client.tagging.walking import expand
@@ -494,7 +494,7 @@ def deref(
     else:
         given = [[url if has_scheme(url) else tag_url(url)] for url in inputs] or _listed_inputs()
     entries = expand_indexes(cluster, expand(cluster, given, token=default_token(write=False)))
-    _print_urls([resolved(cluster, urls) if resolve else urls for urls in entries], output)
+    _print_urls([replica_http_urls(cluster, urls) if resolve else urls for urls in entries], output)
 
 
 @job.command(hidden=True)  # for Disco's users; `job show` prints more

@@ -1,7 +1,8 @@
-"""The Python interface: jobs, results and files of a cluster, through any of its nodes.
+"""The Python client for a cluster's jobs, results and files, which works through any node.
 
-It is synchronous and uses the standard library's HTTP client, so it is cheap to import and works
-with any event loop or none. Start reading in `job.py`; failover is in `transport/session.py`.
+The client is synchronous and uses the standard library's HTTP client, so it is cheap to import and
+works with or without an event loop. Start reading at `job.py`. Failover is in
+`transport/session.py`.
 """
 
 from __future__ import annotations

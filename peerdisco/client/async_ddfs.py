@@ -1,7 +1,7 @@
-"""`AsyncDDFS`: the methods of `DDFS` for programs on asyncio.
+"""`AsyncDDFS`, which provides the methods of `DDFS` for asyncio programs.
 
-There is only one implementation: each method here runs the method of `DDFS` in one of asyncio's
-worker threads. Generators become asynchronous iterators, which fetch each item on demand.
+Each method runs the corresponding method of `DDFS` in one of asyncio's worker threads. Generators
+become asynchronous iterators, which fetch each item on demand.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ T = TypeVar("T")
 
 
 class _End:
-    """The sentinel after the last item."""
+    """The type of the sentinel that marks the end of an iterator."""
 
 
 _END = _End()
@@ -34,7 +34,7 @@ async def _in_thread(function: Callable[..., T], /, *args: Any, **kwargs: Any) -
     return await asyncio.to_thread(function, *args, **kwargs)
 
 
-def _awaited(
+def _async_method(
     method: Callable[Concatenate[DDFS, P], T],
 ) -> Callable[Concatenate[AsyncDDFS, P], Coroutine[Any, Any, T]]:
 
@@ -46,20 +46,20 @@ def _awaited(
     return run
 
 
-def _iterated(
+def _async_iterator_method(
     method: Callable[Concatenate[DDFS, P], Iterator[T]],
 ) -> Callable[Concatenate[AsyncDDFS, P], AsyncIterator[T]]:
-    fetched = _fetched(method)
+    generate = _to_async_generator(method)
 
     def run(self: AsyncDDFS, /, *args: P.args, **kwargs: P.kwargs) -> AsyncIterator[T]:
-        return fetched(self.sync, *args, **kwargs)
+        return generate(self.sync, *args, **kwargs)
 
     run.__doc__ = method.__doc__
     run.__name__ = method.__name__
     return run
 
 
-def _fetched(function: Callable[P, Iterator[T]]) -> Callable[P, AsyncIterator[T]]:
+def _to_async_generator(function: Callable[P, Iterator[T]]) -> Callable[P, AsyncIterator[T]]:
     """Wrap a generator function as an asynchronous one that fetches each item in a thread."""
 
     async def run(*args: P.args, **kwargs: P.kwargs) -> AsyncIterator[T]:
@@ -86,10 +86,10 @@ def _fetched(function: Callable[P, Iterator[T]]) -> Callable[P, AsyncIterator[T]
     return run
 
 
-def _abandon(items: Iterator[object], fetched: Future[Any]) -> None:
+def _abandon(items: Iterator[object], fetching: Future[Any]) -> None:
     """Close an abandoned generator, so that it releases its files."""
-    if not fetched.cancelled():
-        fetched.exception()  # asyncio logs exceptions that are never retrieved
+    if not fetching.cancelled():
+        fetching.exception()  # asyncio logs exceptions that are never retrieved
     if isinstance(items, Generator):
         items.close()
 
@@ -110,32 +110,32 @@ class AsyncDDFS:
     def __init__(self, peer: Peer = None, *, token: str | None = None, master: Peer = None) -> None:
         self.sync = DDFS(peer, token=token, master=master)
 
-    push = _awaited(DDFS.push)
-    chunk = _awaited(DDFS.chunk)
-    download = _awaited(DDFS.download)
-    tag = _awaited(DDFS.tag)
-    put = _awaited(DDFS.put)
-    get = _awaited(DDFS.get)
-    history = _awaited(DDFS.history)
-    urls = _awaited(DDFS.urls)
-    http_urls = _awaited(DDFS.http_urls)
-    blobs = _awaited(DDFS.blobs)
-    blobs_of = _awaited(DDFS.blobs_of)
-    exists = _awaited(DDFS.exists)
-    delete = _awaited(DDFS.delete)
-    undelete = _awaited(DDFS.undelete)
-    revert = _awaited(DDFS.revert)
-    drop_versions = _awaited(DDFS.drop_versions)
-    attrs = _awaited(DDFS.attrs)
-    getattr = _awaited(DDFS.getattr)
-    setattr = _awaited(DDFS.setattr)
-    delattr = _awaited(DDFS.delattr)
-    save = _awaited(DDFS.save)
-    walk = _iterated(DDFS.walk)
-    findtags = _iterated(DDFS.findtags)
-    list = _iterated(DDFS.list)
-    pull = _iterated(DDFS.pull)
-    tarblobs = staticmethod(_fetched(DDFS.tarblobs))
+    push = _async_method(DDFS.push)
+    chunk = _async_method(DDFS.chunk)
+    download = _async_method(DDFS.download)
+    tag = _async_method(DDFS.tag)
+    put = _async_method(DDFS.put)
+    get = _async_method(DDFS.get)
+    history = _async_method(DDFS.history)
+    urls = _async_method(DDFS.urls)
+    http_urls = _async_method(DDFS.http_urls)
+    blobs = _async_method(DDFS.blobs)
+    blobs_of = _async_method(DDFS.blobs_of)
+    exists = _async_method(DDFS.exists)
+    delete = _async_method(DDFS.delete)
+    undelete = _async_method(DDFS.undelete)
+    revert = _async_method(DDFS.revert)
+    drop_versions = _async_method(DDFS.drop_versions)
+    attrs = _async_method(DDFS.attrs)
+    getattr = _async_method(DDFS.getattr)
+    setattr = _async_method(DDFS.setattr)
+    delattr = _async_method(DDFS.delattr)
+    save = _async_method(DDFS.save)
+    walk = _async_iterator_method(DDFS.walk)
+    findtags = _async_iterator_method(DDFS.findtags)
+    list = _async_iterator_method(DDFS.list)
+    pull = _async_iterator_method(DDFS.pull)
+    tarblobs = staticmethod(_to_async_generator(DDFS.tarblobs))
 
     # These methods only compute names, so they need no thread.
     safe_name = DDFS.safe_name

@@ -1,4 +1,4 @@
-"""Makes the `CallLimits` of a function from its options, for maps and datasets alike."""
+"""Builds a function's `CallLimits` from the options of `peerdisco.map` or a dataset step."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ CODE_BYTES = 16
 
 
 def limits_of(function: Any, options: Mapping[str, Any]) -> CallLimits | None:
-    """The limits that options ask for; None if the function is called as usual. Raises BadJob."""
+    """Return the call limits that the options request, or None if there are none. Raises BadJob."""
     try:
         fields = checked_limits(options)
     except BadOption as error:
@@ -39,7 +39,11 @@ def limits_of(function: Any, options: Mapping[str, Any]) -> CallLimits | None:
 
 
 def with_code(limits: CallLimits, function: Any, cluster: Cluster, files: object) -> CallLimits:
-    """Add the hash of a function and its `files`. Raises BadJob if it may not use the results."""
+    """Return the limits with a hash of the function and its `files`, if results are memoized.
+
+    Raises BadJob if the function cannot be pickled, or may not use the results stored under its
+    `remember` name.
+    """
     if not limits.remember:
         return limits
     from peerdisco.client.function_notes import describe
@@ -49,14 +53,16 @@ def with_code(limits: CallLimits, function: Any, cluster: Cluster, files: object
         function = function.peerdisco_code
     try:
         with PICKLING, own_modules_by_value():
-            whole = LastingFingerprint((function, files or None))
-            parts = describe(function, files, whole)
+            fingerprint = LastingFingerprint((function, files or None))
+            parts = describe(function, files, fingerprint)
     except Unkeyable as error:
         raise BadJob(
             f"{limits.function} cannot be sent to the nodes: {error}. {CLIENT_HINT}; or "
             "build it in a class for peerdisco.per_process"
         ) from None
-    limits = replace(limits, code=whole.digest[:CODE_BYTES].hex(), description=encode_note(parts))
+    limits = replace(
+        limits, code=fingerprint.digest[:CODE_BYTES].hex(), description=encode_note(parts)
+    )
     if RUNNING.facts is not None:
         limits = replace(limits, parent=RUNNING.facts.jobname)
     stored = listing_of(cluster, limits.remember)
@@ -81,12 +87,15 @@ def _warn_of_local_results(name: str) -> None:
 
 
 def with_env(files: object, env: object) -> object:
-    """Return what counts as part of a function's code. Without `env`, its hash is that of 0.5.0."""
+    """Combine a job's files and `env` into the value that is hashed along with its function.
+
+    Without `env`, the hash is the same as in release 0.5.0.
+    """
     return (files or None, env) if env else files
 
 
 def files_sent(required_files: object, env: object = None) -> object:
-    """The checked `required_files` of a job, with their contents, and its `env`. Raises BadJob."""
+    """Validate `required_files` and `env`, and return them as `with_env` does. Raises BadJob."""
     try:
         values = checked({"required_files": required_files, "env": env})
         return with_env(values.get("required_files"), values.get("env"))
@@ -95,14 +104,14 @@ def files_sent(required_files: object, env: object = None) -> object:
 
 
 def spent_by(cluster: Cluster, job: str) -> dict[int, int]:
-    """What each function has used of its `max_calls` in a job, and in those before that."""
+    """Return how many of its `max_calls` each step has used in a job and its predecessors."""
     with suppress(NotFound):  # resuming says so better
-        return {one.step: max(one.spent, one.made) for one in cluster.job(job).calls}
+        return {calls.step: max(calls.spent, calls.made) for calls in cluster.job(job).calls}
     return {}
 
 
 def listing_of(cluster: Cluster, name: str) -> Listing:
-    """Return what is stored under a `remember` name."""
+    """Return the listing of the memoized results stored under a `remember` name."""
     if cluster.ends_with_us:
         from peerdisco.host.storage.folder_memo_store import FolderMemoStore  # it needs asyncio
 

@@ -1,4 +1,4 @@
-"""The REST API as methods: `Job`, `DDFS` and the command line are built on it."""
+"""`Cluster`, which wraps the REST API in methods. `Job`, `DDFS` and the CLI are built on it."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from numbers import Integral
 from types import NoneType
 from urllib.parse import quote
 
-from peerdisco.client.earlier_nodes import filtered, newer_release, newer_route
+from peerdisco.client.earlier_nodes import filter_job_page, newer_release, newer_route
 from peerdisco.client.errors import BadInput, BadJob, NotFound, Refused, Unavailable
 from peerdisco.client.local_jobs import LOCAL_JOBS
 from peerdisco.client.names import owner, unique_job_name
@@ -20,7 +20,7 @@ from peerdisco.client.reused_answers import ask_once
 from peerdisco.client.runs.current import Steps, current_attempt
 from peerdisco.client.schedules import ProgramUpload, Schedules
 from peerdisco.client.secrets import Secrets
-from peerdisco.client.storage.chunks import size_for
+from peerdisco.client.storage.chunks import choose_chunk_size
 from peerdisco.client.tagging.tagnames import default_token
 from peerdisco.client.tokens import Tokens
 from peerdisco.client.transport.connection import Body
@@ -94,12 +94,15 @@ from peerdisco_common.rest.upkeep import (
 )
 
 NO_NODE_FITS = 422
-"""The status with which a job is refused for the resources that it asks for."""
+"""The HTTP status with which a job is rejected if no node has the resources that it requests."""
 SUBMIT_TIMEOUT_S = 60.0
 COUNT_TIMEOUT_S = 120.0
 """The timeout of requests that make the nodes count their data."""
 FIND_TIMEOUT_S = 2.0
-"""Limits the search for a blob: while a node is down, no other can confirm that it is missing."""
+"""The timeout of a blob search.
+
+While a node is down, no other can confirm that a blob is missing.
+"""
 CACHE = "/api/v1/cache"
 PAGE_SIZE = 1000
 LIST_PAUSES_S = (0.1, 1.0, 3.0, 6.0)
@@ -154,7 +157,7 @@ class Cluster:
 
     def chunk_bytes(self, total: int) -> int:
         """Return the recommended chunk size in bytes for a job that reads `total` bytes."""
-        return size_for(total, self.slots())
+        return choose_chunk_size(total, self.slots())
 
     @property
     def real(self) -> Cluster:
@@ -289,7 +292,7 @@ class Cluster:
         query |= {"state": state, "owner": owner, "name": name}
         timeout_s = RESPONSE_TIMEOUT_S + 2 * wait_s
         page = self.session.call("GET", "/api/v1/jobs", JobPage, query=query, timeout_s=timeout_s)
-        return filtered(page, state, owner, name)
+        return filter_job_page(page, state, owner, name)
 
     def all_jobs(self, prefix: str = "") -> Iterator[JobSummary]:
         """Yield all jobs whose names start with `prefix`, newest first.
@@ -297,7 +300,8 @@ class Cluster:
         Raises:
             Unavailable: Some nodes do not respond. Use `job_pages` to accept an incomplete list.
         """
-        after, pauses = "", iter(LIST_PAUSES_S)
+        after = ""
+        pauses = iter(LIST_PAUSES_S)
         while True:
             page = self.jobs(prefix=prefix, after=after, limit=PAGE_SIZE)
             if page.incomplete:
@@ -309,7 +313,8 @@ class Cluster:
                 time.sleep(pause)  # noqa: TID251 - a client, not a node
                 continue
             yield from page.jobs
-            after, pauses = page.next, iter(LIST_PAUSES_S)
+            after = page.next
+            pauses = iter(LIST_PAUSES_S)
             if not after:
                 return
 
@@ -364,7 +369,10 @@ class Cluster:
         Raises:
             Refused: The job is closed and did not accept the items (status 409).
         """
-        new = (NewBlock(count=b.count, url=b.url, data=b.data, values=b.values) for b in blocks)
+        new = (
+            NewBlock(count=block.count, url=block.url, data=block.data, values=block.values)
+            for block in blocks
+        )
         body = NewItems(first=first, blocks=tuple(new), close=close)
         self.session.command("POST", f"{self._locate_job(name)}/items", value=body)
 
@@ -386,7 +394,8 @@ class Cluster:
             said_after: If set, include the warnings that calls issued after this event number.
             lines: Whether to include the lines that calls printed along with the warnings.
         """
-        path, query = f"{self._locate_job(name)}/batches", {"after": after, "wait_s": wait_s}
+        path = f"{self._locate_job(name)}/batches"
+        query = {"after": after, "wait_s": wait_s}
         if said_after is not None:
             query |= {"said_after": said_after, "lines": int(lines)}
         with WAITS.waiting_for(name, wait_s):
@@ -446,7 +455,7 @@ class Cluster:
 
         Pass `job` or `owner` to list only the stages of matching jobs.
         """
-        query = _given(job=job, owner=owner)
+        query = _without_none(job=job, owner=owner)
         return self.session.call("GET", CACHE, CacheList, query=query, timeout_s=COUNT_TIMEOUT_S)
 
     def drop_cache(
@@ -470,7 +479,7 @@ class Cluster:
             owner: Delete only the outputs of this owner's jobs.
             everything: Whether to delete the cached outputs of all jobs.
         """
-        query = _given(job=job, stage=stage, task=task, input=input, owner=owner)
+        query = _without_none(job=job, stage=stage, task=task, input=input, owner=owner)
         query |= {"all": 1} if everything else {}
         return self.session.call("DELETE", CACHE, Dropped, query=query, timeout_s=COUNT_TIMEOUT_S)
 
@@ -526,19 +535,19 @@ class Cluster:
         for name in names:
             Steps.current.work.excuse_job(name)
         for start in range(0, len(names), PURGES_MAX):
-            some = JobNames(jobs=tuple(names[start : start + PURGES_MAX]))
+            batch = JobNames(jobs=tuple(names[start : start + PURGES_MAX]))
             try:
                 path = "/api/v1/purges"
                 self.session.call(
                     "POST",
                     path,
                     NoneType,
-                    value=some,
+                    value=batch,
                     headers=_user_header(),
                     timeout_s=COUNT_TIMEOUT_S,
                 )
             except NotFound:  # a node of an earlier release
-                for name in some.jobs:
+                for name in batch.jobs:
                     self.purge(name)
 
     def needed_jobs(self, names: Sequence[str]) -> dict[str, str]:
@@ -547,7 +556,8 @@ class Cluster:
         Returns a dictionary that maps the name of each needed job to the reason.
         """
         self._publish(names)
-        path, jobs = "/api/v1/retention/needed", JobNames(jobs=tuple(names))
+        path = "/api/v1/retention/needed"
+        jobs = JobNames(jobs=tuple(names))
         needed = self.session.call("POST", path, NeededJobs, value=jobs, timeout_s=COUNT_TIMEOUT_S)
         return needed.reasons
 
@@ -637,7 +647,8 @@ class Cluster:
         """
         query = {"prefix": prefix, "sort": sort, "first": first, "limit": limit}
         query |= {"wait_s": wait_s, "refresh": int(refresh)}
-        path, timeout_s = "/api/v1/usage/tree", RESPONSE_TIMEOUT_S + wait_s
+        path = "/api/v1/usage/tree"
+        timeout_s = RESPONSE_TIMEOUT_S + wait_s
         with newer_release("sizes by prefix"):
             return self.session.call("GET", path, TreePage, query=query, timeout_s=timeout_s)
 
@@ -718,7 +729,8 @@ class Cluster:
         Raises:
             NotFound: The tag does not exist, or the version is no longer retained.
         """
-        path, headers = _tag_path(name), _token_header(token)
+        path = _tag_path(name)
+        headers = _token_header(token)
         if version is None:
             return self.session.call("GET", path, TagView, headers=headers)
         path += f"/versions/{_check_version(version)}"
@@ -749,7 +761,8 @@ class Cluster:
         With `complete=True`, the result also contains all older retained versions, including those
         of deleted tags with the same name.
         """
-        path, headers = f"{_tag_path(name)}/history", _token_header(token)
+        path = f"{_tag_path(name)}/history"
+        headers = _token_header(token)
         page = self.session.call("GET", path, TagHistory, headers=headers)
         events = list(page.events)
         while complete and (before := page.next):
@@ -775,13 +788,15 @@ class Cluster:
             events = self.tag_history(name, token=token).events
             if_version = events[0].version if events else None
         change = Revert(version=version, if_version=if_version)
-        path, headers = f"{_tag_path(name)}/revert", self._change_headers(token)
+        path = f"{_tag_path(name)}/revert"
+        headers = self._change_headers(token)
         with newer_route("versions of tags"):
             return self.session.call("POST", path, TagView, value=change, headers=headers)
 
     def drop_tag_versions(self, name: str, *, token: str | None = None) -> None:
         """Permanently delete the earlier versions of a tag."""
-        path, headers = f"{_tag_path(name)}/versions", self._change_headers(token)
+        path = f"{_tag_path(name)}/versions"
+        headers = self._change_headers(token)
         with newer_route("versions of tags"):
             self.session.command("DELETE", path, headers=headers)
 
@@ -860,7 +875,8 @@ class Cluster:
 
     def undelete_tag(self, name: str, *, token: str | None = None) -> TagView:
         """Restore a deleted tag."""
-        path, headers = f"{_tag_path(name)}/undelete", self._change_headers(token)
+        path = f"{_tag_path(name)}/undelete"
+        headers = self._change_headers(token)
         return self.session.call("POST", path, TagView, headers=headers)
 
     def set_attribute(self, name: str, key: str, value: str, *, token: str | None = None) -> None:
@@ -885,7 +901,8 @@ class Cluster:
         self, name: str, kind: TagTokenKind, value: str | None, *, token: str | None = None
     ) -> None:
         """Set a tag's read token or write token. Pass None as `value` to remove the token."""
-        path, headers = f"{_tag_path(name)}/tokens/{kind.value}", self._change_headers(token)
+        path = f"{_tag_path(name)}/tokens/{kind.value}"
+        headers = self._change_headers(token)
         if value is None:
             self.session.command("DELETE", path, headers=headers)
         else:
@@ -897,8 +914,9 @@ class Cluster:
         return f"/api/v1/jobs/{quote(name, safe='')}"
 
     def _publish(self, names: Iterable[str]) -> None:
-        for name in names if self.session.is_embedded else ():
-            LOCAL_JOBS.publish(name)
+        if self.session.is_embedded:
+            for name in names:
+                LOCAL_JOBS.publish(name)
 
     def _next_sequence(self) -> int:
         with self._lock:
@@ -938,7 +956,7 @@ def _node_path(name: str) -> str:
     return f"/api/v1/nodes/{quote(name, safe='')}"
 
 
-def _given(**values: object) -> dict[str, object]:
+def _without_none(**values: object) -> dict[str, object]:
     return {name: value for name, value in values.items() if value is not None}
 
 

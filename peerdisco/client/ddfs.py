@@ -1,8 +1,8 @@
-"""`DDFS`: the replicated file system, as seen by a program.
+"""`DDFS`, the client for the cluster's replicated file system.
 
-A blob is immutable bytes; a tag is a named, mutable list of blobs and of other tags, newest first.
-Methods and their arguments have Disco's names and order. `tagging/tagnames.py` has the ways to
-name a tag, `storage/` turns inputs into blobs, and `async_ddfs.py` has these methods for asyncio.
+A blob is immutable bytes. A tag is a named, mutable list of blobs and other tags, newest first. The
+methods and their arguments have the same names and order as in Disco. `tagging/tagnames.py` parses
+tag names, `storage/` turns inputs into blobs, and `async_ddfs.py` provides the methods for asyncio.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ from peerdisco.client.storage.sources import (
     NamedFile,
     SpooledInput,
     UploadSource,
-    rejoined,
+    rejoin_chunks,
     source_of,
     sources_of,
 )
@@ -63,7 +63,7 @@ if TYPE_CHECKING:
     from peerdisco.client.storage.chunk_contents import Reader
 
 REMOTE_SCHEMES = (BLOB, DISCO, *WEB)
-"""Prefixes of URLs that mean the same on every machine."""
+"""The prefixes of URLs that refer to the same data on every machine."""
 GZIP_LEVEL = 2
 RETRIES = 10
 """Disco's default for `retries`."""
@@ -71,12 +71,12 @@ LIST_PAGE = 10_000
 BATCH_BYTES_MAX = 30 << 20
 """Maximum size of the entries in one request; a node accepts 32 MiB."""
 TOKENS = {"ddfs:read-token": TagTokenKind.READ, "ddfs:write-token": TagTokenKind.WRITE}
-"""The attributes that stand for a tag's tokens, as in Disco."""
+"""The special attributes through which a tag's tokens are read and set, as in Disco."""
 URLS = "ddfs:urls"
 """The read-only attribute that contains a tag's entries."""
 
 Urls = Iterable[str | Sequence[str]]
-"""Entries of a tag: a URL, or the URLs of the replicas of one blob or file."""
+"""The entries of a tag. Each entry is a URL, or the replica URLs of one blob or file."""
 
 
 class Tag(TagView, frozen=True, kw_only=True):
@@ -191,7 +191,8 @@ class DDFS:
 
     def _update(self, ref: TagRef, token: str | None) -> Update:
         token = self.write_token(ref, token)
-        get, tag = partial(self.get, ref.name, token), partial(self.tag, ref.name, token=token)
+        get = partial(self.get, ref.name, token)
+        tag = partial(self.tag, ref.name, token=token)
         return Update(ref.name, get, tag)
 
     def _push_batch(
@@ -253,16 +254,15 @@ class DDFS:
             A pair of the updated tag and the new entries. Its `left_out` attribute lists the files
             for which `update` found no new chunks.
         """
-        from peerdisco.client.storage.chunk_contents import (
-            chunking_of,  # slow to import: the decompressors
-        )
+        # These modules are slow to import, because they load the decompressors.
+        from peerdisco.client.storage.chunk_contents import parse_chunking
         from peerdisco.client.storage.chunking import former_urls, store
 
         del forceon, retries
         check_durability(durability)
         ref = parse_tag(tag)
-        chunking = chunking_of(format, reader, chunk_size, max_record_size, encoding)
-        sources = rejoined(self._expanded(_listed(files)), chunking.has_rows)
+        chunking = parse_chunking(format, reader, chunk_size, max_record_size, encoding)
+        sources = rejoin_chunks(self._expand_tags(_as_file_list(files)), chunking.has_rows)
         changes = self._update(ref, token) if update else None
         if changes is not None:
             former = partial(former_urls, self.cluster, chunking=chunking)
@@ -361,14 +361,16 @@ class DDFS:
         entries = self.blobs_of(self.get(tag, sent_token), ignore_missing=False, token=sent_token)
         return download(self.cluster, ref.name, entries, Path(folder), overwrite, progress)
 
-    def _expanded(self, files: list[File | NamedFile]) -> list[UploadSource]:
+    def _expand_tags(self, files: list[File | NamedFile]) -> list[UploadSource]:
         """Return the inputs as upload sources, with each tag replaced by its blobs."""
         expanded: list[UploadSource] = []
         for file in files:
             if isinstance(file, str) and istag(file):
                 for replicas in map(as_stored, self.blobs(file, ignore_missing=False)):
                     known = file_name(replicas)
-                    blob = source_of((_remote(replicas[0], file), known.name if known else ""))
+                    blob = source_of(
+                        (_require_remote(replicas[0], file), known.name if known else "")
+                    )
                     expanded.append(replace(blob, part=known.part if known else None))
             else:
                 expanded.append(source_of(file))
@@ -390,7 +392,7 @@ class DDFS:
         tag = self.job_tag(jobname)
         named = [
             (source.file, source.blob_name and self.job_blob(jobname, source.blob_name))
-            for source in sources_of(_listed(files))
+            for source in sources_of(_as_file_list(files))
         ]
         self.push(tag, named, update=True, token=token)
         return tag
@@ -691,7 +693,7 @@ class DDFS:
                     if content is not None:
                         name = member.name + (".gz" if compress else "")
                         name = safe_name(name) if safe_names else name
-                        yield name, _spooled(content, name, compress=compress), member.size
+                        yield name, _spool(content, name, compress=compress), member.size
         except Exception as error:
             if not isinstance(error, tarfile.TarError) and not is_damage(error):
                 raise
@@ -737,7 +739,8 @@ class DDFS:
             Unavailable: Some nodes did not respond, so names may be missing. This error is raised
                 after the known names have been yielded.
         """
-        after, missing = "", 0
+        after = ""
+        missing = 0
         while True:
             page = self.cluster.tags(prefix=prefix, after=after, limit=LIST_PAGE, deleted=deleted)
             missing = max(missing, page.missing)
@@ -791,13 +794,13 @@ def _sources(files: File | Iterable[File | NamedFile], *, distinct: bool) -> Ite
 
     An iterator is consumed lazily, since it may yield more open files than a process may have.
     """
-    check = _distinct if distinct else iter
+    check = _check_distinct_names if distinct else iter
     if isinstance(files, Iterator) and not hasattr(files, "read"):
         return check(map(source_of, files))
-    return iter(list(check(sources_of(with_tables(_listed(files))))))
+    return iter(list(check(sources_of(with_tables(_as_file_list(files))))))
 
 
-def _distinct(sources: Iterable[UploadSource]) -> Iterator[UploadSource]:
+def _check_distinct_names(sources: Iterable[UploadSource]) -> Iterator[UploadSource]:
     """Yield the upload sources, raising BadInput if two of them have the same blob name.
 
     A push with `update=True` would otherwise silently skip the second file.
@@ -815,7 +818,7 @@ def _distinct(sources: Iterable[UploadSource]) -> Iterator[UploadSource]:
         yield source
 
 
-def _remote(url: str, tag: str) -> str:
+def _require_remote(url: str, tag: str) -> str:
     """Return a tag entry's URL unchanged, or raise BadInput if it could refer to a local file.
 
     Otherwise anyone who may change the tag could make us upload any file that we can read.
@@ -828,13 +831,13 @@ def _remote(url: str, tag: str) -> str:
     )
 
 
-def _listed(files: File | Iterable[File | NamedFile]) -> list[File | NamedFile]:
+def _as_file_list(files: File | Iterable[File | NamedFile]) -> list[File | NamedFile]:
     is_many = isinstance(files, Iterable) and not isinstance(files, str | bytes)
     single = not is_many or hasattr(files, "read")
     return [cast("File", files)] if single else list(cast("Iterable[File | NamedFile]", files))
 
 
-def _spooled(content: IO[bytes], name: str, *, compress: bool) -> IO[bytes]:
+def _spool(content: IO[bytes], name: str, *, compress: bool) -> IO[bytes]:
     import gzip
 
     spool = SpooledInput.make()

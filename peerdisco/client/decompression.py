@@ -1,6 +1,6 @@
-"""Compressed inputs of the client, recognised by their first bytes and read decompressed.
+"""Detects compressed inputs by their first bytes, and decompresses them in the client.
 
-A truncated or damaged input is an error, never a shorter input.
+A truncated or damaged input raises an error, and never appears as a shorter input.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ def decompressed(file: BinaryIO, name: str, *, archives: bool = False) -> Iterat
     Damage found inside the `with` block raises BadInput. So does an unsupported format, unless
     `archives` is set; then the file is yielded unchanged.
     """
-    with spooled(file) as (head, whole), damage_named(name):
+    with spooled(file) as (head, whole), report_damage(name):
         yield compression.open_decompressed(head, whole, name, archives=archives)
 
 
@@ -50,8 +50,8 @@ def spooled(file: BinaryIO) -> Iterator[tuple[bytes, BinaryIO]]:
 
 
 @contextmanager
-def damage_named(name: str) -> Iterator[None]:
-    """Turn the errors for a damaged or unsupported file into BadInput."""
+def report_damage(name: str) -> Iterator[None]:
+    """Convert the errors from a damaged or unsupported file to BadInput, naming the file."""
     try:
         yield
     except UnreadableKind as error:

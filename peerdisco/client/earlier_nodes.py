@@ -16,7 +16,10 @@ _UNKNOWN_ROUTE = ("page not found", "there is nothing at this address")
 
 @contextmanager
 def newer_release(feature: str) -> Iterator[None]:
-    """Report a 404 as a feature that the node's release lacks; for routes with no other 404."""
+    """Report a 404 as a feature that the node's release lacks.
+
+    Use it for routes with no other 404.
+    """
     try:
         yield
     except NotFound:
@@ -25,7 +28,7 @@ def newer_release(feature: str) -> Iterator[None]:
 
 @contextmanager
 def newer_route(feature: str) -> Iterator[None]:
-    """Like `newer_release`, for routes that also report missing things with a 404."""
+    """Report an unknown route as a feature that the node lacks, but pass on other 404s."""
     try:
         yield
     except NotFound as error:
@@ -34,8 +37,8 @@ def newer_route(feature: str) -> Iterator[None]:
         raise Refused(400, f"the release of this node has no {feature}: {_REMEDY}") from None
 
 
-def filtered(page: JobPage, state: str, owner: str, name: str) -> JobPage:
-    """Filter a page of jobs here if its node, of an earlier release, has ignored the filters."""
+def filter_job_page(page: JobPage, state: str, owner: str, name: str) -> JobPage:
+    """Filter a page of jobs in the client if an older node has ignored the filters."""
     if not page.jobs or page.jobs[0].outcome is not None:
         return page
     states = set(state.split(",") if state else JobState)

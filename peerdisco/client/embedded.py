@@ -1,7 +1,8 @@
-"""A one-node cluster inside the client's process, for programs that find no other or ask for it.
+"""Starts a one-node cluster inside the client's process, on request or if no other is found.
 
-The node has its own thread, its own event loop and a temporary data directory; it is stopped, and
-its data deleted, when the process exits. It survives no failure, and prints a notice at its start.
+The node has its own thread, its own event loop and a temporary data directory. When the process
+exits, the node stops and its data is deleted. It has no fault tolerance, and prints a notice when
+it starts.
 """
 
 from __future__ import annotations

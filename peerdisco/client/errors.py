@@ -38,11 +38,11 @@ class JobError(PeerdiscoError):
         self.error = error
 
     def __str__(self) -> str:
-        """The message, with the user's traceback from the node, escaped for a terminal."""
+        """Return the message with the user's traceback from the node, escaped for a terminal."""
         return escape_text("\n".join(filter(None, [self._text(), self.hint])))
 
     def _render_traceback_(self) -> list[str]:
-        """What IPython shows: the user's frames on the node, and none of the client."""
+        """Return the traceback for IPython: the user's frames on the node, not the client's."""
         if self.error is None or not self.error.traceback:
             return f"{type(self).__name__}: {self}".splitlines()
         heading = f"Job {self.args[0]} failed"
@@ -59,8 +59,8 @@ class JobError(PeerdiscoError):
         if self.error is None:
             return heading
         lines = [heading, *self.circumstances(with_input=True)]
-        said = self.message + self.error.traceback
-        if "No module named" in said and "packages=" not in said:  # nodes of earlier releases
+        text = self.message + self.error.traceback
+        if "No module named" in text and "packages=" not in text:  # nodes of earlier releases
             lines.append(
                 "  Your own modules are sent with the job if the program that submits it can "
                 "import them; name those that no import statement mentions in "
@@ -71,9 +71,10 @@ class JobError(PeerdiscoError):
         return "\n".join(lines)
 
     def circumstances(self, *, with_input: bool = False) -> list[str]:
-        """Return lines that say where the job failed: task, node, input and record.
+        """Return lines that describe where the job failed: the task, node, input and record.
 
-        The line of the file replaces the last two if it is known, unless `with_input`.
+        If the position in the input file is known, it replaces the input and record, unless
+        `with_input` is set.
         """
         error = self.error
         if error is None:
@@ -110,7 +111,7 @@ class Refused(CommError):
         self.message = message
 
     def __str__(self) -> str:
-        """The node's message, escaped for a terminal."""
+        """Return the node's message, escaped for a terminal."""
         return escape_text(self.message)
 
 
@@ -152,7 +153,7 @@ class WriteConflict(JobError, BadJob):
 
 
 class WrongCluster(PeerdiscoError):
-    """The peer cannot prove that it belongs to the cluster of the client string."""
+    """The node cannot prove that it belongs to the cluster named in the client string."""
 
     exit_code = 4
 
@@ -194,7 +195,7 @@ __all__ = [
 
 @contextmanager
 def as_bad_input() -> Iterator[None]:
-    """Raise BadInput for records that do not fit what the caller wants to make of them."""
+    """Convert BadRecord, raised when records do not fit a requested format, to BadInput."""
     from peerdisco.dataflow.errors import BadRecord  # its package loads zstandard
 
     try:

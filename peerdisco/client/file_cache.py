@@ -1,6 +1,6 @@
-"""Keeps what the planner has read from files, so that the next action need not read it again.
+"""Caches the file metadata that the planner has read, so that later actions can reuse it.
 
-Each key names one version of a file: a blob, which never changes, or a path with its size and
+Each key identifies one version of a file: a blob, which never changes, or a path with its size and
 modification time.
 """
 
@@ -17,7 +17,7 @@ T = TypeVar("T")
 BYTES_MAX = 32 << 20
 ENTRY_BYTES_MAX = 4 << 20
 ENTRY_OVERHEAD_BYTES = 300
-"""The limits of the cache and of one entry, and the estimated size of an entry without a value."""
+"""The size limits of the cache and of one entry, and the estimated overhead of each entry."""
 
 
 class FileCache:

@@ -81,8 +81,8 @@ _shows_folders = ContextVar("shows_folders", default=True)
 
 
 @contextmanager
-def _folders(*, shown: bool) -> Iterator[None]:
-    """Choose whether fsspec's own methods, which call ours, see into tags of Parquet files."""
+def _showing_folders(*, shown: bool) -> Iterator[None]:
+    """Set whether fsspec's inherited methods see the Parquet files inside tags, for this block."""
     before = _shows_folders.set(shown)
     try:
         yield
@@ -91,17 +91,21 @@ def _folders(*, shown: bool) -> Iterator[None]:
 
 
 class _PinsCluster(type(AbstractFileSystem)):  # type: ignore[misc]  # fsspec has no types
-    """Fills in the default `peer`: fsspec caches, compares and pickles file systems by argument."""
+    """A metaclass that fills in the default `peer`, as fsspec caches and pickles by arguments."""
 
     def __call__(cls, *args: Any, **kwargs: Any) -> Any:
         given = kwargs | dict(zip(("peer", "token"), args, strict=False))
-        options = apply_config(cls, {key: it for key, it in given.items() if it is not None})
+        options = apply_config(
+            cls, {key: value for key, value in given.items() if value is not None}
+        )
         options["peer"] = options.get("peer") or _default_peer()
-        made = super().__call__(**options)
-        if made.ddfs.cluster.session.is_replaced:  # new objects use the cluster that is there now
+        filesystem = super().__call__(**options)
+        if (
+            filesystem.ddfs.cluster.session.is_replaced
+        ):  # new objects use the cluster that is there now
             cls.clear_instance_cache()
-            made = super().__call__(**options)
-        return made
+            filesystem = super().__call__(**options)
+        return filesystem
 
 
 def _default_peer() -> str:
@@ -161,13 +165,13 @@ class DDFSFileSystem(AbstractFileSystem, metaclass=_PinsCluster):  # type: ignor
         path = self._strip_protocol(path)
         found: dict[tuple[str, str], dict[str, Any]] = {}
         start = len(path) + 1 if path else 0
-        for name in self._below(path):
+        for name in self._iter_paths_below(path):
             child, slash, _rest = name[start:].partition("/")
-            entry = (_directory if slash else _listed)(name[:start] + child)
+            entry = (_directory if slash else _file_without_size)(name[:start] + child)
             found.setdefault((entry["name"], entry["type"]), entry)
         if not found and path:
             if files := self._files_in(path):
-                return list(map(_listed, files)) if detail else files
+                return list(map(_file_without_size, files)) if detail else files
             return [self.info(path)] if detail else [self.info(path)["name"]]
         entries = [found[key] for key in sorted(found)]
         return entries if detail else list(dict.fromkeys(entry["name"] for entry in entries))
@@ -190,17 +194,18 @@ class DDFSFileSystem(AbstractFileSystem, metaclass=_PinsCluster):  # type: ignor
         path = self._strip_protocol(path)
         found: dict[str, dict[str, Any]] = {}
         start = len(path) + 1 if path else 0
-        for name in self._below(path):
+        for name in self._iter_paths_below(path):
             parts = name[start:].split("/")
-            for depth in range(1, len(parts)) if withdirs else ():
-                folder = name[:start] + "/".join(parts[:depth])
-                if maxdepth is None or depth <= maxdepth:
-                    found.setdefault(folder, _directory(folder))
+            if withdirs:
+                for depth in range(1, len(parts)):
+                    folder = name[:start] + "/".join(parts[:depth])
+                    if maxdepth is None or depth <= maxdepth:
+                        found.setdefault(folder, _directory(folder))
             if maxdepth is None or len(parts) <= maxdepth:
-                found[name] = _listed(name)
+                found[name] = _file_without_size(name)
         if path and self.ddfs.exists(tag_of(path)):
             files = self._files_in(path)
-            found |= {name: _listed(name) for name in files or [path]}
+            found |= {name: _file_without_size(name) for name in files or [path]}
             if files and withdirs:
                 found[path] = _directory(path)
         elif path and found and withdirs:
@@ -219,13 +224,13 @@ class DDFSFileSystem(AbstractFileSystem, metaclass=_PinsCluster):  # type: ignor
         parent, _, pattern = self._strip_protocol(path).rpartition("/")
         searches = pattern.endswith(EXTENSION) if has_magic(parent) else has_magic(pattern)
         searches = searches and parent and _shows_folders.get() and not str(path).endswith("/")
-        with _folders(shown=_shows_folders.get() and not has_magic(str(path))):
+        with _showing_folders(shown=_shows_folders.get() and not has_magic(str(path))):
             found = super().glob(path, maxdepth, detail=True, **kwargs)
             tags = {parent.removesuffix("/**")} if searches else set()
             if searches and has_magic(parent):
-                for one in {parent, *tags}:
-                    tags.update(super().glob(one, maxdepth, withdirs=False))
-        tags -= {*found, *(str(one) for name in found for one in PurePosixPath(name).parents)}
+                for tag_pattern in {parent, *tags}:
+                    tags.update(super().glob(tag_pattern, maxdepth, withdirs=False))
+        tags -= {*found, *(str(folder) for name in found for folder in PurePosixPath(name).parents)}
         for tag in sorted(tags):
             try:
                 names = self._folder(tag).files
@@ -235,7 +240,7 @@ class DDFSFileSystem(AbstractFileSystem, metaclass=_PinsCluster):  # type: ignor
                 warnings.warn(f"{tag} was not searched for {pattern}: {error}", stacklevel=2)
                 continue
             files = (f"{tag}/{name}" for name in names if fnmatchcase(name, pattern))
-            found |= {file: _listed(file) for file in files}
+            found |= {file: _file_without_size(file) for file in files}
         return dict(sorted(found.items())) if detail else sorted(found)
 
     def _folder(self, path: str, tag: TagView | None = None) -> Folder:
@@ -246,9 +251,10 @@ class DDFSFileSystem(AbstractFileSystem, metaclass=_PinsCluster):  # type: ignor
         return folder
 
     def _files_in(self, path: str, tag: TagView | None = None) -> list[str]:
-        """The paths in a folder of Parquet files; none if the path is anything else.
+        """Return the paths of the Parquet files in a tag, or [] if the path is not such a folder.
 
-        A tag with tags below it is no folder: readers would take these for parts of its table.
+        A tag with other tags below it is not a folder, because readers would mistake those tags for
+        parts of its table.
         """
         with suppress(NoFile, BadInput, TokenNeeded):
             names = self._folder(path, tag).files if path and _shows_folders.get() else {}
@@ -258,13 +264,15 @@ class DDFSFileSystem(AbstractFileSystem, metaclass=_PinsCluster):  # type: ignor
         return []
 
     def _file_of_folder(self, path: str) -> TagView | None:
-        """A Parquet file in a tag, as if it were the tag's only entry; None if there is none."""
+        """Return a view of a tag that contains only the Parquet file at `path`, or None."""
         *folders, name = path.split("/")
         while folders and is_partition(folders[-1]) and is_part(name.rpartition("/")[2]):
             name = f"{folders.pop()}/{name}"
         if (parent := "/".join(folders)) and name.endswith(EXTENSION):
             with suppress(NoFile, BadInput, TokenNeeded):
-                tag, files = self._long_folders.having(parent, name) or self._folder(parent)
+                tag, files = self._long_folders.find_containing(parent, name) or self._folder(
+                    parent
+                )
                 if name in files:
                     return replace(tag, urls=(tuple(files[name]),))
         return None
@@ -278,18 +286,18 @@ class DDFSFileSystem(AbstractFileSystem, metaclass=_PinsCluster):  # type: ignor
         sizes = super().du(path, total=False, maxdepth=maxdepth, **kwargs)
         for name in [name for name, size in sizes.items() if size == 0]:  # it may be a folder
             sizes[name] = sum(
-                self.size(one) or 0 for one in self._files_in(name) if one not in sizes
+                self.size(file) or 0 for file in self._files_in(name) if file not in sizes
             )
         return sum(size or 0 for size in sizes.values()) if total else sizes
 
-    def _below(self, path: str) -> Iterator[str]:
+    def _iter_paths_below(self, path: str) -> Iterator[str]:
         """Yield the paths of all tags below a directory."""
         prefix = f"{path}/" if path else ""
         paths = map(path_of, self.ddfs.list(tag_of(prefix)))
         return (found for found in paths if found.startswith(prefix))
 
     def _has_children(self, path: str) -> bool:
-        return any(True for _ in self._below(path))
+        return any(True for _ in self._iter_paths_below(path))
 
     def exists(self, path: str, **_: Any) -> bool:
         """Return True if the file or directory exists. Checking for a tag requires no token."""
@@ -335,10 +343,10 @@ class DDFSFileSystem(AbstractFileSystem, metaclass=_PinsCluster):  # type: ignor
                         f"{folder} is both a file and a directory, which a local disk "
                         f"cannot store: get it separately, and the rest as {folder}/*"
                     )
-        with _folders(shown=has_magic(str(rpath))):  # `get_file` copies whole folders
+        with _showing_folders(shown=has_magic(str(rpath))):  # `get_file` copies whole folders
             super().get(rpath, lpath, recursive, callback, maxdepth, **kwargs)
 
-    @_folders(shown=True)
+    @_showing_folders(shown=True)
     def get_file(self, rpath: str, lpath: Any = None, *args: Any, **kwargs: Any) -> None:
         """Download one file, or one tag that contains several Parquet files."""
         super().get_file(rpath, lpath, *args, **kwargs)
@@ -349,7 +357,7 @@ class DDFSFileSystem(AbstractFileSystem, metaclass=_PinsCluster):  # type: ignor
             for file, name in names.items():
                 super().get_file(file, os.path.join(lpath, name))
 
-    @_folders(shown=False)
+    @_showing_folders(shown=False)
     def put(
         self,
         lpath: Any,
@@ -369,7 +377,7 @@ class DDFSFileSystem(AbstractFileSystem, metaclass=_PinsCluster):  # type: ignor
             _check_distinct(path for path in found if os.path.isfile(path))
         super().put(lpath, rpath, recursive, callback, maxdepth, **kwargs)
 
-    @_folders(shown=False)
+    @_showing_folders(shown=False)
     def copy(self, *args: Any, **kwargs: Any) -> None:
         """Copy files within the cluster. Pass `recursive=True` to copy directories."""
         super().copy(*args, **kwargs)
@@ -382,7 +390,8 @@ class DDFSFileSystem(AbstractFileSystem, metaclass=_PinsCluster):  # type: ignor
         Nothing happens if `path1` is a directory. If `copied` is provided, the target path is
         stored in it under the source path.
         """
-        source, target = self._strip_protocol(path1), self._strip_protocol(path2)
+        source = self._strip_protocol(path1)
+        target = self._strip_protocol(path2)
         try:
             urls = self._get(source).urls
         except NoFile:
@@ -439,7 +448,7 @@ class DDFSFileSystem(AbstractFileSystem, metaclass=_PinsCluster):  # type: ignor
 
     _rm = rm_file
 
-    @_folders(shown=False)
+    @_showing_folders(shown=False)
     def rm(self, path: Any, recursive: bool = False, maxdepth: int | None = None) -> None:
         """Delete files. Pass `recursive=True` to delete directories.
 
@@ -620,7 +629,7 @@ def _unescape(escapes: re.Match[str]) -> str:
 
 
 def _check_distinct(paths: Iterable[str]) -> None:
-    """Raises FileExistsError if two local files map to the same tag."""
+    """Raise FileExistsError if two local files map to the same tag."""
     seen: dict[str, str] = {}
     for path in paths:
         other = seen.setdefault(tag_of(path), path)
@@ -628,8 +637,8 @@ def _check_distinct(paths: Iterable[str]) -> None:
             raise FileExistsError(f"{other} and {path} map to the same tag; nothing was copied")
 
 
-def _listed(path: str) -> dict[str, Any]:
-    """Describe a file of which only the name is known."""
+def _file_without_size(path: str) -> dict[str, Any]:
+    """Return the fsspec description of a file whose size has not been looked up."""
     return {"name": path, "size": None, "type": "file"}
 
 
@@ -668,7 +677,7 @@ class FileThere(Refused, FileExistsError):
 
 @contextmanager
 def _as_os_errors() -> Iterator[None]:
-    """Convert refusals into subclasses that are also the matching OSError."""
+    """Convert the client's errors to subclasses that are also the matching kind of OSError."""
     try:
         yield
     except NotFound as error:

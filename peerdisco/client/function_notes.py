@@ -1,6 +1,7 @@
-"""Describes the parts of a remembered function, so that a later run can say which have changed.
+"""Hashes the parts of a memoized function separately, so that a later run can say what changed.
 
-Only the function's hash decides whether results may be used; these notes explain the decision.
+Only the hash of the whole function decides whether memoized results may be used. These notes just
+explain that decision to the user.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ PARTS_MAX = 100
 
 
 def describe(function: object, sent: object, whole: LastingFingerprint) -> dict[str, str]:
-    """Return a version or a short hash for each part. `sent` is the result of `with_env`."""
+    """Return a version or short hash for each part of a function. `sent` comes from `with_env`."""
     notes = {FILE + name: digest for name, digest in file_hashes(whole.paths).items()}
     notes |= {VERSION + name: version for name, version in whole.versions().items()}
     for label, value in islice(_parts(function, sent, whole), PARTS_MAX):

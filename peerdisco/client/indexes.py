@@ -19,7 +19,7 @@ from peerdisco_common.rest.file_names import readable
 from peerdisco_common.urls import BLOB, DIR, DISCO, blob_id
 
 DISCO_PORT = "8989"
-"""Where Disco's nodes listen, unless the environment has DISCO_PORT."""
+"""The port of Disco's nodes, unless the environment variable DISCO_PORT is set."""
 INDEX_TIMEOUT_S = 30.0
 
 _OUTPUT = re.compile(r"(dir|disco)://[^/]+/disco/[^/]+/[0-9a-f]{2}/(?P<job>[\w\-@:]+)/.+")
@@ -35,7 +35,7 @@ def expand_indexes(cluster: Cluster, entries: Iterable[list[str]]) -> Iterator[l
 
 
 def read_index(cluster: Cluster, url: str) -> list[tuple[int, str, int]]:
-    """The label, URL and size of each output that a `dir://` URL lists. Raises BadInput."""
+    """Return the label, URL and size of each output that a `dir://` URL lists. Raises BadInput."""
     from peerdisco.client.transport import web  # slow to import, and rarely needed
 
     try:
@@ -51,13 +51,13 @@ def read_index(cluster: Cluster, url: str) -> list[tuple[int, str, int]]:
         raise BadInput(f"cannot read the index {url}: {error}") from error
 
 
-def resolved(cluster: Cluster, entry: list[str]) -> list[str]:
-    """The HTTP URLs of the replicas of an entry."""
+def replica_http_urls(cluster: Cluster, entry: list[str]) -> list[str]:
+    """Return the HTTP URLs of the replicas of a tag entry."""
     return [over_http(cluster, url) for url in readable(entry)]
 
 
 def over_http(cluster: Cluster, url: str) -> str:
-    """The HTTP URL of a blob or of a Disco file; any other URL is returned unchanged."""
+    """Return the HTTP URL of a blob or a Disco file. Any other URL is returned unchanged."""
     if url.startswith(BLOB):
         blob = blob_id(url)
         url = disco_blob_url("node", blob, blob + NO_NAME)
@@ -68,7 +68,7 @@ def over_http(cluster: Cluster, url: str) -> str:
 
 
 def _disco_http_url(url: str) -> str:
-    """The HTTP URL at which a Disco node serves a file; any other URL is returned unchanged."""
+    """Return the HTTP URL at which a Disco node serves a file, or any other URL unchanged."""
     if not url.startswith((DIR, DISCO)):
         return url
     parts = urlsplit(url)
@@ -77,7 +77,7 @@ def _disco_http_url(url: str) -> str:
 
 
 def _is_own(cluster: Cluster, url: str) -> bool:
-    """Whether a URL without a port names an output of a job of this cluster."""
+    """Return True if a URL has no port and names an output of one of this cluster's jobs."""
     output = _OUTPUT.fullmatch(url)
     if output is None or urlsplit(url).port:
         return False

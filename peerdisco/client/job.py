@@ -1,8 +1,8 @@
-"""`Job`: functions and inputs go in, result URLs come out.
+"""`Job`, which submits a MapReduce job and gives access to its status and results.
 
-A job can be submitted to any node and queried at any other. The client names it, so repeating the
-submission is harmless. Its options are described in `peerdisco/spec/job_options.py`. Next:
-`jobs/planning.py` and `jobs/packing.py`, which turn them into a job pack.
+A job can be submitted to any node and queried through any other. The client chooses the job's name,
+so repeating a submission is harmless. `peerdisco/spec/job_options.py` describes the options, and
+`jobs/planning.py` and `jobs/packing.py` turn them into a job pack.
 """
 
 from __future__ import annotations
@@ -29,10 +29,10 @@ from peerdisco.client.jobs.bad_records import BadRecords, skipping_warnings
 from peerdisco.client.jobs.future import POLL_S, Future, JobHost, Outages, follow
 from peerdisco.client.jobs.inputs import Input
 from peerdisco.client.jobs.left_running import announce_interrupt, how_to_stop
-from peerdisco.client.jobs.links import linked
+from peerdisco.client.jobs.links import link_to_job
 from peerdisco.client.jobs.output import check_output
-from peerdisco.client.jobs.packing import packed, worker_pack
-from peerdisco.client.jobs.planning import JobPlan, planned, takes_job_options
+from peerdisco.client.jobs.packing import build_pack, build_worker_pack
+from peerdisco.client.jobs.planning import JobPlan, plan_job, takes_job_options
 from peerdisco.client.jobs.progress import (
     Show,
     display,
@@ -65,11 +65,11 @@ if TYPE_CHECKING:
 PAUSE_S = 0.05
 """Pause between two status requests while progress is shown."""
 REFUSALS = range(400, 500)
-"""HTTP statuses that prove a submission created no job; after any other, a job may exist."""
+"""The HTTP statuses that prove that a submission created no job. After others, a job may exist."""
 NOT_FOUND = 404
 Streams = Callable[..., Any] | Sequence[Callable[..., Any]]
 ByInput = Callable[..., Any] | Mapping[str, Callable[..., Any] | None]
-"""A function for all inputs, or one for each name in `inputs`."""
+"""A function for all inputs, or a mapping from the names in `inputs` to functions."""
 
 
 class Job(Future):
@@ -221,7 +221,7 @@ class Job(Future):
             cache: Whether to reuse earlier outputs if the program, files and input are unchanged.
             secrets: Secrets to pass to the program as environment variables, as for `run`.
         """
-        pack = worker_pack(program, stages, files, environment)
+        pack = build_worker_pack(program, stages, files, environment)
         options = {"input": input, "save_results": save_results, "cache": cache}
         return self._submit_job({**options, "secrets": secrets, DISCO_PACK: pack})
 
@@ -239,10 +239,11 @@ class Job(Future):
                     f"a restart of this run would write {self._output} twice. Remove "
                     "runner='inline' from the job"
                 )
-            self._inline_job, self.name = InlineJob(self._peer, name, arguments), name
+            self._inline_job = InlineJob(self._peer, name, arguments)
+            self.name = name
             self._shown_forecasts = ()
             return self
-        plan = planned(arguments)
+        plan = plan_job(arguments)
 
         def describe() -> Parts:
             from peerdisco.client.runs.job_requests import describe_job  # only runs load it
@@ -256,7 +257,8 @@ class Job(Future):
             self.cluster,
         )
         self._run_arguments = arguments
-        self._has_shown_messages, self._shown_forecasts = False, ()
+        self._has_shown_messages = False
+        self._shown_forecasts = ()
         WAITS.submitted(self.name)
         return self
 
@@ -287,12 +289,12 @@ class Job(Future):
             action = f"wait for the job {self.name}"
             if not Steps.current.read(action, dict, lambda: self._ends_by(deadline)):
                 raise StillRunning(f"job {self.name} is still running after {timeout} s")
-        with self._noting_interrupts(), display(show, self._job_host) as shown:
-            is_shown = shown is not None
-            poll_s = min(poll_interval, shown.poll_s) if shown else poll_interval
+        with self._noting_interrupts(), display(show, self._job_host) as progress:
+            is_shown = progress is not None
+            poll_s = min(poll_interval, progress.poll_s) if progress else poll_interval
             for job in follow(self._job_host, outages, is_shown, deadline, poll_s):
-                if shown is not None:
-                    shown.update(job)
+                if progress is not None:
+                    progress.update(job)
                 show_forecasts(job, self._shown_forecasts)
                 skipping = skipping_warnings(job, has_command=not self._job_host.ends_with_us)
                 show_new(job.name, skipping, self._shown_forecasts)
@@ -356,7 +358,7 @@ class Job(Future):
             NotFound: The stage has not finished, or its outputs were deleted when the job ended.
         """
         job = self.status()
-        names = [one.name for one in job.stages]
+        names = [view.name for view in job.stages]
         if stage not in names:
             raise NotFound(
                 NOT_FOUND, f"job {self.name} has no stage {stage!r}: it has {', '.join(names)}"
@@ -410,13 +412,13 @@ class Job(Future):
         Raises:
             NotFound: No task has stored a profile.
         """
-        from peerdisco.client.jobs.profiles import merged
+        from peerdisco.client.jobs.profiles import merge_profiles
 
         stage = re.compile(rf"profile-{re.escape(mode) or '.*'}-\d+")
         keys = [key for key in self.oob_list() if stage.fullmatch(key)]
         if not keys:
             raise NotFound(NOT_FOUND, f"job {self.name} has no profile: run it with profile=True")
-        return merged(map(self.oob_get, keys))
+        return merge_profiles(map(self.oob_get, keys))
 
     def debug(self, task: str = "", *, trusted: bool = False) -> Records:
         """Run one task again in this process with its original input, and return its records.
@@ -458,15 +460,21 @@ class Job(Future):
         return f"<{type(self).__name__} {self.name}>"
 
     def _repr_html_(self) -> str:
-        return linked(repr(self), self.name, self._inline_job or self._peer)
+        return link_to_job(repr(self), self.name, self._inline_job or self._peer)
 
     def __getstate__(self) -> dict[str, Any]:
         """Return the job's state for pickling, without its cluster connections.
 
         A job is pickled if its own methods serve as task functions, such as `map`.
         """
-        here = ("_peer", "_inline_job", "_run_arguments", "_completion", "_known_side_results")
-        state = {**self.__dict__, **dict.fromkeys(here)}
+        local_only = (
+            "_peer",
+            "_inline_job",
+            "_run_arguments",
+            "_completion",
+            "_known_side_results",
+        )
+        state = {**self.__dict__, **dict.fromkeys(local_only)}
         state.pop("_final_status", None)
         return state
 
@@ -504,10 +512,10 @@ class Job(Future):
 
         now = time.time_ns() / 1e9
         if job.resumable_until > now and self._run_arguments is None:
-            from peerdisco.client.jobs.resumed_job import obstacle_of
+            from peerdisco.client.jobs.resumed_job import find_resume_obstacle
 
             with suppress(Unavailable):
-                if obstacle_of(self.cluster, job):  # another release may have submitted it
+                if find_resume_obstacle(self.cluster, job):  # another release may have submitted it
                     return error
         error.hint, error.shell_hint = resume_hint(job, now), resume_hint(job, now, in_shell=True)
         if error.hint and self._job_host.ends_with_us:
@@ -541,10 +549,10 @@ class Job(Future):
         from peerdisco.functions.ready import sum_combiner
 
         self._has_shown_messages = True
-        given = self._run_arguments
-        has_command = any(isinstance(given.get(stage), Command) for stage in ("map", "reduce"))
-        has_own_combiner = given.get("combiner") not in (None, sum_combiner)
-        if has_command or has_own_combiner or given.get("map_reader") is not None:
+        arguments = self._run_arguments
+        has_command = any(isinstance(arguments.get(stage), Command) for stage in ("map", "reduce"))
+        has_own_combiner = arguments.get("combiner") not in (None, sum_combiner)
+        if has_command or has_own_combiner or arguments.get("map_reader") is not None:
             # The job has succeeded even if its events cannot be read.
             with suppress(PeerdiscoError):
                 events = self._job_host.events(self.name)
@@ -557,7 +565,7 @@ def _upload_and_submit(cluster: Cluster, name: str, plan: JobPlan) -> None:
     check_output(cluster, plan.values.get("output", ""))
     packages = Packages(cluster, plan.values, plan)
     with packages.as_libraries():
-        pack, pushed = packed(cluster, name, plan, packages)
+        pack, pushed = build_pack(cluster, name, plan, packages)
     is_sent = False
     try:
         if pushed:

@@ -1,8 +1,8 @@
-"""The jobs that ran in this process because no node had been started.
+"""Tracks the jobs that ran in this process because no node had been started.
 
-A program may still ask the embedded node about such a job, by its name or in a listing. Before such
-a request, the job is *published*: a job with the same name copies the computed rows to the node.
-Every route of the node then works for the job, and its result URLs are ordinary blobs.
+A program may still ask the embedded node about such a job, by name or in a listing. Before such a
+request, the job is *published*: a job with the same name copies the computed rows to the node. All
+of the node's routes then work for the job, and its result URLs are ordinary blobs.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from peerdisco.client.transport.forking import renew_in_children
 from peerdisco_common.rest.jobs import JobView
 
 JOBS_MAX = 256
-"""Later queries start the embedded node, so that a listing never waits for more jobs than this."""
+"""The limit on local jobs. Later queries start the embedded node, which keeps listings fast."""
 
 
 class LocalJobs:

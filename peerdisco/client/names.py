@@ -1,4 +1,4 @@
-"""The names that a client gives to a job, its owner and the tag of its inputs."""
+"""Generates job names, and the names of a job's owner and input tag."""
 
 from __future__ import annotations
 
@@ -28,12 +28,12 @@ def unique_job_name(prefix: str) -> str:
 
 
 def default_owner() -> str:
-    """The owner of a job without the option `owner`."""
+    """Return the owner of a job that has no `owner` option."""
     return os.environ.get("DISCO_JOB_OWNER") or owner()
 
 
 def owner() -> str:
-    """`user@host` of this process, or the owner of the run that it belongs to."""
+    """Return `user@host` for this process, or the owner of the run that the process belongs to."""
     if attempt := current_attempt():
         return attempt.owner
     try:
@@ -41,9 +41,9 @@ def owner() -> str:
     except (ImportError, OSError, KeyError):  # no such user, as in many containers, or on Windows
         user = "unknown"
     name = f"{user}@{socket.gethostname()}"
-    return "".join(one if one.isprintable() else "?" for one in name)  # a host may have any name
+    return "".join(char if char.isprintable() else "?" for char in name)  # a host may have any name
 
 
 def input_tag(job: str) -> str:
-    """The tag that holds the files which the client pushed for a job."""
+    """Return the name of the tag that holds the files uploaded for a job."""
     return urls.INPUT_TAG + job

@@ -27,7 +27,7 @@ T = TypeVar("T")
 OPEN_TIMEOUT_S = 30.0
 
 Reader = Callable[..., Iterable[Any]]
-"""Like a map_reader: gets a binary file, its size and its URL, and yields records."""
+"""A function that receives a binary file, its size and its URL, and yields the file's records."""
 
 
 def open_url(cluster: Cluster, url: str) -> tuple[IO[bytes], int]:
@@ -64,7 +64,10 @@ def open_any(cluster: Cluster, replicas: Sequence[str]) -> IO[bytes]:
 
 
 def read_any(cluster: Cluster, replicas: Sequence[str], reader: Reader) -> Iterator[Any]:
-    """Yield the records of an entry. If a replica fails, the next one continues from there."""
+    """Yield the records of an entry.
+
+    If a replica fails, continue at the same record in the next.
+    """
     name = str(file_name(replicas) or "")
 
     @contextmanager

@@ -1,4 +1,4 @@
-"""Runs many transfers in a few threads, and ends them all at the first failure."""
+"""A thread pool for many transfers, which stops them all at the first failure."""
 
 from __future__ import annotations
 
@@ -16,13 +16,13 @@ T = TypeVar("T")
 R = TypeVar("R")
 
 THREADS = 8
-"""One thread for each connection that a session keeps."""
+"""The number of threads, which equals the number of idle connections that a session keeps."""
 AHEAD_MAX = 32
-"""How many items of one `map` may be started before their results are taken."""
+"""The maximum number of items of one `map` that are started but whose results are not yet read."""
 
 
 class Pool:
-    """A thread pool for one `with` block. An item must not wait for others of the same pool."""
+    """A thread pool for one `with` block. A task must not wait for other tasks in the same pool."""
 
     def __init__(self) -> None:
         self._threads = ThreadPoolExecutor(THREADS, "peerdisco-transfer")
@@ -37,13 +37,13 @@ class Pool:
 
     def map(self, function: Callable[[T], R], items: Iterable[T]) -> Iterator[R]:
         """Apply a function in the threads, and yield the results in the order of the items."""
-        begun: deque[Future[R]] = deque()
+        futures: deque[Future[R]] = deque()
         for item in items:
-            begun.append(self._threads.submit(function, item))
-            if len(begun) == AHEAD_MAX:
-                yield wait_for_result(begun.popleft())
-        while begun:
-            yield wait_for_result(begun.popleft())
+            futures.append(self._threads.submit(function, item))
+            if len(futures) == AHEAD_MAX:
+                yield wait_for_result(futures.popleft())
+        while futures:
+            yield wait_for_result(futures.popleft())
 
     def check(self) -> None:
         """Raise Stopped if the pool's `with` block has ended."""
@@ -51,7 +51,7 @@ class Pool:
             raise Stopped
 
     def blocks(self, file: IO[bytes]) -> Iterator[bytes]:
-        """Yield the rest of a file in blocks; raises Stopped once the pool has ended."""
+        """Yield the rest of a file in blocks. Raises Stopped once the pool has been shut down."""
         while block := file.read(COPY_BYTES):
             self.check()
             yield block

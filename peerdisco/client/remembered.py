@@ -1,4 +1,4 @@
-"""`Remembered`: forgets selected results of a `remember` name, and moves results to a cluster."""
+"""`Remembered`, which deletes selected memoized results and uploads local results to a cluster."""
 
 from __future__ import annotations
 
@@ -74,7 +74,7 @@ class Remembered:
             elif kept:
                 entries.append(self._put(kept))
         if not self._cluster.ends_with_us:
-            self._list(entries, listing.version)
+            self._write_tag(entries, listing.version)
         return len(keys)
 
     def upload(self) -> int:
@@ -87,10 +87,12 @@ class Remembered:
             BadInput: This machine has no results under the name, or the results in the cluster
                 belong to a different function.
         """
-        cluster, name = self._cluster, self._name
+        cluster = self._cluster
+        name = self._name
         if cluster.ends_with_us:
             raise BadInput("upload() needs a cluster: pass peer=, or set PEERDISCO")
-        local, remote = FolderMemoStore(name).listing(), listing_of(cluster, name)
+        local = FolderMemoStore(name).listing()
+        remote = listing_of(cluster, name)
         if not local.runs:
             raise BadInput(f"there are no remembered results in {folder_of(name)}")
         if remote.runs and remote.code != local.code:
@@ -111,7 +113,7 @@ class Remembered:
             if new := [result for result in results if result.key not in keys]:
                 keys.update(result.key for result in new)
                 entries.append(self._put(new))
-        self._list(entries, remote.version)
+        self._write_tag(entries, remote.version)
         return len(keys) - count_before
 
     def _read(self, run: str) -> Iterator[Result]:
@@ -135,7 +137,7 @@ class Remembered:
     def _put(self, results: list[Result]) -> str:
         return self._cluster.put_blob(run_of(results), tag=self._name).url
 
-    def _list(self, runs: list[str], version: int) -> None:
+    def _write_tag(self, runs: list[str], version: int) -> None:
         entries = [
             (run, file_url(blob_id(run), f"{blob_id(run)[3:15]}.{EXTENSION}", 0)) for run in runs
         ]

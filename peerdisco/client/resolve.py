@@ -1,9 +1,10 @@
-"""Finds the cluster that a client talks to.
+"""Finds the cluster that a client connects to.
 
-The order is: `peer=`, the environment variable PEERDISCO, `peer` in a configuration file, Disco's
-variable DISCO_MASTER, this machine's node on 127.0.0.1:8989, and an embedded node that ends with
-this process. `:embedded:` always asks for the last. Equal values share one `Cluster`. A local node
-with an open port needs a token, which the node's own user finds in `identity/client`.
+The sources are tried in this order: `peer=`, the environment variable PEERDISCO, `peer` in a
+configuration file, Disco's variable DISCO_MASTER, this machine's node on 127.0.0.1:8989, and an
+embedded node that ends with this process. `:embedded:` always selects the embedded node. Equal
+values share one `Cluster`. A local node with an open port requires a token, which the user who runs
+that node finds in `identity/client`.
 """
 
 from __future__ import annotations
@@ -41,7 +42,7 @@ VARIABLE, DISCO_VARIABLE = "PEERDISCO", "DISCO_MASTER"
 EMBEDDED = ":embedded:"
 """The value of `peer` that asks for an embedded node. No host can have this name."""
 PROBE_TIMEOUT_S = 10.0
-"""Long, since data would go to an embedded node and be lost if a busy node seemed absent."""
+"""A generous timeout, since data would be lost in an embedded node if a busy node seemed absent."""
 CLUSTERS_MAX = 16
 
 Peer = str | Cluster | None
@@ -49,7 +50,7 @@ Peer = str | Cluster | None
 
 _starting = ModuleLock()
 _started: list[Cluster] = []
-"""The embedded node, once there is one."""
+"""A list that holds the embedded node's cluster once the node has been started."""
 
 
 def connect(peer: Peer = None) -> Cluster:
@@ -77,10 +78,10 @@ def connect(peer: Peer = None) -> Cluster:
     if isinstance(peer, Cluster):
         return peer
     open_standard_streams()  # before a socket takes the descriptor of a closed stream
-    text = (peer or _configured()).strip()
+    text = (peer or _read_peer_setting()).strip()
     with _starting:
         if text == EMBEDDED:
-            return _embedded(is_asked_for=True)
+            return _get_embedded(is_asked_for=True)
         find_one = partial(_cluster, _with_own_token(parse_target(text))) if text else _default
         if find_one().session.is_replaced:
             # Objects of the old cluster keep failing; new ones use the cluster that is there now.
@@ -95,13 +96,13 @@ def would_start_node(peer: Peer) -> bool:
 
     Raises NoCluster, as `connect` does.
     """
-    if peer or _configured() or _started or _default.cache_info().currsize:
+    if peer or _read_peer_setting() or _started or _default.cache_info().currsize:
         return False
     return _find_local_node() is None
 
 
 class LazyCluster(Cluster):
-    """A cluster that is looked for at the first request, since that may start an embedded node."""
+    """A `Cluster` that connects on its first request, because that may start an embedded node."""
 
     def __init__(self, peer: Peer) -> None:
         self._peer = peer
@@ -125,10 +126,10 @@ class LazyCluster(Cluster):
 
 
 def find(peer: Peer = None) -> Cluster:
-    """Like `connect`, but never starts an embedded node: for commands that look at a cluster."""
+    """Return a client like `connect`, but never start an embedded node."""
     if isinstance(peer, Cluster):
         return peer
-    text = (peer or _configured()).strip()
+    text = (peer or _read_peer_setting()).strip()
     if text == EMBEDDED:
         raise NoCluster(
             f"the peer is {EMBEDDED}, a node that exists only within one program: name a cluster, "
@@ -143,11 +144,11 @@ def find(peer: Peer = None) -> Cluster:
 
 
 def configured_peer() -> str:
-    """Return the peer from the environment or the files; empty if unset or `:embedded:`."""
-    return "" if (text := _configured()) == EMBEDDED else text
+    """Return the peer from the environment or configuration, or '' if unset or `:embedded:`."""
+    return "" if (text := _read_peer_setting()) == EMBEDDED else text
 
 
-def _configured() -> str:
+def _read_peer_setting() -> str:
     named = os.environ.get(VARIABLE)
     if named is None:
         entry = read_configuration().get(PEER)
@@ -156,15 +157,15 @@ def _configured() -> str:
 
 
 def has_default() -> bool:
-    """Whether programs find a cluster without an embedded node."""
+    """Return True if a program would find a cluster without starting an embedded node."""
     try:
-        return bool(_configured() or is_node(LOCAL) or _own_node())
+        return bool(_read_peer_setting() or is_node(LOCAL) or _own_node())
     except TimeoutError:
         return True
 
 
 def is_node(address: Address, context: ssl.SSLContext | None = None) -> bool:
-    """Whether a peerdisco node serves HTTP at an address.
+    """Return True if a peerdisco node serves HTTP at an address.
 
     Raises TimeoutError if something accepts the connection but does not respond.
     """
@@ -182,9 +183,11 @@ def is_node(address: Address, context: ssl.SSLContext | None = None) -> bool:
 
 
 def _with_own_token(target: Target) -> Target:
-    """Add this user's saved token to a target without one whose first address is a local node."""
+    """Add this user's saved token to a target that has none, if its first node is local."""
+    if target.token:
+        return target
     first = target.addresses[0]
-    for own in () if target.token else _saved(first[1]):
+    for own in _read_saved_targets(first[1]):
         with suppress(TimeoutError):
             if own.addresses[0][1] == first[1] and _runs_at(first, own):
                 return replace(own, addresses=target.addresses)
@@ -193,7 +196,7 @@ def _with_own_token(target: Target) -> Target:
 
 def _own_node() -> Target | None:
     """Find a running local node for which this user has a client string. Raises TimeoutError."""
-    for own in _saved(LOCAL[1]):
+    for own in _read_saved_targets(LOCAL[1]):
         named = own.addresses[0]
         for address in ((LOCAL[0], named[1]), named):
             if _runs_at(address, own):
@@ -201,18 +204,18 @@ def _own_node() -> Target | None:
     return None
 
 
-def _saved(port: int) -> list[Target]:
-    found = []
+def _read_saved_targets(port: int) -> list[Target]:
+    targets = []
     for text in own_client.read_saved(port):
         with suppress(BadPeer):
-            found.append(parse_target(text))
-    return [one for one in found if one.fingerprint]
+            targets.append(parse_target(text))
+    return [target for target in targets if target.fingerprint]
 
 
 def _runs_at(address: Address, own: Target) -> bool:
-    """Whether the cluster of a client string is at an address of this machine."""
+    """Return True if an address is on this machine and serves the cluster of a client string."""
     try:
-        return _meet(address, own.fingerprint)
+        return _verify_local_node(address, own.fingerprint)
     except TimeoutError:
         raise
     except (WrongCluster, *NETWORK_ERRORS):
@@ -220,13 +223,13 @@ def _runs_at(address: Address, own: Target) -> bool:
 
 
 @lru_cache(maxsize=CLUSTERS_MAX)  # failures are not cached: the node may start later
-def _meet(address: Address, fingerprint: str) -> bool:
+def _verify_local_node(address: Address, fingerprint: str) -> bool:
     return own_client.is_this_machine(address[0]) and bool(pinned_context(address, fingerprint))
 
 
 @lru_cache(maxsize=1)
 def _default() -> Cluster:
-    return _find_local_node() or _embedded()
+    return _find_local_node() or _get_embedded()
 
 
 def _find_local_node() -> Cluster | None:
@@ -252,7 +255,7 @@ def _find_local_node() -> Cluster | None:
     return None
 
 
-def _embedded(*, is_asked_for: bool = False) -> Cluster:
+def _get_embedded(*, is_asked_for: bool = False) -> Cluster:
     if not _started:
         from peerdisco.client.embedded import start
 

@@ -21,17 +21,18 @@ from peerdisco.client.tagging.walking import expand
 
 @runtime_checkable
 class Waitable(Protocol):
-    """Stands for `Job`, which cannot be imported here because it imports this module."""
+    """The part of `Job` that this module needs. Importing `Job` would create an import cycle."""
 
     def wait(self) -> ResultUrls:
         """Wait until the job has ended, and return the URLs of its results."""
 
 
 class Replicas(list[str]):
-    """The URLs of one result, and the cluster that they belong to.
+    """The replica URLs of one result, and the cluster that they belong to.
 
-    It is pickled as a plain list, so connections and tokens never leave this process. `output` is
-    set if the job had an `output`; the result then only names the parts written there.
+    The object is pickled as a plain list, so connections and tokens never leave this process.
+    `output` is set if the job had an `output`. In that case, the result only lists the parts
+    written there.
     """
 
     def __init__(self, urls: Sequence[str], cluster: Cluster, output: str = "") -> None:
@@ -44,7 +45,7 @@ class Replicas(list[str]):
 
 
 class ResultUrls(list[list[str]]):
-    """The URLs of all results; `result_iterator` takes them together, in slices and one by one."""
+    """The URLs of a job's results. `result_iterator` accepts the list, a slice or one element."""
 
     def __init__(self, urls: Iterable[Sequence[str]], cluster: Cluster, output: str = "") -> None:
         super().__init__(Replicas(replicas, cluster, output) for replicas in urls)
@@ -114,13 +115,13 @@ def records_or_lines(file: IO[bytes], size: int, url: str) -> Iterator[Any]:
 
 
 class ExactLine(bytes):
-    """A line of a text, as opposed to a record that is bytes."""
+    """A line of text as raw bytes, as opposed to a record whose type is `bytes`."""
 
     __slots__ = ()
 
 
 def exact_records_or_lines(file: IO[bytes], size: int, url: str) -> Iterator[Any]:
-    """Like `records_or_lines`, but lines keep their bytes, unless they are UTF-16 or UTF-32."""
+    """Yield a blob's records, or its lines as raw bytes. UTF-16 and UTF-32 become UTF-8."""
     from peerdisco.client.decompression import decompressed
     from peerdisco.dataflow.formats import ReadOptions, identify
     from peerdisco.dataflow.texts.decoding import encoding_of, utf8

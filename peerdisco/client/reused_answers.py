@@ -1,7 +1,7 @@
-"""Sends each of a few requests only once while a query is planned and submitted.
+"""Caches the responses to a few requests while a query is planned and submitted.
 
 Several parts of the planner need the cluster's status or the entries of the same tag. Each request
-costs a round trip, and the answers would only differ if the cluster changed at that moment.
+costs a round trip, and the responses would only differ if the cluster changed at that moment.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ _answers: ContextVar[dict[Hashable, Any] | None] = ContextVar("reused_answers", 
 
 @contextmanager
 def reused_answers() -> Iterator[None]:
-    """Let `ask_once` reuse answers in this block, which must not wait for the cluster to change."""
+    """Cache the results of `ask_once` in this block, which must not poll for changes."""
     token = _answers.set({})
     try:
         yield

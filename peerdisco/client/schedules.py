@@ -42,7 +42,7 @@ from peerdisco_common.urls import tag_name
 PATH = "/api/v1/schedules"
 POLL_S = 0.25
 LIST_OPTIONS = ("file", "secrets", "env", "labels")
-"""A replacement can drop some of the items of these options, and keep others."""
+"""The options whose values are lists, of which a replacement program may drop only some items."""
 
 
 class ProgramUpload(NamedTuple):
@@ -276,7 +276,8 @@ class Schedules:
         earlier = {run.name for run in view.runs}
         while True:
             threading.Event().wait(POLL_S)
-            before, view = view, self.show(view.name)
+            before = view
+            view = self.show(view.name)
             if view.problem not in ("", before.problem):
                 warn(f"the schedule {view.name} is waiting: {view.problem}")
             new = [run for run in view.runs if run.name not in earlier]
@@ -311,9 +312,10 @@ class Schedules:
 def call_schedule(
     session: Session, method: str, name: str, action: str = "", value: object = None
 ) -> ScheduleView:
-    """Send a request about one schedule."""
+    """Send a request about one schedule, and return the schedule's updated view."""
     _check_name(name)
-    path, headers = f"{PATH}/{name}{action}", {USER_HEADER: quote(owner())}
+    path = f"{PATH}/{name}{action}"
+    headers = {USER_HEADER: quote(owner())}
     with newer_route("schedules"):
         return session.call(method, path, ScheduleView, value=value, headers=headers)
 
@@ -351,7 +353,7 @@ def _warn_of_moved_position(old: ScheduleView, new: ScheduleView) -> None:
         position = datetime.fromtimestamp(old.since, UTC).isoformat()
         warn(
             f"--since has moved {new.name} back from {old.format_time(old.since)}, so its next run "
-            "loads again what is already loaded. An append would double those rows, and "
+            "will load data that is already loaded. An append would duplicate those rows, and "
             "replace_where would remove any that the source no longer has. If you did not mean "
             f"that, repeat this command with --since {position}, and leave out --since afterwards"
         )

@@ -1,8 +1,8 @@
-"""Where a client looks for its cluster: `host:port[,host:port]` or a client string.
+"""Parses a `peer` value, which is `host:port[,host:port]` or a client string.
 
-A plain list is for loopback and for networks that are private anyway; a client string
-`pdc1.<fingerprint>.<token>@host:8989[,host]` pins the cluster and carries a token.
-`http://:<token>@127.0.0.1:8989`, a form that other tools know, carries a token over loopback.
+A plain list of addresses is meant for loopback and for private networks. A client string,
+`pdc1.<fingerprint>.<token>@host:8989[,host]`, pins the cluster's certificate and carries a token.
+`http://:<token>@127.0.0.1:8989`, a form that other tools understand, carries a token over loopback.
 """
 
 from __future__ import annotations
@@ -67,28 +67,29 @@ def _parse_client_string(text: str) -> Target:
 
 def _parse_url_with_token(text: str) -> Target:
     """Parse a URL with a token for a node without TLS, which must be on this machine."""
-    found = _WITH_TOKEN.fullmatch(text)
-    if found is None:
+    match = _WITH_TOKEN.fullmatch(text)
+    if match is None:
         raise BadPeer("a client string begins with pdc1.; create one with `peerdisco token create`")
-    address = _parse_address(found[2])
+    address = _parse_address(match[2])
     if not is_loopback(address[0]):
         raise BadPeer(
             "a token can be sent to another machine only over TLS: create a client "
             "string there with `peerdisco token create`, which begins with pdc1."
         )
-    return Target((address,), token=found[1])
+    return Target((address,), token=match[1])
 
 
 def _parse_address(text: str) -> Address:
-    host, port = text.strip(), ""
+    host = text.strip()
+    port = ""
     if host.startswith("["):
         host, _, port = host[1:].partition("]")
         port = port.removeprefix(":")
     elif host.count(":") == 1:
         host, _, port = host.partition(":")
     host = dns_name(host)
-    is_odd = any(character in host for character in "/@ ")
-    if not host or is_odd or not (port or "0").isdecimal():
+    has_bad_character = any(character in host for character in "/@ ")
+    if not host or has_bad_character or not (port or "0").isdecimal():
         raise BadPeer(f"invalid address {text.strip()!r}: use host:port or [v6]:port")
     number = int(port or DEFAULT_PORT)
     if not 0 < number < 65536:

@@ -17,8 +17,8 @@ T = TypeVar("T", ClientString, JoinCommand, LoginLink)
 
 PATH = "/api/v1/tokens"
 OLDER_NODE = (
-    "the node runs an earlier release, which has no read-only tokens, no names and lifetimes for "
-    "tokens, and no list of them: upgrade it, or use a node that has been upgraded"
+    "the node runs an earlier release, which cannot list tokens or create read-only, named or "
+    "expiring tokens: upgrade it, or use a node that has been upgraded"
 )
 
 
@@ -69,8 +69,8 @@ class Tokens:
             ttl_s: How long the login lasts, in seconds. The default is twelve hours.
             read_only: If true, the login does not permit changes.
         """
-        wish = NewToken(name=name, ttl_s=ttl_s, read_only=read_only)
-        return self._new("/api/v1/login-links", LoginLink, wish)
+        request = NewToken(name=name, ttl_s=ttl_s, read_only=read_only)
+        return self._new("/api/v1/login-links", LoginLink, request)
 
     def list(self) -> TokenPage:
         """List the valid tokens, oldest first, without their secret values.
@@ -85,13 +85,13 @@ class Tokens:
         with _known_route():
             return self._session.call("POST", f"{PATH}/revoke", Revoked, value=Revoke(token=token))
 
-    def _new(self, path: str, kind: type[T], wish: NewToken) -> T:
+    def _new(self, path: str, kind: type[T], request: NewToken) -> T:
         headers = {USER_HEADER: quote(owner(), safe="@")}
-        made = self._session.call("POST", path, kind, value=wish, headers=headers)
+        created = self._session.call("POST", path, kind, value=request, headers=headers)
         # An older node ignored the options and gave full access.
-        if wish != NewToken() and not made.id:
+        if request != NewToken() and not created.id:
             raise Refused(501, OLDER_NODE)
-        return made
+        return created
 
 
 @contextmanager

@@ -1,7 +1,7 @@
-"""Waits that Ctrl-C can interrupt on every platform.
+"""Blocking waits that Ctrl-C can interrupt on every platform.
 
-On Windows, Python handles a signal only after a wait for a lock, a queue or a future has ended. So
-long waits are cut into short ones there.
+On Windows, Python handles a signal only after a wait for a lock, queue or future has ended. Long
+waits are therefore split into short ones there.
 """
 
 from __future__ import annotations
@@ -18,11 +18,11 @@ from typing import Any, TypeVar
 T = TypeVar("T")
 
 SLICE_S = 0.2 if sys.platform == "win32" else None
-"""The longest single wait; None where a signal interrupts any wait."""
+"""The longest single wait, or None on platforms where a signal interrupts any wait."""
 
 
 def slice_timeout(timeout_s: float | None = None) -> Iterator[float | None]:
-    """Yield the timeouts of consecutive waits that last `timeout_s` together, or without end."""
+    """Yield the timeouts of consecutive waits that add up to `timeout_s`, or never end if None."""
     if SLICE_S is None:
         yield timeout_s
         return
@@ -48,7 +48,7 @@ def wait_for_result(future: Future[T]) -> T:
 
 
 class InterruptibleFuture(Future[T]):
-    """A future whose waits are cut into short ones."""
+    """A future that waits in short slices, so that Ctrl-C works on Windows."""
 
     def exception(self, timeout: float | None = None) -> BaseException | None:
         wait_until_done(self, timeout)
@@ -60,7 +60,7 @@ class InterruptibleFuture(Future[T]):
 
 
 def create_future() -> Future[Any]:
-    """Return a future that a user's program may wait for."""
+    """Return a future whose `result` the user can interrupt with Ctrl-C on this platform."""
     return Future() if SLICE_S is None else InterruptibleFuture()
 
 

@@ -13,14 +13,16 @@ _deferred: ContextVar[list[str] | None] = ContextVar("deferred_warnings", defaul
 
 
 def warn(message: str) -> None:
-    """Warn at the line of the user's program that led here."""
+    """Issue a warning that points at the line of the user's code that called into peerdisco."""
     deferred = _deferred.get()
     if deferred is not None:
         deferred.append(message)
         return
-    level, frame = 1, sys._getframe()  # noqa: SLF001 - the frames that `stacklevel` counts
+    level = 1
+    frame = sys._getframe()  # noqa: SLF001 - the frames that `stacklevel` counts
     while frame.f_back is not None and frame.f_globals.get("__name__", "").startswith(_OWN):
-        level, frame = level + 1, frame.f_back
+        level += 1
+        frame = frame.f_back
     warnings.warn(message, stacklevel=level)
 
 
@@ -36,7 +38,9 @@ def deferred_warnings() -> Iterator[list[str]]:
 
 
 def did_you_mean(name: str, known: Iterable[str], cutoff: float = 0.6) -> str:
-    """Return an error message's suffix that suggests the most similar known name, if any."""
+    """Return a "did you mean" suffix for an error message, or '' if no known name is similar."""
     from difflib import get_close_matches  # only needed for errors
 
-    return "".join(f"; did you mean {one}?" for one in get_close_matches(name, known, 1, cutoff))
+    return "".join(
+        f"; did you mean {match}?" for match in get_close_matches(name, known, 1, cutoff)
+    )

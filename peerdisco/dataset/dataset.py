@@ -20,7 +20,7 @@ from peerdisco.client.call_limits import limits_of
 from peerdisco.client.errors import BadJob
 from peerdisco.client.jobs.first_rows import Preview
 from peerdisco.client.resolve import Peer
-from peerdisco.client.submitting.stages import accepts, checked_resources
+from peerdisco.client.submitting.stages import accepts, check_resources
 from peerdisco.client.tracebacks import with_short_tracebacks
 from peerdisco.dataflow.columns import is_table
 from peerdisco.dataset.actions import DatasetActions
@@ -801,7 +801,7 @@ class Dataset(DatasetActions):
         try:
             if not is_by_row:
                 check_not_async(step.method, step.function)
-            checked_resources(resources)
+            check_resources(resources)
         except BadOption as error:
             raise BadJob(str(error)) from None
         if isinstance(step, RowFunction):

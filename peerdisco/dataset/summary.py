@@ -10,7 +10,7 @@ from typing import Any
 
 import pyarrow as pa
 
-from peerdisco.client.jobs.first_rows import build_preview, whole_table
+from peerdisco.client.jobs.first_rows import build_preview, format_table
 from peerdisco.dataset.plan.sql_steps import EVERY, FIRST, SqlStep
 from peerdisco.dataset.sql.engine import Engine, literal, quoted
 from peerdisco.dataset.sql.expressions import Expression
@@ -35,7 +35,7 @@ class Summary(list[dict[str, Any]]):
     """The result of `Dataset.describe`: one dictionary per column, printed as a table."""
 
     def __repr__(self) -> str:
-        return "\n".join(whole_table(self._rounded()))
+        return "\n".join(format_table(self._rounded()))
 
     def _repr_html_(self) -> str:
         return build_preview(iter(self._rounded()), len(self)).html("Summary of the columns")

@@ -8,7 +8,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from peerdisco.client.storage.chunk_contents import chunking_of
+from peerdisco.client.storage.chunk_contents import parse_chunking
 from peerdisco.client.storage.chunking import store
 from peerdisco.client.storage.sources import source_of
 from peerdisco.dataflow import read_records
@@ -76,6 +76,6 @@ def test_a_reader_of_chunk_unpacks_its_file_itself(reader, data, tmp_path):
             return list(read_records(chunk))
 
     (tmp_path / "words").write_bytes(data)
-    chunking = chunking_of("zstd", reader, 1 << 20, 1 << 20, None)
+    chunking = parse_chunking("zstd", reader, 1 << 20, 1 << 20, None)
     [[chunk]] = store(SimpleNamespace(put_blob=put_blob), [source_of(tmp_path / "words")], chunking)
     assert [b"one", b"two"] == chunk.blob

@@ -9,7 +9,7 @@ from io import BytesIO
 import pytest
 
 from peerdisco import Stage
-from peerdisco.client.jobs.planning import planned
+from peerdisco.client.jobs.planning import plan_job
 from peerdisco.dataflow.records import read_records
 from peerdisco.functions import Task
 from peerdisco.jobpack import PYTHON, build
@@ -61,7 +61,7 @@ class Disks:
             ("group_label" if number else "split", Stage(f"s{number}", process=process))
             for number, process in enumerate(processes)
         ]
-        plan = planned({"pipeline": pipeline})
+        plan = plan_job({"pipeline": pipeline})
         inputs = tuple((raw_url(str(number)),) for number in range(INPUTS))
         spec = JobSpec(JOB, "me", plan.stages, inputs, 0, PYTHON, wire=WIRE)
         self.ask(lambda node: node.coordination.jobs.submit(build(spec, plan.functions)))

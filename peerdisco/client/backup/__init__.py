@@ -1,1 +1,1 @@
-"""Backups of tags in a folder or an object store. Start reading in `backups.py`."""
+"""Backs up tags to a folder or an object store. Start reading at `backups.py`."""

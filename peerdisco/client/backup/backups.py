@@ -1,9 +1,9 @@
-"""`Backups`: the backups in one folder, as seen by a program.
+"""`Backups`, the public interface for creating, restoring, verifying and pruning backups.
 
-A target holds blobs, named by their content and shared by all its backups (`blob_files.py`), and a
-manifest for each backup, which is written last (`manifests.py`). No file is ever changed, so an
-interrupted backup harms no other. `history.py` says which backup replaces which; `copying.py`,
-`restoring.py` and `upkeep.py` do the work.
+A backup target holds blobs, which are named by their content and shared by all backups
+(`blob_files.py`), and a manifest for each backup, which is written last (`manifests.py`). No file
+is ever modified, so an interrupted backup cannot harm another. `history.py` decides which backups
+supersede others. `copying.py`, `restoring.py` and `upkeep.py` do the work.
 """
 
 from __future__ import annotations
@@ -15,7 +15,12 @@ from contextlib import suppress
 from peerdisco.client.backup import upkeep
 from peerdisco.client.backup.copying import Copier
 from peerdisco.client.backup.folders import BackupTarget
-from peerdisco.client.backup.history import BackupHistory, contents, dwarfs, expired
+from peerdisco.client.backup.history import (
+    BackupHistory,
+    describe_backup,
+    find_expired,
+    is_much_larger,
+)
 from peerdisco.client.backup.manifests import (
     Backup,
     Damaged,
@@ -88,11 +93,12 @@ class Backups:
             progress: A function that receives the report so far. It is called from different
                 threads, but never concurrently.
         """
-        selection, tally = TagSelection.of(patterns, exclude), Tally(new_id(), progress)
+        selection = TagSelection.of(patterns, exclude)
+        tally = Tally(new_id(), progress)
         files = _files(peer)
         self._cluster = _id_of(files)
         Copier(files, self._target, selection, tokens, tally, self._cluster).run()
-        return _complete(tally.report, "was made, but is incomplete")
+        return _raise_if_incomplete(tally.report, "was made, but is incomplete")
 
     def restore(
         self,
@@ -142,7 +148,7 @@ class Backups:
             overwrite=overwrite,
             unprotected=unprotected,
         ).run()
-        return _complete(tally.report, "was not restored completely")
+        return _raise_if_incomplete(tally.report, "was not restored completely")
 
     def verify(
         self,
@@ -154,7 +160,7 @@ class Backups:
         """Read a whole backup and check each blob against its hash. No cluster is needed."""
         tally = Tally(self._choose(backup, cluster, self._own_cluster), progress)
         upkeep.verify(self._target, Manifest(self._target, tally.report.backup), tally)
-        return _complete(tally.report, "cannot be restored completely")
+        return _raise_if_incomplete(tally.report, "cannot be restored completely")
 
     def tags(self, backup: str | None = None) -> Iterator[SavedTag]:
         """Yield the tags in a backup.
@@ -194,34 +200,40 @@ class Backups:
             raise BadInput("keep must be at least 1, and older_than_s at least 0")
         history = self._history()  # refuses a target without backups: it may be the wrong one
         named = [backups] if isinstance(backups, str) else backups
-        ids, others = {choose(self._target, one) for one in named}, set[str]()
+        ids = {choose(self._target, prefix) for prefix in named}
+        others: set[str] = set()
         if keep is not None or older_than_s is not None:
-            meant = self._meant(history, cluster, self._own_cluster, must_know=True)
-            if cluster is None and meant and self._own_cluster() not in ("", meant):
+            cluster_id = self._choose_cluster(history, cluster, self._own_cluster, must_know=True)
+            if cluster is None and cluster_id and self._own_cluster() not in ("", cluster_id):
                 raise BadInput(
                     f"the backups in {self._target.name} are those of another cluster than the one "
-                    f"that is reached here; to prune them, pass --cluster {meant}"
+                    f"that is reached here; to prune them, pass --cluster {cluster_id}"
                 )
-            own = history.surely_of(meant)
-            gone, large = expired([one for one in own if one.id not in ids], keep, older_than_s)
-            ids.update(one.id for one in gone)
-            others = {one.id for one in history.backups} - {one.id for one in own} - ids
-            for one in large:
+            own = history.surely_of(cluster_id)
+            outdated, large = find_expired(
+                [backup for backup in own if backup.id not in ids], keep, older_than_s
+            )
+            ids.update(backup.id for backup in outdated)
+            others = {backup.id for backup in history.backups} - {backup.id for backup in own} - ids
+            for backup in large:
                 warn(
-                    f"backup {contents(one)} stays, since all later ones are much smaller; if "
-                    f"that is intended, remove it: peerdisco backup prune TARGET {one.id}"
+                    f"backup {describe_backup(backup)} stays, since all later backups are much "
+                    "smaller. If that is intended, remove it: peerdisco backup prune TARGET "
+                    f"{backup.id}"
                 )
         pruned = upkeep.prune(self._target, sorted(ids), dry_run=dry_run)
         pruned.others = sorted(others)
         return pruned
 
     def _check_foreign(self, chosen: str, own: str, *, overwrite: bool) -> None:
-        """Warn, or refuse to overwrite, if the backup is another cluster's and ours may exist."""
+        """Warn, or refuse to overwrite, if a backup is another cluster's and ours may exist."""
         if (theirs := Manifest(self._target, chosen).backup().cluster) in ("", own):
             return
         history = self._history()
         known = history.of(theirs)
-        if unknown := [one.id for one in history.backups if not one.cluster and one not in known]:
+        if unknown := [
+            backup.id for backup in history.backups if not backup.cluster and backup not in known
+        ]:
             message = (
                 f"the newest backup, {chosen}, is of another cluster, and {unknown[-1]} may be of "
                 "this one: choose with --backup; see `peerdisco backup list`"
@@ -237,12 +249,12 @@ class Backups:
         return history
 
     def _own_cluster(self) -> str:
-        """Return the id of the last `create`'s cluster, else the default one's, else ''."""
+        """Return the id of the cluster last backed up, or else of the default cluster, or ''."""
         with suppress(PeerdiscoError):
             return self._cluster or _id_of(_files(None))
         return ""
 
-    def _meant(
+    def _choose_cluster(
         self,
         history: BackupHistory,
         cluster: str | None,
@@ -250,7 +262,7 @@ class Backups:
         *,
         must_know: bool,
     ) -> str:
-        """Choose the cluster whose backups to use; '' if no backup names one. Raises BadInput."""
+        """Return the id of the cluster whose backups to use, or '' if none is recorded."""
         if cluster is not None:
             return history.cluster_named(cluster)
         if len(clusters := history.clusters) < 2:
@@ -277,7 +289,7 @@ class Backups:
         if backup is not None:
             return choose(self._target, backup)
         history = self._history()
-        backups = history.of(self._meant(history, cluster, own, must_know=must_know))
+        backups = history.of(self._choose_cluster(history, cluster, own, must_know=must_know))
         for damaged, error in sorted(history.damaged.items()):
             if not backups or damaged > backups[-1].id:  # the damaged one is probably the newest
                 raise error
@@ -304,21 +316,21 @@ def _warn_of_others(own: list[Backup], backups: list[Backup]) -> None:
     """Warn if other backups may have data that the cluster's newest backup lacks."""
     newest = own[-1]
     see = "see `peerdisco backup list`"
-    perhaps_own = (one for one in backups if one.cluster in ("", newest.cluster))
-    unlike = [one.id for one in perhaps_own if one.series != newest.series]
+    perhaps_own = (backup for backup in backups if backup.cluster in ("", newest.cluster))
+    unlike = [backup.id for backup in perhaps_own if backup.series != newest.series]
     if unlike and (newest.patterns or newest.exclude):
         warn(
             f"the newest backup, {newest.id}, has only {newest.selection}; for other tags, "
             f"name another one, such as {unlike[-1]}: {see}"
         )
-    alike = [one for one in backups if one.series == newest.series]
-    if larger := [one for one in alike if dwarfs(one, newest)]:
+    alike = [backup for backup in backups if backup.series == newest.series]
+    if larger := [backup for backup in alike if is_much_larger(backup, newest)]:
         whose = "" if larger[-1] in own else " of another or an unknown cluster"
         warn(
-            f"the newest backup, {contents(newest)}, is much smaller than {contents(larger[-1])}"
-            f"{whose}; for that one, give its id: {see}"
+            f"the newest backup, {describe_backup(newest)}, is much smaller than "
+            f"{describe_backup(larger[-1])}{whose}; for that one, give its id: {see}"
         )
-    elif foreign := [one.id for one in backups if one.cluster not in ("", newest.cluster)]:
+    elif foreign := [backup.id for backup in backups if backup.cluster not in ("", newest.cluster)]:
         warn(
             f"backup {newest.id} is the newest of cluster {newest.cluster}; other clusters have "
             f"backups there too, such as {foreign[-1]}: {see}"
@@ -336,7 +348,7 @@ def _files(peer: Peer) -> DDFS:
     return DDFS(find(peer))
 
 
-def _complete(report: Report, otherwise: str) -> Report:
+def _raise_if_incomplete(report: Report, otherwise: str) -> Report:
     """Return the report, or raise Incomplete if it has problems."""
     if not report.problems:
         return report

@@ -1,7 +1,7 @@
-"""The blobs of all backups in a target: `blobs/AB/b3-AB....SIZE`, each stored once.
+"""The blob files in a backup target, named `blobs/AB/b3-AB....SIZE` and shared by all backups.
 
-A file counts only if it has the size in its name, so one listing shows which blobs are there, and a
-truncated file is never taken for a blob.
+A file counts only if its size matches the size in its name. One listing therefore shows which blobs
+are present, and a truncated file is never mistaken for a blob.
 """
 
 from __future__ import annotations
@@ -28,8 +28,8 @@ def blob_path(blob: str, size: int) -> str:
 def blob_files(target: BackupTarget) -> Iterator[tuple[str, int, int]]:
     """Yield the blob id, the expected size and the actual size of each blob file."""
     for name, size in target.files(BLOBS):
-        if found := _FILE.fullmatch(name):
-            yield found[1], int(found[2]), size
+        if match := _FILE.fullmatch(name):
+            yield match[1], int(match[2]), size
 
 
 def whole_blobs(target: BackupTarget) -> dict[str, int]:
@@ -38,13 +38,13 @@ def whole_blobs(target: BackupTarget) -> dict[str, int]:
 
 
 def blobs_in(entries: Iterable[Sequence[str]]) -> list[str]:
-    """The ids of the blobs in the entries of a tag, each once."""
+    """Return the distinct ids of the blobs in a tag's entries."""
     urls = (url for entry in entries for url in entry if url.startswith(BLOB))
     return list(dict.fromkeys(map(blob_id, urls)))
 
 
 class BlobLocks:
-    """Keeps the threads of several tags from transferring the same blob at once."""
+    """Locks that keep threads working on different tags from transferring the same blob at once."""
 
     def __init__(self) -> None:
         self._locks = [threading.Lock() for _ in range(LOCKS)]
@@ -58,8 +58,8 @@ class WrongContent(PeerdiscoError):
     """The bytes of a blob do not match its id."""
 
 
-def verified(blob: str, blocks: Iterable[bytes]) -> Iterator[bytes]:
-    """Pass blocks through; raises WrongContent after the last one unless they make up the blob."""
+def verify_blocks(blob: str, blocks: Iterable[bytes]) -> Iterator[bytes]:
+    """Yield the blocks unchanged, then raise WrongContent if they do not hash to the blob's id."""
     hashes = Chunker()
     for block in blocks:
         for _ in hashes.push(block):
@@ -70,8 +70,8 @@ def verified(blob: str, blocks: Iterable[bytes]) -> Iterator[bytes]:
         raise WrongContent(f"the bytes that were read are not those of blob {blob}")
 
 
-def damaged(target: BackupTarget, blob: str, size: int) -> str:
-    """The error message for a file that does not hold its blob."""
+def describe_damage(target: BackupTarget, blob: str, size: int) -> str:
+    """Return the error message for a blob file whose content does not match its id."""
     return (
         f"{target.name}/{blob_path(blob, size)} is damaged; delete it, and the next backup copies "
         "it again if the cluster still has it"

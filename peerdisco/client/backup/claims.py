@@ -1,8 +1,9 @@
-"""Keeps a prune from deleting blobs that a running backup counts on.
+"""Prevents a prune from deleting blobs that a running backup relies on.
 
-Backups and prunes write a claim file in `running/`, and only then look for claims of the other
-kind, so at least one sees the other. A backup then waits; a prune leaves the blobs alone. A claim
-has the time in its name and is renewed, so that the claim of a killed program expires.
+Backups and prunes first write a claim file in `running/`, and then look for claims of the other
+kind, so at least one of them sees the other. A backup then waits, and a prune leaves the blobs
+alone. A claim has a timestamp in its name and is renewed regularly, so the claim of a killed
+program expires.
 """
 
 from __future__ import annotations
@@ -26,7 +27,7 @@ EXPIRY_S = 1200.0
 
 
 class Work(enum.StrEnum):
-    """What a claim is for."""
+    """The kind of operation that a claim announces."""
 
     BACKUP = "backup"
     PRUNE = "prune"
@@ -42,7 +43,9 @@ class BackupClaim:
         self._renewed_at = _now()
         self._has_lapsed = False
         self._ended = threading.Event()
-        self._thread = threading.Thread(target=self._keep, name="peerdisco-claim", daemon=True)
+        self._thread = threading.Thread(
+            target=self._keep_renewing, name="peerdisco-claim", daemon=True
+        )
 
     def __enter__(self) -> Self:
         self._renew()
@@ -55,23 +58,29 @@ class BackupClaim:
         try:
             self._remove(keep=0)
         except TargetFailed as error:
-            warn(f"{error}; it makes others wait for {EXPIRY_S / 60:.0f} minutes")
+            warn(
+                f"{error}; the leftover file will block other backups or prunes for up to "
+                f"{EXPIRY_S / 60:.0f} minutes"
+            )
 
     def check(self) -> None:
-        """Raise PeerdiscoError if the claim may have expired in the eyes of other programs."""
+        """Raise PeerdiscoError if other programs may consider this claim expired."""
         if self._has_lapsed or _now() - self._renewed_at > EXPIRY_S / 2:
             raise PeerdiscoError(
                 f"this program was suspended, or could not write to {self._target.name}, for more "
                 f"than {EXPIRY_S / 120:.0f} minutes; run it again"
             )
 
-    def _keep(self) -> None:
+    def _keep_renewing(self) -> None:
         while not self._ended.wait(RENEW_S):
             with suppress(PeerdiscoError):  # `check` reports a lasting failure
                 self._renew()
 
     def _renew(self) -> None:
-        """Write a new claim file, as some stores cannot replace one; keep the last for listings."""
+        """Write a new claim file, because some stores cannot replace a file.
+
+        The previous file is kept too, so that a concurrent listing finds at least one of them.
+        """
         now = _now()
         path = f"{self._prefix}-{now:.0f}"
         self._target.touch(path)
@@ -86,15 +95,15 @@ class BackupClaim:
 
 
 def is_running(target: BackupTarget, work: Work, *, tidy: bool = False) -> bool:
-    """Whether a program has a claim for this work. With `tidy`, expired ones are deleted."""
-    found = False
+    """Return True if a program holds a claim for this work. With `tidy`, delete expired claims."""
+    is_claimed = False
     for name, _ in list(target.files(RUNNING)):
         if claim := re.fullmatch(r"([a-z]+)-[0-9a-f]{16}-([0-9]{1,12})", name):
             if _now() - int(claim[2]) < EXPIRY_S:
-                found |= claim[1] == work
+                is_claimed |= claim[1] == work
             elif tidy:
                 target.remove(f"{RUNNING}/{name}")
-    return found
+    return is_claimed
 
 
 def _now() -> float:

@@ -1,7 +1,8 @@
-"""Makes a backup: reads each tag, copies the blobs that the target lacks, and writes the manifest.
+"""Creates a backup: reads each tag, copies the blobs that the target lacks, writes the manifest.
 
-It only reads from the cluster, and locks nothing there. One read gives one version of a tag, and
-blobs never change. If one is gone because the tag has changed meanwhile, the tag is read again.
+A backup only reads from the cluster, and takes no locks there. Each read returns one version of a
+tag, and blobs never change. If a blob is gone because the tag has changed meanwhile, the tag is
+read again.
 """
 
 from __future__ import annotations
@@ -13,10 +14,16 @@ from dataclasses import dataclass, field
 from http import HTTPStatus
 from typing import BinaryIO
 
-from peerdisco.client.backup.blob_files import BlobLocks, blob_path, blobs_in, verified, whole_blobs
+from peerdisco.client.backup.blob_files import (
+    BlobLocks,
+    blob_path,
+    blobs_in,
+    verify_blocks,
+    whole_blobs,
+)
 from peerdisco.client.backup.claims import BackupClaim, Work, is_running
 from peerdisco.client.backup.folders import BackupTarget
-from peerdisco.client.backup.history import BackupHistory, contents, dwarfs
+from peerdisco.client.backup.history import BackupHistory, describe_backup, is_much_larger
 from peerdisco.client.backup.manifests import Backup, ManifestWriter, SavedTag
 from peerdisco.client.backup.reports import Tally
 from peerdisco.client.backup.schedules import attach_settings, hold_if_run_overlaps, list_by_tag
@@ -40,16 +47,16 @@ from peerdisco_common.rest.schedules import ScheduleView
 from peerdisco_common.urls import BLOB, DIR, DISCO, JOB, RAW, SCHEDULE_TAG, SEGMENT, TAG, TEXT
 
 VERSIONS_MAX = 4
-"""How often a tag is read, if its blobs keep vanishing."""
+"""The maximum number of times that a tag is read if its blobs keep disappearing."""
 PRUNE_WAIT_S_MAX, PRUNE_POLL_S = 3600.0, 1.0
 NAMES_SHOWN = 5
 OF_RESULTS = (JOB, SEGMENT, DIR, DISCO)
-"""The prefixes of URLs that are read through a job, unless their entry also has a blob."""
+"""The prefixes of URLs that refer to a job's results, which a backup does not copy."""
 
 
 @dataclass(slots=True)
 class Copier:
-    """Makes one backup."""
+    """Copies the selected tags of a cluster to a backup target, as one new backup."""
 
     files: DDFS
     target: BackupTarget
@@ -66,13 +73,13 @@ class Copier:
 
     def run(self) -> None:
         """Make the backup. If this raises, there is no new backup."""
-        names = self._names()
+        names = self._list_selected()
         with BackupClaim(self.target, Work.BACKUP) as claim, tempfile.TemporaryFile() as spool:
             self._wait_for_prunes()
             self._present = whole_blobs(self.target)
             manifest = ManifestWriter(spool)
             with Pool() as tag_pool, self._blob_pool:
-                for tag in self._saved(names, tag_pool):
+                for tag in self._save_all(names, tag_pool):
                     manifest.add(tag)
                     self._needed |= tag.blobs
                     self._check_entries(tag)
@@ -84,7 +91,7 @@ class Copier:
                 f"in {plural(len(self._outside), 'tag')}: {', '.join(self._outside[:NAMES_SHOWN])}"
             )
 
-    def _names(self) -> list[str]:
+    def _list_selected(self) -> list[str]:
         """List the selected tags. Raises Unavailable if some may be missing."""
         names: dict[str, None] = {}
         unused = dict.fromkeys(self.selection.patterns)
@@ -109,7 +116,7 @@ class Copier:
             threading.Event().wait(PRUNE_POLL_S)
         raise TimedOut(f"a prune of {self.target.name} is still running; no backup was made")
 
-    def _saved(self, names: list[str], pool: Pool) -> Iterator[SavedTag]:
+    def _save_all(self, names: list[str], pool: Pool) -> Iterator[SavedTag]:
         """Save and yield the named tags, and the tags that they refer to."""
         programs = [name for name in names if name.startswith(SCHEDULE_TAG)]
         # The positions are read before the data, so that a restore never skips an interval.
@@ -135,7 +142,7 @@ class Copier:
             names = inner
 
     def _save(self, name: str) -> SavedTag | None:
-        """Copy a tag's blobs and return that version of it; None if it is gone or has a problem."""
+        """Copy a tag's blobs, and return that version of the tag, or None if it cannot be saved."""
         try:
             if name.startswith(SCHEDULE_TAG):
                 return self._save_schedule(name)
@@ -158,21 +165,25 @@ class Copier:
         return attach_settings(tag, self._schedules[name])
 
     def _save_version(self, name: str) -> SavedTag | None:
-        failed, problem = None, ""
+        failed_version = None
+        problem = ""
         for _ in range(VERSIONS_MAX):
             if (tag := self._read(name)) is None:
                 return None
-            if tag.version == failed:
+            if tag.version == failed_version:
                 break
             blobs = blobs_in(tag.urls)
             if not (problem := self._copy_all(blobs)):
                 return _saved_tag(tag, {blob: self._present[blob] for blob in blobs})
-            failed = tag.version
+            failed_version = tag.version
         self.tally.report.problems[name] = problem
         return None
 
     def _copy_all(self, blobs: list[str]) -> str:
-        """Copy blobs; returns the reason if some fail, since one tag must not stop a backup."""
+        """Copy blobs, and return '' or the reason for a failure.
+
+        One tag must not abort a backup.
+        """
         absent = [blob for blob in blobs if blob not in self._present]
         try:
             for _ in self._blob_pool.map(self._copy, absent):
@@ -205,7 +216,9 @@ class Copier:
             try:
                 with self.files.cluster.open_blob(blob) as file:
                     size = len(file)
-                    self.target.write(blob_path(blob, size), verified(blob, self._blocks(file)))
+                    self.target.write(
+                        blob_path(blob, size), verify_blocks(blob, self._blocks(file))
+                    )
             except NotFound:
                 return
             self._present[blob] = size
@@ -228,7 +241,8 @@ class Copier:
 
     def _commit(self, manifest: ManifestWriter, claim: BackupClaim) -> None:
         """Write the manifest, and warn if the previous backup is much larger."""
-        report, history = self.tally.report, BackupHistory(self.target)
+        report = self.tally.report
+        history = BackupHistory(self.target)
         backup = Backup(
             id=report.backup,
             patterns=self.selection.patterns,
@@ -249,12 +263,14 @@ class Copier:
         self.target.sync()
         manifest.write(self.target, backup)
         self.target.sync()
-        earlier = [one for one in history.backups if one.series == backup.series]
-        own = [one for one in earlier if one.cluster == self.cluster]
-        if earlier and dwarfs(last := (own or earlier)[-1], backup):
+        earlier = [other for other in history.backups if other.series == backup.series]
+        own = [other for other in earlier if other.cluster == self.cluster]
+        last = (own or earlier)[-1] if earlier else None
+        if last is not None and is_much_larger(last, backup):
             warn(
-                f"backup {contents(backup)} is much smaller than {contents(last)}, which a prune "
-                "will spare; if data is missing, restore it from that one with --backup"
+                f"backup {describe_backup(backup)} is much smaller than {describe_backup(last)}, "
+                "which a prune will therefore keep. If data is missing, restore it from the "
+                "larger backup with --backup"
             )
 
 

@@ -1,7 +1,7 @@
-"""The files of backups, in a local folder or behind an fsspec URL.
+"""File access to a backup target, which is a local folder or an fsspec URL.
 
-A file appears whole or not at all. An object store does that by itself; elsewhere the file is
-written under a name in `partial/`, and moved when it is complete.
+Files are written atomically. An object store guarantees this itself. Elsewhere, a file is written
+under a name in `partial/`, and moved when it is complete.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ NOT_OUTSIDE = ("ddfs://", "tag://")
 
 
 class BackupFolder(Protocol):
-    """Access to files by relative paths. Methods pass on the errors of the underlying system."""
+    """Access to files by relative path. The methods propagate the underlying system's errors."""
 
     def files(self, folder: str) -> Iterable[tuple[str, int]]:
         """List the base name and size of each file below a folder; none if it does not exist."""
@@ -43,18 +43,21 @@ class BackupFolder(Protocol):
         """Create a new file for writing."""
 
     def writing(self, path: str, scratch: str) -> AbstractContextManager[IO[bytes] | NewFile]:
-        """Open a file that appears at `path` only on success, and may be at `scratch` till then."""
+        """Open a file that appears at `path` only on success.
+
+        Until then, it may be at `scratch`.
+        """
 
     def remove(self, paths: Sequence[str]) -> None:
-        """Delete those of these files that exist."""
+        """Delete the given files, ignoring those that do not exist."""
 
 
 class TargetFailed(PeerdiscoError):
-    """The folder or the store of the backups has failed."""
+    """An operation on the folder or object store that holds the backups has failed."""
 
 
 class Missing(TargetFailed):
-    """A file of the backups does not exist."""
+    """A file in the backup target does not exist."""
 
 
 class BackupTarget:
@@ -73,16 +76,18 @@ class BackupTarget:
         if text.startswith(FILE) or "://" not in text:
             self._folder = _Local(Path(file_path(text) if text.startswith(FILE) else text))
         else:
-            self._folder = _remote(text, self.name)
+            self._folder = _open_remote(text, self.name)
 
     def files(self, folder: str) -> Iterator[tuple[str, int]]:
         with self.errors("list", folder):
             yield from self._folder.files(folder)
 
     def open(self, path: str, check: Callable[[], None] = lambda: None) -> BinaryIO:
-        """Open a file for reading. It raises no OSError, which uploads would blame on the network.
+        """Open a file for reading.
 
-        `check` is called before each read, and may raise to end a long transfer.
+        Errors are never OSError, which uploads would blame on the network.
+
+        `check` is called before each read, and may raise an exception to abort a long transfer.
         """
         with self.errors("read", path):
             return io.BufferedReader(_Reader(self, path, self._folder.open(path), check))
@@ -117,7 +122,7 @@ class BackupTarget:
 
     @contextmanager
     def errors(self, verb: str, path: str) -> Iterator[None]:
-        """Convert the errors of any store's library to one that names the action and the file."""
+        """Convert any storage library's errors to TargetFailed, naming the action and the file."""
         try:
             yield
         except PeerdiscoError:
@@ -134,7 +139,10 @@ class _Reader(RangeFile):
     def __init__(
         self, target: BackupTarget, path: str, file: IO[bytes], check: Callable[[], None]
     ) -> None:
-        self._target, self._path, self._file, self._check = target, path, file, check
+        self._target = target
+        self._path = path
+        self._file = file
+        self._check = check
 
     @property
     def size(self) -> int:  # type: ignore[override]  # asked only when it is needed
@@ -155,11 +163,14 @@ class _Reader(RangeFile):
 
 
 class _Local:
-    """A local folder, created with access for its user alone, since data is not encrypted."""
+    """A local backup folder.
+
+    It is created readable only by its owner, as backups are unencrypted.
+    """
 
     def __init__(self, root: Path) -> None:
         self._root = root.expanduser().absolute()
-        self._made: set[Path] = set()
+        self._changed_folders: set[Path] = set()
 
     def files(self, folder: str) -> Iterator[tuple[str, int]]:
         with suppress(FileNotFoundError), os.scandir(self._root / folder) as entries:
@@ -194,21 +205,25 @@ class _Local:
     def remove(self, paths: Sequence[str]) -> None:
         for path in paths:
             (self._root / path).unlink(missing_ok=True)
-            self._made.add((self._root / path).parent)
+            self._changed_folders.add((self._root / path).parent)
 
     def sync(self) -> None:
-        for folder in {above for one in list(self._made) for above in (one, one.parent)}:
+        for folder in {
+            affected
+            for changed in list(self._changed_folders)
+            for affected in (changed, changed.parent)
+        }:
             with suppress(OSError):  # not every file system can sync a folder
                 _sync(folder)
 
     def _with_folder(self, path: str) -> Path:
         file = self._root / path
-        if file.parent not in self._made or not file.parent.is_dir():
+        if file.parent not in self._changed_folders or not file.parent.is_dir():
             if not self._root.parent.is_dir():
                 raise BadInput(f"{self._root.parent} is not a folder: create it, or mount its disk")
             self._root.mkdir(0o700, exist_ok=True)
             file.parent.mkdir(parents=True, exist_ok=True)
-            self._made.add(file.parent)
+            self._changed_folders.add(file.parent)
         return file
 
 
@@ -221,7 +236,7 @@ def _sync(path: Path) -> None:
         os.close(descriptor)
 
 
-def _remote(url: str, name: str) -> BackupFolder:
+def _open_remote(url: str, name: str) -> BackupFolder:
     if not find_spec("fsspec"):
         raise BadInput(f"{name} needs fsspec: pip install fsspec")
     try:
@@ -229,5 +244,5 @@ def _remote(url: str, name: str) -> BackupFolder:
     except Exception as error:
         raise BadInput(f"cannot open {name}: {error}") from error
     if has_magic(store.root):  # fsspec would take it for a pattern
-        raise BadInput(f"the path of {name} must have none of the characters * ? [")
+        raise BadInput(f"the path of {name} must not contain the characters * ? [")
     return store

@@ -1,7 +1,8 @@
-"""`BackupHistory`: the order of a target's backups and their clusters, found without clocks.
+"""Orders the backups in a target, and assigns them to clusters, without relying on clocks.
 
-Release 0.3.0 recorded neither. Its backups are ordered by their ids. Each belongs to the cluster of
-a later backup only if that backup has data of most of its tags; else to an unnamed cluster.
+Release 0.3.0 recorded neither an order nor a cluster. Its backups are ordered by their ids. Such a
+backup belongs to the cluster of a later backup only if the later backup shares data with most of
+its tags. Otherwise, it belongs to an unnamed cluster.
 """
 
 from __future__ import annotations
@@ -26,11 +27,11 @@ from peerdisco_common.plural import plural
 from peerdisco_common.units import size
 
 SHRINKAGE_MAX = 2
-"""A backup does not replace one with more than this many times its tags or bytes."""
+"""A backup does not supersede a backup with more than this many times its tags or bytes."""
 
 
 class BackupHistory:
-    """The backups that a target has at one moment.
+    """A snapshot of the backups that a target contains.
 
     Attributes:
         backups: The readable backups, oldest first.
@@ -41,13 +42,13 @@ class BackupHistory:
         self._target = target
         self.damaged: dict[str, PeerdiscoError] = {}
         with Pool() as pool:
-            found = list(pool.map(self._read, backup_ids(target)))
-        self.backups = sorted(filter(None, found), key=lambda one: (_order(one), one.id))
+            backups = list(pool.map(self._read, backup_ids(target)))
+        self.backups = sorted(filter(None, backups), key=lambda backup: (_order(backup), backup.id))
 
     @property
     def clusters(self) -> list[str]:
-        """The ids of the clusters that have backups, with that of the newest backup last."""
-        newest_first = (one.cluster for one in reversed(self.backups) if one.cluster)
+        """The ids of the clusters that have backups, with the most recently backed up last."""
+        newest_first = (backup.cluster for backup in reversed(self.backups) if backup.cluster)
         return list(dict.fromkeys(newest_first))[::-1]
 
     def next_order(self) -> tuple[str, int]:
@@ -55,28 +56,35 @@ class BackupHistory:
         after, number = max(map(_order, self.backups), default=("", 0))
         return after, number + len(self.damaged) + 1
 
-    def cluster_named(self, start: str) -> str:
-        """Return the one cluster id that begins with a text. Raises BadInput."""
-        found = [one for one in self.clusters if start and one.startswith(start)]
-        if len(found) != 1:
-            many = "several clusters" if found else "no cluster"
+    def cluster_named(self, prefix: str) -> str:
+        """Return the only cluster id that starts with a prefix.
+
+        Raises BadInput if none or several do.
+        """
+        matches = [cluster for cluster in self.clusters if prefix and cluster.startswith(prefix)]
+        if len(matches) != 1:
+            many = "several clusters" if matches else "no cluster"
             raise BadInput(
-                f"{self._target.name} has backups of {many} whose id begins with {start!r}; see "
+                f"{self._target.name} has backups of {many} whose id begins with {prefix!r}; see "
                 "`peerdisco backup list`"
             )
-        return found[0]
+        return matches[0]
 
     def of(self, cluster: str) -> list[Backup]:
         """Return a cluster's backups; "" means the clusters of the newest backup of each series."""
-        newest = {one.series: one for one in self.backups}
-        wanted = {cluster} if cluster else {self._owners[one.id] for one in newest.values()}
-        return [one for one in self.backups if self._owners[one.id] in wanted]
+        newest = {backup.series: backup for backup in self.backups}
+        wanted = {cluster} if cluster else {self._owners[backup.id] for backup in newest.values()}
+        return [backup for backup in self.backups if self._owners[backup.id] in wanted]
 
     def surely_of(self, cluster: str) -> list[Backup]:
-        """Like `of`, but omit each series' last backup without a cluster id: it may be a copy's."""
+        """Return the backups that certainly belong to a cluster.
+
+        Unlike `of`, this omits each series' last backup without a cluster id, which may come from a
+        copy of the cluster.
+        """
         own = self.of(cluster)
-        last = {one.series: one for one in own if cluster and not one.cluster}
-        return [one for one in own if one not in last.values()]
+        last = {backup.series: backup for backup in own if cluster and not backup.cluster}
+        return [backup for backup in own if backup not in last.values()]
 
     def _read(self, backup: str) -> Backup | None:
         try:
@@ -88,66 +96,80 @@ class BackupHistory:
 
     @cached_property
     def _owners(self) -> dict[str, str]:
-        """The cluster of each backup; an unnamed cluster gets the id of its last backup."""
-        owners = {one.id: one.cluster for one in self.backups}
+        """The cluster of each backup, by id.
+
+        An unnamed cluster is identified by its last backup's id.
+        """
+        owners = {backup.id: backup.cluster for backup in self.backups}
         following: dict[object, dict[str, str]] = {}
-        for one in reversed(self.backups):
-            later = following.setdefault(one.series, {})
-            if not one.cluster:
-                heirs = [owner for owner, other in later.items() if self._continues(other, one)]
-                owners[one.id] = heirs[0] if len(heirs) == 1 else one.id
-            later[owners[one.id]] = one.id
+        for backup in reversed(self.backups):
+            later = following.setdefault(backup.series, {})
+            if not backup.cluster:
+                heirs = [owner for owner, other in later.items() if self._continues(other, backup)]
+                owners[backup.id] = heirs[0] if len(heirs) == 1 else backup.id
+            later[owners[backup.id]] = backup.id
         return owners
 
     def _continues(self, later: str, earlier: Backup) -> bool:
         with suppress(Damaged, TargetFailed):
-            known = {mark for tag in Manifest(self._target, later).tags() for mark in _marks(tag)}
+            known = {
+                mark
+                for tag in Manifest(self._target, later).tags()
+                for mark in _content_hashes(tag)
+            }
             tags = Manifest(self._target, earlier.id).tags()
-            return 2 * sum(not known.isdisjoint(_marks(tag)) for tag in tags) > earlier.tags
+            return (
+                2 * sum(not known.isdisjoint(_content_hashes(tag)) for tag in tags) > earlier.tags
+            )
         return False
 
 
-def dwarfs(earlier: Backup, later: Backup) -> bool:
-    """Whether an earlier backup is so much larger that a later one does not replace it."""
+def is_much_larger(earlier: Backup, later: Backup) -> bool:
+    """Return True if an earlier backup is so much larger that a later one does not supersede it."""
     return earlier.tags > SHRINKAGE_MAX * later.tags or earlier.bytes > SHRINKAGE_MAX * later.bytes
 
 
-def contents(backup: Backup) -> str:
+def describe_backup(backup: Backup) -> str:
     """Format a backup's id and size for a message."""
     return f"{backup.id} ({plural(backup.tags, 'tag')}, {size(backup.bytes)})"
 
 
-def expired(
+def find_expired(
     backups: Sequence[Backup], keep: int | None, older_than_s: float | None
 ) -> tuple[list[Backup], list[Backup]]:
-    """Split the backups beyond both limits into those to remove and those kept for their size.
+    """Return the expired backups to remove, and the expired backups to keep because of their size.
 
-    Backups with other patterns do not replace each other, nor does an incomplete one replace the
-    last complete one.
+    A backup expires if it exceeds both limits. Backups with different patterns do not supersede
+    each other, and an incomplete backup does not supersede the last complete backup.
     """
     now = datetime.now(UTC)
     staying: dict[object, list[Backup]] = {}
-    gone, large = [], []
-    for one in reversed(backups):
-        later = staying.setdefault(one.series, [])
+    to_remove = []
+    large = []
+    for backup in reversed(backups):
+        later = staying.setdefault(backup.series, [])
         is_young = older_than_s is not None and (
-            (now - start_of(one.id)).total_seconds() <= older_than_s
+            (now - start_of(backup.id)).total_seconds() <= older_than_s
         )
-        is_last_complete = not one.problems and all(other.problems for other in later)
+        is_last_complete = not backup.problems and all(other.problems for other in later)
         if len(later) < (keep or 1) or is_young or is_last_complete:
-            later.append(one)
-        elif all(dwarfs(one, other) for other in later if one.problems or not other.problems):
-            later.append(one)
-            large.append(one)
+            later.append(backup)
+        elif all(
+            is_much_larger(backup, other)
+            for other in later
+            if backup.problems or not other.problems
+        ):
+            later.append(backup)
+            large.append(backup)
         else:
-            gone.append(one)
-    return gone, large
+            to_remove.append(backup)
+    return to_remove, large
 
 
 def _order(backup: Backup) -> tuple[str, int]:
     return backup.order or (backup.id, 0)
 
 
-def _marks(tag: SavedTag) -> list[int]:
+def _content_hashes(tag: SavedTag) -> list[int]:
     """Hash a tag's name with each of its blobs or entries, to recognize it in another backup."""
     return [hash((tag.name, data)) for data in tag.blobs or tag.urls]

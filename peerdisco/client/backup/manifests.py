@@ -1,7 +1,8 @@
-"""The manifest of a backup, `backups/ID.jsonl.gz`: a line about the backup, then one for each tag.
+"""Reads and writes a backup's manifest, `backups/ID.jsonl.gz`.
 
-A backup exists once its manifest does. Whoever can write to the target can forge a manifest, so
-only the ids and sizes of blobs, which are checked, ever become part of a path.
+The first line describes the backup, and each further line describes a tag. A backup exists once its
+manifest does. Anyone who can write to the target can forge a manifest, so only the validated ids
+and sizes of blobs ever become part of a path.
 """
 
 from __future__ import annotations
@@ -37,15 +38,15 @@ _Entry = Annotated[tuple[str, ...], msgspec.Meta(min_length=1)]
 
 
 class Backup(msgspec.Struct, frozen=True, kw_only=True):
-    """One backup.
+    """The description of a backup, which is stored in the first line of its manifest.
 
     Attributes:
         id: The name, which begins with the time of its start in UTC.
         patterns: The patterns that selected its tags; empty for all tags.
         exclude: The patterns that were left out.
-        bytes: The size of their blobs, each counted once.
-        problems: Why tags are missing or lack data, by their names; empty if it is complete.
-        cluster: The id of the cluster whose tags it has; empty in backups of release 0.3.0.
+        bytes: The total size of the tags' blobs, counting each blob once.
+        problems: Why a tag is missing or lacks data, by tag name; empty if the backup is complete.
+        cluster: The id of the cluster that was backed up; empty in backups of release 0.3.0.
         order: A sort key, greater than that of every backup in the target when this one was
             completed.
     """
@@ -62,17 +63,19 @@ class Backup(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def series(self) -> tuple[frozenset[str], frozenset[str]]:
-        """A key that is equal for backups that replace each other."""
+        """A key that is equal for backups with the same patterns, which supersede each other."""
         return frozenset(self.patterns), frozenset(self.exclude)
 
     @property
     def selection(self) -> str:
         """The backup's patterns, as on a command line."""
-        return " ".join([*(self.patterns or ["*"]), *(f"--exclude {it}" for it in self.exclude)])
+        return " ".join(
+            [*(self.patterns or ["*"]), *(f"--exclude {pattern}" for pattern in self.exclude)]
+        )
 
 
 class SavedTag(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """One version of a tag, without its tokens; `blobs` has the size of each of its blobs."""
+    """A version of a tag as saved in a backup, without tokens. `blobs` maps blob ids to sizes."""
 
     name: _TagName
     version: int
@@ -93,12 +96,12 @@ class Damaged(PeerdiscoError):
 
 
 def new_id() -> str:
-    """The name of a backup that starts now."""
+    """Return a unique id for a backup that starts now."""
     return f"{datetime.now(UTC):%Y%m%dT%H%M%S.%f}"[:-3] + f"Z-{secrets.token_hex(2)}"
 
 
 def start_of(backup: str) -> datetime:
-    """When the backup with this id started."""
+    """Return the start time that is encoded in a backup's id."""
     return datetime.fromisoformat(backup.partition("-")[0])
 
 
@@ -113,32 +116,35 @@ def backup_ids(target: BackupTarget) -> list[str]:
     return sorted(filter(_ID.fullmatch, (name.removesuffix(SUFFIX) for name in names)))
 
 
-def choose(target: BackupTarget, start: str) -> str:
-    """Return the one backup id that begins with a text. Raises BadInput."""
+def choose(target: BackupTarget, prefix: str) -> str:
+    """Return the only backup id that starts with a prefix.
+
+    Raises BadInput if none or several do.
+    """
     if not (ids := backup_ids(target)):
         raise BadInput(f"{target.name} has no backups")
-    found = [one for one in ids if start and one.startswith(start)]
-    if len(found) != 1:
+    matches = [backup for backup in ids if prefix and backup.startswith(prefix)]
+    if len(matches) != 1:
         raise BadInput(
-            f"{target.name} has {'several backups' if found else 'no backup'} whose id begins "
-            f"with {start!r}; see `peerdisco backup list`"
+            f"{target.name} has {'several backups' if matches else 'no backup'} whose id begins "
+            f"with {prefix!r}; see `peerdisco backup list`"
         )
-    return found[0]
+    return matches[0]
 
 
 class ManifestWriter:
-    """Collects tags in a temporary file, which the caller owns."""
+    """Builds a manifest by collecting tags in a temporary file, which the caller must close."""
 
     def __init__(self, spool: IO[bytes]) -> None:
         self._spool = spool
         self._compressor = zlib.compressobj(GZIP_LEVEL, wbits=31)
 
     def add(self, tag: SavedTag) -> None:
-        """Add a tag, whose blobs are in the target."""
+        """Add a tag to the manifest. Its blobs must already be in the target."""
         self._spool.write(self._compressor.compress(msgspec.json.encode(tag) + b"\n"))
 
     def write(self, target: BackupTarget, backup: Backup) -> None:
-        """Write the manifest, which makes the backup exist."""
+        """Write the manifest to the target, which commits the backup."""
         self._spool.write(self._compressor.flush())
         self._spool.seek(0)
         head = gzip.compress(msgspec.json.encode(backup) + b"\n")  # gzip files can be joined
@@ -161,15 +167,15 @@ class Manifest:
     def tags(self) -> Iterator[SavedTag]:
         """Yield the saved tags. Damage may be detected only after the last one."""
         with self._lines() as lines:
-            left = self._head(next(lines, b"")).tags
+            remaining = self._head(next(lines, b"")).tags
             for line in lines:
                 tag = msgspec.json.decode(line, type=SavedTag)
                 if tag.blobs.keys() != set(blobs_in(tag.urls)):
                     raise ValueError(f"the blobs of tag {tag.name} are not those of its entries")
-                left -= 1
+                remaining -= 1
                 yield tag
-            if left:
-                raise ValueError("it has another number of tags than it says")
+            if remaining:
+                raise ValueError("its header lists a different number of tags than it contains")
 
     def _head(self, line: bytes) -> Backup:
         if msgspec.json.decode(line, type=_Version).format != FORMAT:

@@ -1,4 +1,4 @@
-"""What a backup, a restore, a verification or a prune has done."""
+"""The reports returned by a backup, restore, verification or prune."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ class Report(msgspec.Struct, kw_only=True):
 
 
 class Pruned(msgspec.Struct, kw_only=True):
-    """What a prune has removed.
+    """The result of a prune: the backups and blobs that it removed.
 
     Attributes:
         removed: The ids of backups.
@@ -52,7 +52,7 @@ Progress = Callable[[Report], None]
 
 
 class Tally:
-    """Fills a report from several threads, and shows it to `progress` after each change."""
+    """Updates a `Report` from several threads, and passes it to `progress` after each change."""
 
     def __init__(self, backup: str, progress: Progress | None) -> None:
         self.report = Report(backup=backup)

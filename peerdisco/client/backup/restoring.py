@@ -1,7 +1,7 @@
 """Restores tags: uploads their blobs, then writes each tag with its owner, tokens and attributes.
 
-The node names an upload by its hash, which verifies it. The upload's lease keeps a blob for a day.
-If blobs are gone nevertheless, the node refuses their tag, and they are sent again.
+The node names an upload by its hash, which verifies the content. The upload's lease keeps a blob
+for a day. If blobs are gone nevertheless, the node rejects their tag, and they are uploaded again.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from itertools import accumulate, chain
 
 from msgspec.structs import replace
 
-from peerdisco.client.backup.blob_files import BlobLocks, WrongContent, blob_path, damaged
+from peerdisco.client.backup.blob_files import BlobLocks, WrongContent, blob_path, describe_damage
 from peerdisco.client.backup.folders import BackupTarget, Missing
 from peerdisco.client.backup.manifests import Manifest, SavedTag
 from peerdisco.client.backup.reports import Tally
@@ -33,21 +33,21 @@ from peerdisco_common.urls import SCHEDULE_TAG, tag_url
 
 UPLOAD_ROUNDS_MAX = 3
 ASK_FIRST_BYTES_MIN = 1 << 20
-"""Sending a smaller blob costs less than asking all nodes whether one has it."""
+"""The minimum size of a blob for which to ask whether the cluster has it before uploading it."""
 NAME_MAX = 511
 NAMES_SHOWN = 5
 REPLICAS = "ddfs:replicas"
 OF_ALL_TAGS = (HTTPStatus.UNAUTHORIZED, HTTPStatus.FORBIDDEN)
-"""Refusals that end a restore, since the next tag would meet them too."""
+"""The HTTP statuses that abort a restore, because they would recur for every tag."""
 
 
 class _Problem(Exception):
-    """Why one tag is not restored."""
+    """A problem that prevents one tag from being restored. The message gives the reason."""
 
 
 @dataclass(slots=True)
 class TagRestorer:
-    """One restore; the arguments are those of `Backups.restore`."""
+    """Restores the tags of one backup. The attributes match the arguments of `Backups.restore`."""
 
     files: DDFS
     target: BackupTarget
@@ -61,38 +61,39 @@ class TagRestorer:
     _blob_pool: Pool = field(default_factory=Pool)
     _locks: BlobLocks = field(default_factory=BlobLocks)
     _stored: set[tuple[str, str]] = field(default_factory=set)
-    """The blobs that the cluster is known to have, each with the replicas that were asked for."""
+    """The blobs known to be in the cluster, each with the number of replicas that was requested."""
 
     def run(self) -> None:
         """Restore all tags that can be restored; none if the manifest is damaged."""
         if not re.fullmatch(r"[A-Za-z0-9_\-@:]*", self.prefix):
             raise BadInput(f"invalid prefix {self.prefix!r}: use A-Z a-z 0-9 _ - @ :")
-        names = self._names()
+        names = self._select_names()
         self.tally.report.tags_total = len(names)
-        opened: list[str] = []
+        unprotected_names: list[str] = []
         with Pool() as tag_pool, self._blob_pool:
             # Schedules come last, so that restoring a watched tag does not count as a change.
             schedules = {name for name in names if name.startswith(SCHEDULE_TAG)}
             groups = filter(None, (names - schedules, schedules))
-            results = (tag_pool.map(self._attempt, self._tags(group)) for group in groups)
+            results = (tag_pool.map(self._try_restore, self._tags(group)) for group in groups)
             for tag, is_changed in chain.from_iterable(results):
                 if tag is not None:
                     self.tally.report.unchanged += not is_changed
                     self.tally.add(tags=1)
-                    opened += [tag.name] * (_is_protected(tag) and self._token(tag) is None)
-        if opened:
+                    if _is_protected(tag) and self._token(tag) is None:
+                        unprotected_names.append(tag.name)
+        if unprotected_names:
             warn(
-                f"restored {plural(len(opened), 'protected tag')} without protection: "
-                f"{', '.join(opened[:NAMES_SHOWN])}; `peerdisco ddfs chtok` sets tokens"
+                f"restored {plural(len(unprotected_names), 'protected tag')} without protection: "
+                f"{', '.join(unprotected_names[:NAMES_SHOWN])}; `peerdisco ddfs chtok` sets tokens"
             )
 
-    def _names(self) -> set[str]:
+    def _select_names(self) -> set[str]:
         """Return the names of the selected tags, and of the tags that they refer to."""
         inner = {tag.name: tuple(set(inner_tags(tag.urls))) for tag in self.manifest.tags()}
         lacking = self.manifest.backup().problems
         waiting = [name for name in chain(inner, lacking) if self.selection.matching(name)]
         used = {pattern for name in waiting for pattern in self.selection.matching(name)}
-        if unused := [one for one in self.selection.patterns or ("*",) if one not in used]:
+        if unused := [wanted for wanted in self.selection.patterns or ("*",) if wanted not in used]:
             raise BadInput(
                 f"no tag in backup {self.tally.report.backup} matches {' or '.join(unused)}; "
                 "see `peerdisco backup list`"
@@ -122,17 +123,24 @@ class TagRestorer:
     def _tags(self, names: set[str]) -> Iterator[SavedTag]:
         """Yield the named tags, with the prefix added to their names and to links between them."""
 
-        def moved(url: str) -> str:
+        def add_prefix(url: str) -> str:
             name = inner_tag(url)
             return tag_url(self.prefix + name) if name is not None and name in names else url
 
         for tag in self.manifest.tags():
             if tag.name in names:
-                urls = tuple(tuple(map(moved, one)) for one in tag.urls) if self.prefix else None
+                urls = (
+                    tuple(tuple(map(add_prefix, entry)) for entry in tag.urls)
+                    if self.prefix
+                    else None
+                )
                 yield replace(tag, name=self.prefix + tag.name, urls=urls or tag.urls)
 
-    def _attempt(self, tag: SavedTag) -> tuple[SavedTag | None, bool]:
-        """Restore a tag; return it (None after a problem), and whether the cluster has changed."""
+    def _try_restore(self, tag: SavedTag) -> tuple[SavedTag | None, bool]:
+        """Restore a tag.
+
+        Return the tag, or None after a problem, and whether the cluster changed.
+        """
         try:
             return tag, self._restore(tag)
         except TokenNeeded:
@@ -147,8 +155,9 @@ class TagRestorer:
         return None, False
 
     def _token(self, tag: SavedTag) -> str | None:
-        """Choose a tag's token. A read token never becomes a write token: readers could write."""
-        ref, given = TagRef(tag.name), token_of(tag.name.removeprefix(self.prefix), self.tokens)
+        """Return the token to give a tag. A read token is never used as a write token."""
+        ref = TagRef(tag.name)
+        given = token_of(tag.name.removeprefix(self.prefix), self.tokens)
         if tag.read_protected and not tag.write_protected:
             return self.files.read_token(ref, given)
         return self.files.write_token(ref, given)
@@ -171,22 +180,22 @@ class TagRestorer:
                     "--tokens), or pass --unprotected"
                 )
             tag = replace(tag, read_protected=False, write_protected=False)
-        found = None
+        existing = None
         with suppress(NotFound):
-            found = self.files.cluster.tag(tag.name, token=token)
-        batches = entry_batches(_lists(tag))
-        is_begun = found is not None and _is_begun(found, tag, batches)
-        if found is not None and not is_begun and not self.overwrite:
+            existing = self.files.cluster.tag(tag.name, token=token)
+        batches = entry_batches(_entries_as_lists(tag))
+        is_begun = existing is not None and _is_begun(existing, tag, batches)
+        if existing is not None and not is_begun and not self.overwrite:
             raise _Problem("another tag of this name exists: pass --overwrite, or --prefix")
-        sent = self._upload(tag, ask=found is not None)
-        is_overwritten = found is not None and not is_begun
+        sent = self._upload(tag, ask=existing is not None)
+        is_overwritten = existing is not None and not is_begun
         if _is_protected(tag) and is_overwritten:  # before others can read its entries
             self._protect(tag, token, is_overwritten=True)
-            found = self.files.cluster.tag(tag.name, token=token)
-        written = self._write_entries(tag, batches, found, token, is_begun=is_begun)
+            existing = self.files.cluster.tag(tag.name, token=token)
+        written = self._write_entries(tag, batches, existing, token, is_begun=is_begun)
         if _is_protected(tag) and not is_overwritten:
             self._protect(tag, token, is_overwritten=False)
-        attributes = self._set_attributes(tag, found.attributes if found else {}, token)
+        attributes = self._set_attributes(tag, existing.attributes if existing else {}, token)
         return bool(sent or written or attributes)
 
     def _upload(self, tag: SavedTag, *, ask: bool) -> int:
@@ -203,7 +212,8 @@ class TagRestorer:
             return is_sent
 
     def _send(self, tag: SavedTag, ask: bool, blob: str) -> bool:
-        cluster, size = self.files.cluster, tag.blobs[blob]
+        cluster = self.files.cluster
+        size = tag.blobs[blob]
         if (ask or size >= ASK_FIRST_BYTES_MIN) and cluster.has_blob(blob):
             return False
         replicas = tag.attributes.get(REPLICAS, "")
@@ -214,7 +224,7 @@ class TagRestorer:
             user=tag.owner,
         )
         if stored.id != blob:
-            raise WrongContent(damaged(self.target, blob, size))
+            raise WrongContent(describe_damage(self.target, blob, size))
         self.tally.add(blobs=1, size=size)
         return True
 
@@ -222,26 +232,26 @@ class TagRestorer:
         self,
         tag: SavedTag,
         batches: list[list[list[str]]],
-        found: TagView | None,
+        existing: TagView | None,
         token: str | None,
         *,
         is_begun: bool,
     ) -> bool:
         """Write the missing batches of entries, last first; return whether any were missing."""
         cluster = self.files.cluster
-        if found is None and not _is_protected(tag):
+        if existing is None and not _is_protected(tag):
             token = None  # a token would protect the new tag
-        version = found.version if found else 0
-        done = len(found.urls) if found and is_begun else -1
-        for batch, end in zip(reversed(batches), _ends(batches), strict=True):
-            if end > done:
+        version = existing.version if existing else 0
+        written_count = len(existing.urls) if existing and is_begun else -1
+        for batch, end in zip(reversed(batches), _batch_ends(batches), strict=True):
+            if end > written_count:
                 is_first = batch is batches[-1]
                 write = partial(cluster.replace, user=tag.owner) if is_first else cluster.append
                 change = partial(write, tag.name, batch, if_version=version, token=token)
-                version = self._with_blobs(tag, change).version
-        return done < len(tag.urls)
+                version = self._retry_with_blobs(tag, change).version
+        return written_count < len(tag.urls)
 
-    def _with_blobs(self, tag: SavedTag, change: Callable[[], TagView]) -> TagView:
+    def _retry_with_blobs(self, tag: SavedTag, change: Callable[[], TagView]) -> TagView:
         for _ in range(UPLOAD_ROUNDS_MAX - 1):
             try:
                 return change()
@@ -253,31 +263,31 @@ class TagRestorer:
     def _protect(self, tag: SavedTag, token: str | None, *, is_overwritten: bool) -> None:
         """Give a tag the kinds of tokens that it had; never remove a token that a user has set."""
         cluster = self.files.cluster
-        now = cluster.tag(tag.name, token=token)
+        current = cluster.tag(tag.name, token=token)
         events = cluster.tag_history(tag.name, token=token).events
         # Creating a tag with a token sets both its read and its write token.
-        is_new = not is_overwritten and len(events) <= len(entry_batches(_lists(tag)))
-        for kind, wanted, has in (
-            (TagTokenKind.READ, tag.read_protected, now.read_protected),
-            (TagTokenKind.WRITE, tag.write_protected, now.write_protected),
+        is_new = not is_overwritten and len(events) <= len(entry_batches(_entries_as_lists(tag)))
+        for kind, wanted, is_set in (
+            (TagTokenKind.READ, tag.read_protected, current.read_protected),
+            (TagTokenKind.WRITE, tag.write_protected, current.write_protected),
         ):
-            if wanted != has and (wanted or is_new):
+            if wanted != is_set and (wanted or is_new):
                 cluster.set_token(tag.name, kind, token if wanted else None, token=token)
 
-    def _set_attributes(self, tag: SavedTag, had: Mapping[str, str], token: str | None) -> bool:
-        """Set a tag's attributes; returns whether any had to change."""
-        for key in had.keys() - tag.attributes.keys():
+    def _set_attributes(self, tag: SavedTag, current: Mapping[str, str], token: str | None) -> bool:
+        """Set a tag's attributes to the saved values, and return True if any had to change."""
+        for key in current.keys() - tag.attributes.keys():
             self.files.cluster.delete_attribute(tag.name, key, token=token)
-        for key, value in tag.attributes.items() - had.items():
+        for key, value in tag.attributes.items() - current.items():
             self.files.cluster.set_attribute(tag.name, key, value, token=token)
-        return had != tag.attributes
+        return current != tag.attributes
 
 
 def _stored_key(tag: SavedTag, blob: str) -> tuple[str, str]:
     return blob, tag.attributes.get(REPLICAS, "")
 
 
-def _lists(tag: SavedTag) -> list[list[str]]:
+def _entries_as_lists(tag: SavedTag) -> list[list[str]]:
     return list(map(list, tag.urls))
 
 
@@ -285,17 +295,17 @@ def _is_protected(tag: SavedTag) -> bool:
     return tag.read_protected or tag.write_protected
 
 
-def _is_begun(found: TagView, tag: SavedTag, batches: list[list[list[str]]]) -> bool:
-    """Whether a tag in the cluster is the saved tag, fully or partly restored."""
+def _is_begun(existing: TagView, tag: SavedTag, batches: list[list[list[str]]]) -> bool:
+    """Return True if a tag in the cluster is a complete or partial restore of the saved tag."""
     return (
-        len(found.urls) in _ends(batches)
-        and found.urls == tag.urls[len(tag.urls) - len(found.urls) :]
-        and found.attributes.items() <= tag.attributes.items()
-        and found.read_protected >= tag.read_protected
-        and found.write_protected >= tag.write_protected
+        len(existing.urls) in _batch_ends(batches)
+        and existing.urls == tag.urls[len(tag.urls) - len(existing.urls) :]
+        and existing.attributes.items() <= tag.attributes.items()
+        and existing.read_protected >= tag.read_protected
+        and existing.write_protected >= tag.write_protected
     )
 
 
-def _ends(batches: list[list[list[str]]]) -> Iterator[int]:
+def _batch_ends(batches: list[list[list[str]]]) -> Iterator[int]:
     """Yield the number of entries that a tag has after each batch is written."""
     return accumulate(map(len, reversed(batches)))

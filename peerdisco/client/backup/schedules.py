@@ -37,9 +37,9 @@ def list_by_tag(cluster: Cluster) -> dict[str, ScheduleView]:
 def hold_if_run_overlaps(
     before: Mapping[str, ScheduleView], after: Mapping[str, ScheduleView]
 ) -> dict[str, ScheduleView]:
-    """Return the schedules from before a backup, and hold those that may have appended during it.
+    """Return the schedules from before a backup, holding any whose run may have appended during it.
 
-    The saved tags may then contain rows that are newer than the saved position.
+    The saved tags of such a schedule may contain rows that are newer than its saved position.
     """
     current = {schedule.name: schedule for schedule in after.values()}
     saved = dict(before)

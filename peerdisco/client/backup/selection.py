@@ -1,4 +1,4 @@
-"""Which tags a backup or a restore is about, and their tokens."""
+"""Selects the tags for a backup or a restore by their names, and finds their tokens."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from peerdisco_common.urls import (
 )
 
 OF_JOBS = (JOB_TAG, INPUT_TAG, PINNED_INPUTS_TAG, CLEANED_TAG, REUSE_TAG, RUN_TAG)
-"""Prefixes of the tags that jobs keep for themselves."""
+"""The prefixes of the tags that jobs create for their own use."""
 SAVED_BY_PROGRAMS = (OOB_TAG, DISCO_RESULTS_TAG)
 """The exceptions among the prefixes of `OF_JOBS`: tags that programs have saved."""
 ASKS_FOR_JOBS = "disco:"
@@ -39,35 +39,37 @@ class TagSelection:
 
     @classmethod
     def of(cls, patterns: str | Iterable[str], exclude: str | Iterable[str]) -> Self:
-        """Check a caller's patterns and make a selection of them. Raises BadInput."""
-        return cls(_checked(patterns), _checked(exclude))
+        """Create a selection from the user's patterns. Raises BadInput if a pattern is invalid."""
+        return cls(_check_patterns(patterns), _check_patterns(exclude))
 
     def matching(self, name: str) -> list[str]:
-        found = [one for one in self.patterns or ("*",) if fnmatchcase(name, one)]
-        return [] if self.excludes(name) else found
+        matches = [pattern for pattern in self.patterns or ("*",) if fnmatchcase(name, pattern)]
+        return [] if self.excludes(name) else matches
 
     def excludes(self, name: str) -> bool:
-        """Whether a tag is left out even if another one refers to it."""
-        return any(fnmatchcase(name, one) for one in self.exclude)
+        """Return True if a tag is excluded, which applies even if another tag refers to it."""
+        return any(fnmatchcase(name, pattern) for pattern in self.exclude)
 
     def prefixes(self) -> list[str]:
-        """Return the literal beginnings of the patterns, under which tags must be listed."""
-        return sorted({re.split(r"[*?\[\]!]", one)[0] for one in self.patterns or ("*",)})
+        """Return the literal prefixes of the patterns, which are used to list candidate tags."""
+        return sorted({re.split(r"[*?\[\]!]", pattern)[0] for pattern in self.patterns or ("*",)})
 
 
 def is_asked_for(name: str, pattern: str) -> bool:
-    """Whether a matching pattern selects a tag. The tags of jobs need an explicit pattern."""
+    """Return True if a matching pattern selects a tag. Jobs' own tags need a `disco:` pattern."""
     is_of_job = name.startswith(OF_JOBS) and not name.startswith(SAVED_BY_PROGRAMS)
     return pattern.startswith(ASKS_FOR_JOBS) or not is_of_job
 
 
 def token_of(name: str, tokens: Mapping[str, str] | None) -> str | None:
-    """The token of the first pattern that matches a tag."""
-    return next((one for key, one in (tokens or {}).items() if fnmatchcase(name, key)), None)
+    """Return the token of the first pattern that matches a tag, or None."""
+    return next(
+        (token for pattern, token in (tokens or {}).items() if fnmatchcase(name, pattern)), None
+    )
 
 
 def inner_tags(entries: Iterable[Sequence[str]]) -> Iterator[str]:
-    """The tags that entries refer to."""
+    """Yield the names of the tags that a tag's entries refer to."""
     return filter(None, (inner_tag(url) for entry in entries for url in entry))
 
 
@@ -79,7 +81,7 @@ def inner_tag(url: str) -> str | None:
         return None
 
 
-def _checked(patterns: str | Iterable[str]) -> tuple[str, ...]:
+def _check_patterns(patterns: str | Iterable[str]) -> tuple[str, ...]:
     names = tuple(map(tag_name, [patterns] if isinstance(patterns, str) else patterns))
     for name in names:
         if not _PATTERN.fullmatch(name):

@@ -8,8 +8,8 @@ from peerdisco.client.backup.blob_files import (
     WrongContent,
     blob_files,
     blob_path,
-    damaged,
-    verified,
+    describe_damage,
+    verify_blocks,
 )
 from peerdisco.client.backup.claims import BackupClaim, Work, is_running
 from peerdisco.client.backup.folders import PARTIAL, PARTIAL_NAME, BackupTarget, Missing
@@ -19,7 +19,7 @@ from peerdisco.client.parallel import Pool
 
 
 def verify(target: BackupTarget, manifest: Manifest, tally: Tally) -> None:
-    """Read each blob of a backup, and note the tags that could not be restored."""
+    """Read and hash each blob of a backup, and report the tags that could not be restored."""
     backup = manifest.backup()
     tally.report.tags_total = backup.tags
     blobs = dict.fromkeys(item for tag in manifest.tags() for item in tag.blobs.items())
@@ -27,18 +27,18 @@ def verify(target: BackupTarget, manifest: Manifest, tally: Tally) -> None:
     def fault_of(blob: tuple[str, int]) -> str:
         try:
             with target.open(blob_path(*blob)) as file:
-                for block in verified(blob[0], pool.blocks(file)):
+                for block in verify_blocks(blob[0], pool.blocks(file)):
                     tally.add(size=len(block))
         except Missing as error:
             return str(error)
         except WrongContent:
-            return damaged(target, *blob)
+            return describe_damage(target, *blob)
         tally.add(blobs=1)
         return ""
 
     with Pool() as pool:
-        found = zip(blobs, pool.map(fault_of, blobs), strict=True)
-        faults = {blob: fault for blob, fault in found if fault}
+        results = zip(blobs, pool.map(fault_of, blobs), strict=True)
+        faults = {blob: fault for blob, fault in results if fault}
     for name, problem in backup.problems.items():
         tally.report.problems[name] = f"the backup is incomplete: {problem}"
     for tag in manifest.tags():
@@ -49,7 +49,7 @@ def verify(target: BackupTarget, manifest: Manifest, tally: Tally) -> None:
 
 
 def prune(target: BackupTarget, ids: list[str], *, dry_run: bool) -> Pruned:
-    """Remove backups, and then all blobs that no other one needs, unless a backup is running."""
+    """Remove backups, and then the blobs that no other backup needs, unless a backup is running."""
     with nullcontext() if dry_run else BackupClaim(target, Work.PRUNE) as claim:
         # Check claims before listing manifests: a backup writes its manifest, then drops its claim.
         pruned = Pruned(removed=ids, postponed=is_running(target, Work.BACKUP, tidy=not dry_run))

@@ -1,1 +1,1 @@
-"""Calls of a function on many items: `peerdisco.map`, the Executor, and their kind of job."""
+"""Implements `peerdisco.map` and `Executor`, which call a function on many items in one job."""

@@ -1,8 +1,11 @@
-"""The threads behind an Executor: one sends calls to an open job, and one for each job reads.
+"""The threads behind an `Executor`: one sends calls to a job, and one per job reads the results.
 
-Calls wait here until they fit into the window (`window.py`), so they can be cancelled. A job whose
-results are all read is purged when it takes no more calls, and threads end with their work. Nothing
-here refers to the Executor, which may be garbage collected while its calls run.
+Calls wait in a local queue, where they can still be cancelled, until they fit into the window of
+calls in flight (`window.py`). The sender adds them to the *open* job. When that job is full, idle
+or has failed, it is retired, and the next calls start a new job. A retired job is purged once all
+of its results have been read, and each thread exits when it has no more work.
+
+Nothing here refers to the `Executor`, so it can be garbage collected while its calls run.
 """
 
 from __future__ import annotations
@@ -32,26 +35,30 @@ from peerdisco_common.rest.jobs import DoneBatch, DoneBatches
 logger = logging.getLogger("concurrent.futures")  # where Python's executors report, too
 
 GATHER_S = 0.005
-"""Minimum time between two requests that send calls. A call after a pause is sent at once."""
+"""The minimum time between two requests that send calls. A call after a pause is sent at once."""
 POLL_S = 10.0
 IDLE_S = 25.0
-"""How long an idle job and its initialized processes are kept; soon after, it closes itself."""
-JOB_BYTES_MAX = 1 << 30
-"""When a job's arguments and results exceed this size, the next calls begin a new job.
+"""How long an idle job and its initialized processes are kept.
 
-Twice the size of its first calls is not counted: each new job would be sent the values that all
-calls share, and a value may be sent again when it turns out to be shared.
+Soon after, the job closes itself.
+"""
+JOB_BYTES_MAX = 1 << 30
+"""When a job's arguments and results exceed this size, the next calls start a new job.
+
+The limit is raised by twice the size of the job's first calls. Otherwise, large values that all
+calls share would be sent again for each new job. The factor of two allows for a value being sent a
+second time when it turns out to be shared.
 """
 SLOTS_AGE_MAX_S = 5.0
-"""While calls wait, the cluster is asked for its slots this often."""
+"""How often the number of slots in the cluster is refreshed while calls are waiting."""
 CLEAN_UP_TIMEOUT_S = 5.0
-"""How long a shutdown waits for jobs to be purged, which an outage may hold up."""
+"""How long a shutdown waits for jobs to be purged, which an outage may delay."""
 EXITING = "cannot schedule new futures after interpreter shutdown"
 INTERRUPTED = "the executor was interrupted, and has stopped its calls"
 
 
 class Promise(Protocol):
-    """The side of a `Future` that an executor uses."""
+    """The methods of a `Future` that an executor uses to deliver a call's outcome."""
 
     def cancel(self) -> bool: ...
 
@@ -63,23 +70,23 @@ class Promise(Protocol):
 
 
 _Waiting = tuple[Promise, Hashable, Call]
-"""A call that was not sent yet, with its promise and the kind of its function."""
+"""An unsent call, with its promise and the key that identifies its function (`window.kind_of`)."""
 
 
 @dataclass(eq=False)
 class _Job:
-    """A job, and the calls whose results it owes.
+    """A job of the executor, and the calls whose results have not been read from it yet.
 
     Attributes:
-        items: The job in the cluster; None until calls are sent.
-        owed: The promise and the kind of each call, by its number.
+        items: The job in the cluster, or None until the first calls are sent.
+        pending: The promise and function key of each call without a result, by call number.
         adding: The calls that are being sent, and have no numbers yet.
-        count: The number that the next call gets.
-        first_bytes: The bytes that were stored for the job's first calls.
+        count: The number of the next call.
+        first_bytes: The number of bytes that were stored for the job's first calls.
     """
 
     items: ItemJob | None = None
-    owed: dict[int, tuple[Promise, Hashable]] = field(default_factory=dict)
+    pending: dict[int, tuple[Promise, Hashable]] = field(default_factory=dict)
     adding: list[_Waiting] = field(default_factory=list)
     count: int = 0
     first_bytes: int = 0
@@ -91,10 +98,10 @@ class _Job:
 
 
 class Dispatcher:
-    """Runs calls in jobs that `new_job` makes, and sets the results of their futures.
+    """Runs calls in jobs created by `new_job`, and delivers the results to their futures.
 
     Attributes:
-        broken: The reason why the dispatcher takes no more calls; empty while it works.
+        broken: The reason why the dispatcher accepts no more calls; empty while it works.
     """
 
     def __init__(
@@ -107,19 +114,22 @@ class Dispatcher:
         has_initializer: bool,
     ) -> None:
         self.broken = ""
-        self._cluster, self._new_job, self._count_workers = cluster, new_job, workers
-        self._max_workers, self._has_initializer = max_workers, has_initializer
+        self._cluster = cluster
+        self._new_job = new_job
+        self._count_workers = workers
+        self._max_workers = max_workers
+        self._has_initializer = has_initializer
         self._is_closed = self._has_had_job = False
         self.renew()
         renew_in_children(self)
 
     def renew(self) -> None:
-        """Forget all calls: in a forked child, they and their jobs are the parent's."""
+        """Reset all state. In a forked child, the existing calls and jobs belong to the parent."""
         self._changed = threading.Condition()
-        """Reentrant, since the garbage collector may call `close` in any thread at any time."""
+        """This lock is reentrant, because the garbage collector may call `close` in any thread."""
         self._queue: deque[_Waiting] = deque()
         self._due: deque[_Waiting] = deque()
-        """Calls that count as running although no job has taken them; they are sent first."""
+        """Calls that are marked as running but are not in any job yet. They are sent first."""
         self._jobs: list[_Job] = []
         self._open: _Job | None = None
         self._threads: list[threading.Thread] = []
@@ -128,12 +138,12 @@ class Dispatcher:
         self._counted_at = -math.inf
 
     def put(self, promise: Promise, kind: Hashable, call: Call) -> None:
-        """Queue a call. Raises BrokenExecutor, and RuntimeError after `close`."""
+        """Queue a call. Raises BrokenExecutor if broken, or RuntimeError after `close`."""
         with self._changed:
             self.check()
             is_first = self._sender is None
             if self._open is None or is_first:
-                self._begin()
+                self._ensure_threads()
             # The first call counts as running at once, as in a pool with an idle worker.
             if is_first and promise.set_running_or_notify_cancel():
                 self._due.append((promise, kind, call))
@@ -143,7 +153,7 @@ class Dispatcher:
                 self._changed.notify_all()
 
     def check(self) -> None:
-        """Raise BrokenExecutor or RuntimeError if no more calls are taken."""
+        """Raise BrokenExecutor or RuntimeError if the dispatcher no longer accepts calls."""
         if self.broken:
             raise BrokenExecutor(self.broken)
         if _running.is_exiting:
@@ -152,10 +162,10 @@ class Dispatcher:
             raise RuntimeError("cannot schedule new futures after shutdown")
 
     def close(self, *, cancel: bool = False) -> None:
-        """Take no more calls; with `cancel`, cancel those that were not sent."""
+        """Stop accepting calls. With `cancel`, also cancel the calls that have not been sent."""
         with self._changed:
             self._is_closed = True
-            cancelled = _emptied(self._queue) if cancel else []
+            cancelled = _drain(self._queue) if cancel else []
             self._changed.notify_all()
         for promise, _, _ in cancelled:
             promise.cancel()
@@ -175,7 +185,7 @@ class Dispatcher:
             raise
 
     def interrupt(self) -> None:
-        """Cancel the calls that wait, and stop those that were sent."""
+        """Cancel the queued calls, and stop the calls that have been sent to the cluster."""
         self.close(cancel=True)
         self._break(INTERRUPTED, None)
         self._join_threads()
@@ -186,10 +196,12 @@ class Dispatcher:
             if thread is not threading.current_thread():
                 thread.join(max(0.0, deadline - time.monotonic()))
 
-    def _begin(self) -> None:
-        """Start missing threads from the calling one: early Python 3.12 starts none during exit.
+    def _ensure_threads(self) -> None:
+        """Start the sender thread and the open job's reader thread, unless they are running.
 
-        A thread that Ctrl-C has kept from being registered ends at once.
+        This runs in the caller's thread, because early releases of Python 3.12 cannot start threads
+        during exit. If Ctrl-C prevents a new thread from being registered, that thread exits at
+        once.
         """
         if self._sender is None:
             _running.add(self, ends_with_us=self._cluster.ends_with_us)
@@ -217,11 +229,13 @@ class Dispatcher:
         with self._changed:
             self.broken = self.broken or reason
             promises = self._take_all()
-            jobs, self._jobs, self._open = self._jobs, [], None
+            jobs = self._jobs
+            self._jobs = []
+            self._open = None
             for job in jobs:
                 promises += [promise for promise, _, _ in job.adding]
-                promises += [promise for promise, _ in job.owed.values()]
-            busy = [job for job in jobs if job.owed]
+                promises += [promise for promise, _ in job.pending.values()]
+            busy = [job for job in jobs if job.pending]
             self._changed.notify_all()
         error = BrokenExecutor(self.broken)
         error.__cause__ = cause
@@ -244,10 +258,10 @@ class Dispatcher:
                     self._sender = None
                     _running.discard(self)
                     return
-                self._begin()
+                self._ensure_threads()
                 job = self._open
                 assert job is not None
-                job.adding = self._of_one_generation(self._take())
+                job.adding = self._keep_first_generation(self._take_sendable())
                 age_s = time.monotonic() - self._counted_at
                 if not job.adding and self._has_waiting() and age_s < SLOTS_AGE_MAX_S:
                     self._changed.wait(SLOTS_AGE_MAX_S - age_s)
@@ -266,27 +280,33 @@ class Dispatcher:
                     self._window.workers = self._count_workers()
                 self._counted_at = time.monotonic()
 
-    def _take(self) -> list[_Waiting]:
+    def _take_sendable(self) -> list[_Waiting]:
         """Remove and return the calls to send now; they can no longer be cancelled."""
-        sent = sum(len(job.owed) for job in self._jobs)
-        free = math.inf
-        if self._max_workers and any(job.owed for job in self._jobs if job is not self._open):
-            free = self._max_workers - sent  # each job has a limit of its own
+        sent = sum(len(job.pending) for job in self._jobs)
+        capacity = math.inf
+        if self._max_workers and any(job.pending for job in self._jobs if job is not self._open):
+            capacity = self._max_workers - sent  # each job has a limit of its own
         if self._due:
-            return [self._due.popleft() for _ in range(int(min(free, len(self._due))))]
+            return [self._due.popleft() for _ in range(int(min(capacity, len(self._due))))]
         taken: list[_Waiting] = []
-        queue, window = self._queue, self._window
+        queue = self._queue
+        window = self._window
         if not window.needs_refill(queue[0][1], sent):
             return taken
-        while queue and len(taken) < free and sent + len(taken) < window.size(queue[0][1]):
+        while queue and len(taken) < capacity and sent + len(taken) < window.size(queue[0][1]):
             waiting = queue.popleft()
             if waiting[0].set_running_or_notify_cancel():
                 taken.append(waiting)
         return taken
 
-    def _of_one_generation(self, taken: list[_Waiting]) -> list[_Waiting]:
-        """Return the leading calls that can share processes, and put the others back."""
-        first = list(takewhile(lambda one: one[2].generation == taken[0][2].generation, taken))
+    def _keep_first_generation(self, taken: list[_Waiting]) -> list[_Waiting]:
+        """Return the leading calls with the same code generation, and requeue the others.
+
+        Calls can share worker processes only if no code was redefined between them.
+        """
+        first = list(
+            takewhile(lambda waiting: waiting[2].generation == taken[0][2].generation, taken)
+        )
         self._due.extendleft(reversed(taken[len(first) :]))
         return first
 
@@ -301,18 +321,22 @@ class Dispatcher:
             if not job.count:
                 job.first_bytes = job.items.bytes_sent
         except Exception as error:
-            self._not_sent(job, error)
-        accepted = {number: one[:2] for number, one in zip(numbers, calls, strict=False)}
+            self._handle_send_error(job, error)
+        accepted = {number: waiting[:2] for number, waiting in zip(numbers, calls, strict=False)}
         with self._changed:
-            job.owed.update(accepted)
+            job.pending.update(accepted)
             self._has_had_job |= bool(accepted)
-            job.count, job.adding = max(accepted, default=job.count - 1) + 1, []
+            job.count = max(accepted, default=job.count - 1) + 1
+            job.adding = []
             if job.is_full:
                 self._retire(job)
             self._changed.notify_all()
 
-    def _not_sent(self, job: _Job, error: Exception) -> None:
-        """Keep the calls for a new job, or fail them. Only the first job gives up in an outage."""
+    def _handle_send_error(self, job: _Job, error: Exception) -> None:
+        """Requeue a failed request's calls if the job was merely closed, or else fail them.
+
+        Only the first job gives up during an outage. Later jobs retry until the cluster is back.
+        """
         is_outage = isinstance(error, NoCluster | Unavailable)
         with self._changed:
             self._retire(job)
@@ -325,12 +349,12 @@ class Dispatcher:
 
     def _take_all(self) -> list[Promise]:
         """Remove all waiting calls, and return the promises of those that are not cancelled."""
-        promises = [promise for promise, _, _ in _emptied(self._due)]
-        queued = (promise for promise, _, _ in _emptied(self._queue))
+        promises = [promise for promise, _, _ in _drain(self._due)]
+        queued = (promise for promise, _, _ in _drain(self._queue))
         return promises + [promise for promise in queued if promise.set_running_or_notify_cancel()]
 
     def _retire(self, job: _Job) -> None:
-        """Let the next calls begin a new job."""
+        """Stop adding calls to a job, so that the next calls start a new job."""
         if self._open is job:
             self._open = None
 
@@ -338,16 +362,16 @@ class Dispatcher:
 
     def _serve(self, job: _Job) -> None:
         try:
-            while self._wait_until_owed(job):
+            while self._wait_for_pending_calls(job):
                 self._read(job)
         finally:
             _purge(job)
 
-    def _wait_until_owed(self, job: _Job) -> bool:
-        """Wait until a job has results to read; return False if it has nothing more to do."""
+    def _wait_for_pending_calls(self, job: _Job) -> bool:
+        """Wait until a job has calls without results. Return False if it will get no more calls."""
         with self._changed:
             deadline = time.monotonic() + IDLE_S
-            while self.broken or not job.owed:
+            while self.broken or not job.pending:
                 left_s = deadline - time.monotonic()
                 if job.adding or (job is self._open and self._has_waiting()):
                     self._changed.wait()
@@ -370,7 +394,7 @@ class Dispatcher:
         for batch in done.batches:
             self._deliver(job, batch)
         if done.is_last:
-            self._end(job, done)
+            self._handle_job_end(job, done)
 
     def _deliver(self, job: _Job, batch: DoneBatch) -> None:
         assert job.items is not None
@@ -378,7 +402,7 @@ class Dispatcher:
         with self._changed:
             # Results can overtake the response to the request that sent their calls.
             self._changed.wait_for(lambda: numbers[-1] < job.count or not job.adding)
-            owed = [job.owed.get(number) for number in numbers]
+            entries = [job.pending.get(number) for number in numbers]
         try:
             values = job.items.read(batch)
         except Exception as error:
@@ -386,22 +410,22 @@ class Dispatcher:
         # Update the window before delivering results: their readers may at once submit other calls.
         with self._changed:
             if batch.error is None:
-                self._window.record([one[1] for one in owed if one], batch.work_s)
+                self._window.record([entry[1] for entry in entries if entry], batch.work_s)
             if not self._has_waiting():
                 self._window.reset()
             if job.is_full:
                 self._retire(job)
         values.reverse()
-        for one in owed:
-            if one:
-                _keep(one[0], values[-1])
+        for entry in entries:
+            if entry:
+                _resolve(entry[0], values[-1])
             values.pop()  # from now on only its future keeps the value alive
         with self._changed:
             for number in numbers:
-                job.owed.pop(number, None)
+                job.pending.pop(number, None)
             self._changed.notify_all()
 
-    def _end(self, job: _Job, done: DoneBatches) -> None:
+    def _handle_job_end(self, job: _Job, done: DoneBatches) -> None:
         assert job.items is not None
         cause = done.error
         error = JobError(job.items.job.name, cause.message if cause else "it was killed", cause)
@@ -415,17 +439,17 @@ class Dispatcher:
         with self._changed:
             self._retire(job)
             self._changed.wait_for(lambda: not job.adding)
-        _fail([promise for promise, _ in job.owed.values()], error)
+        _fail([promise for promise, _ in job.pending.values()], error)
         with self._changed:
-            job.owed.clear()
+            job.pending.clear()
             self._changed.notify_all()
 
 
-def _emptied(queue: deque[_Waiting]) -> list[_Waiting]:
+def _drain(queue: deque[_Waiting]) -> list[_Waiting]:
     return [queue.popleft() for _ in range(len(queue))]
 
 
-def _keep(promise: Promise, value: Any) -> None:
+def _resolve(promise: Promise, value: Any) -> None:
     try:
         if isinstance(value, Failure):
             promise.set_exception(value.exception)
@@ -447,8 +471,8 @@ def _purge(job: _Job) -> None:
             job.items.job.purge()
 
 
-class _Running:
-    """The dispatchers that have threads. As with Python's executors, the exit waits for them."""
+class _ActiveDispatchers:
+    """The dispatchers with running threads, which the program waits for when it exits."""
 
     def __init__(self) -> None:
         self._lock = ModuleLock()
@@ -476,17 +500,20 @@ class _Running:
 
     def finish(self) -> None:
         self.is_exiting = True
-        last = None if hasattr(sys, "ps1") else getattr(sys, "last_value", None)
-        is_interrupted = isinstance(last, KeyboardInterrupt)
+        last_exception = None if hasattr(sys, "ps1") else getattr(sys, "last_value", None)
+        is_interrupted = isinstance(last_exception, KeyboardInterrupt)
         for dispatcher in list(self._dispatchers):
             dispatcher.close()
             try:
-                dispatcher.interrupt() if is_interrupted else dispatcher.join()
+                if is_interrupted:
+                    dispatcher.interrupt()
+                else:
+                    dispatcher.join()
             except KeyboardInterrupt:
                 is_interrupted = True
 
 
-_running = _Running()
+_running = _ActiveDispatchers()
 
 
 def finish_all_calls() -> None:

@@ -1,7 +1,7 @@
-"""`Echo`: shows in the program what the calls of a job have warned of and printed.
+"""Shows the warnings and printed output of a job's remote calls in the client.
 
-All of it is untrusted text from nodes: it is escaped, and nothing that it names is imported or
-opened. The nodes' side is `coordination/state/captured_output.py`.
+This text comes from the nodes and is untrusted. It is escaped, and no module or file that it names
+is imported or opened. `node/coordination/state/captured_output.py` is the nodes' side.
 """
 
 from __future__ import annotations
@@ -21,17 +21,17 @@ from peerdisco_common.rest.jobs import DoneBatches, Said
 from peerdisco_common.terminal import escape_line, escape_text
 
 LINES_MAX = 1000
-"""The maximum number of printed lines shown for a job, unless the program has asked for all."""
+"""The maximum number of printed lines shown per job, unless `show_output` is True."""
 WARNINGS_REMEMBERED_MAX = 1000
 
 _shown: BoundedDict[CallWarning, None] = BoundedDict(WARNINGS_REMEMBERED_MAX)
-"""The warnings shown for any job: as in Python, a program shows a warning once."""
+"""The warnings already shown for any job. As in Python, each warning is shown only once."""
 
 _COLOUR = re.compile(r"\x1b\[[0-9;]*m")
 
 
 class Echo:
-    """Shows the warnings and printed lines of one job's calls. Threads may share it.
+    """Shows the warnings and printed lines of one job's calls. This class is thread-safe.
 
     Attributes:
         show_output: Whether to show printed lines; None shows them in terminals and notebooks.
@@ -62,7 +62,7 @@ class Echo:
         return False
 
     def show(self, page: DoneBatches) -> None:
-        """Show a page's new warnings and lines. Never raises, so that no result gets lost."""
+        """Show the new warnings and lines in a poll response. This never raises an exception."""
         self.show_events(page.said, lacks_lines=page.lacks_lines)
 
     def show_events(self, events: Sequence[Said], *, lacks_lines: bool) -> None:
@@ -90,7 +90,7 @@ class Echo:
         if not lines or allowed < 0:
             return
         self._lines += len(lines)
-        text = "".join(f"{_as_seen(line)}\n" for line in lines[:allowed])
+        text = "".join(f"{_render_line(line)}\n" for line in lines[:allowed])
         if len(lines) > allowed:
             text += (
                 f"peerdisco: job {self._job}: its functions have printed {LINES_MAX:,} lines; "
@@ -106,29 +106,30 @@ class Echo:
             rest = escape_line(text.removeprefix(CALL_WARNING))
             sys.stderr.write(f"peerdisco: job {self._job}: {rest}\n")
             return
-        category = _loaded_category(warning.category)
+        category = _find_loaded_category(warning.category)
         if warning in _shown or _is_ignored(warning, category or UserWarning):
             return
         _shown[warning] = None
         message = warning.message if category else f"{warning.category}: {warning.message}"
         # A filter could make `warnings.warn` raise. The empty source line avoids a file lookup.
-        shown, file = Warning(escape_text(message)), escape_line(warning.file)
-        warnings.showwarning(shown, category or UserWarning, file, warning.line, None, "")
+        instance = Warning(escape_text(message))
+        file = escape_line(warning.file)
+        warnings.showwarning(instance, category or UserWarning, file, warning.line, None, "")
 
 
-def _as_seen(line: str) -> str:
-    """Render a line as a terminal would, without colours: only a progress bar's last state."""
+def _render_line(line: str) -> str:
+    """Remove colours from a line, and keep only the text after its last carriage return."""
     return escape_text(_COLOUR.sub("", line).rstrip("\r").rpartition("\r")[2])
 
 
-def _loaded_category(name: str) -> type[Warning] | None:
-    module, _, own = name.rpartition(".")
-    found = getattr(sys.modules.get(module or "builtins"), "__dict__", {}).get(own)
-    return found if isinstance(found, type) and issubclass(found, Warning) else None
+def _find_loaded_category(name: str) -> type[Warning] | None:
+    module, _, class_name = name.rpartition(".")
+    category = getattr(sys.modules.get(module or "builtins"), "__dict__", {}).get(class_name)
+    return category if isinstance(category, type) and issubclass(category, Warning) else None
 
 
 def _is_ignored(warning: CallWarning, category: type[Warning]) -> bool:
-    """Whether the program's warning filters ignore a warning."""
+    """Return True if the program's warning filters ignore a warning."""
     for action, message, kind, module, line in tuple(warnings.filters):
         is_here = _matches(module, warning.module) and line in (0, warning.line)
         if is_here and issubclass(category, kind) and _matches(message, warning.message):

@@ -1,6 +1,6 @@
-"""`Executor`: the interface of `concurrent.futures`, on a cluster.
+"""`Executor`, which implements the `concurrent.futures` interface on a cluster.
 
-This file has what callers see. Next: `dispatcher.py`, which sends the calls and reads the results.
+This module contains the public interface. `dispatcher.py` sends the calls and reads the results.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from peerdisco.client.items.snapshots import NamedFunction, Snapshots
 from peerdisco.client.items.watched_calls import WatchedCalls, WatchedFuture
 from peerdisco.client.resolve import Peer, connect
 from peerdisco.client.runs.current import Steps
-from peerdisco.client.submitting.stages import RESOURCES, checked_resources
+from peerdisco.client.submitting.stages import RESOURCES, check_resources
 from peerdisco.client.waiting import create_future, take_next
 from peerdisco.messages import Capacity, Resources
 from peerdisco.spec.resources import tasks_at_once
@@ -82,11 +82,11 @@ class Executor(futures.Executor):
             ItemJob.for_calls, initializer, tuple(initargs), JOB_PREFIX, cluster, options
         )
         calls = new_job().calls  # refuses bad options; a job is submitted only with its first calls
-        self._need = _need(options)
+        self._resources_per_call = _resources_per_call(options)
         self._dispatcher = Dispatcher(
             cluster,
             partial(new_job, calls),
-            partial(_workers, cluster, self._limit, self._need),
+            partial(_count_workers, cluster, self._limit, self._resources_per_call),
             max_workers=self._limit,
             has_initializer=initializer is not None,
         )
@@ -99,7 +99,7 @@ class Executor(futures.Executor):
 
         Dask and other libraries read this private attribute of executors.
         """
-        return self._limit or _workers(self._cluster, None, self._need)
+        return self._limit or _count_workers(self._cluster, None, self._resources_per_call)
 
     @property
     def _broken(self) -> str:
@@ -151,7 +151,7 @@ class Executor(futures.Executor):
             raise ValueError("buffersize must be None or > 0")
         Steps.current.refuse_in_once("use an Executor")
         self._dispatcher.check()
-        results = _Results(self._snapshots.pinned(fn), zip(*iterables, strict=False), timeout)
+        results = _Results(self._snapshots.pin(fn), zip(*iterables, strict=False), timeout)
         results.submit(self, buffersize)
         return results.in_order(self if buffersize else None)
 
@@ -191,24 +191,29 @@ class Executor(futures.Executor):
         return False
 
 
-def _need(options: dict[str, Any]) -> Resources:
+def _resources_per_call(options: dict[str, Any]) -> Resources:
     given = {name: value for name in RESOURCES if (value := options.get(name)) is not None}
-    return Resources(**checked_resources(given))
+    return Resources(**check_resources(given))
 
 
-def _workers(cluster: Cluster, limit: int | None, need: Resources) -> int:
-    """Count how many calls can run at a time."""
+def _count_workers(cluster: Cluster, limit: int | None, need: Resources) -> int:
+    """Return how many calls with the given resource needs the cluster can run at the same time."""
     if need == Resources():
         fitting = cluster.status().slots
     else:
-        nodes = (one for one in cluster.members() if one.state == "alive" and not one.paused)
-        has = [Capacity(one.slots, one.memory_bytes, one.gpus, one.labels) for one in nodes]
-        fitting = sum(tasks_at_once(need, capacity) for capacity in has)
+        nodes = (
+            member for member in cluster.members() if member.state == "alive" and not member.paused
+        )
+        capacities = [
+            Capacity(member.slots, member.memory_bytes, member.gpus, member.labels)
+            for member in nodes
+        ]
+        fitting = sum(tasks_at_once(need, capacity) for capacity in capacities)
     return max(1, min(fitting, limit or fitting))
 
 
 class _Results:
-    """Collects the results of one `map` without futures, which cost more than a short call."""
+    """Collects the results of one `Executor.map`, without the overhead of a future per call."""
 
     def __init__(
         self, function: NamedFunction, items: Iterator[tuple[Any, ...]], timeout: float | None
@@ -216,7 +221,9 @@ class _Results:
         self.is_cancelled = False
         self.calls = WatchedCalls(function.name)
         self.ended: SimpleQueue[tuple[int, Any, BaseException | None]] = SimpleQueue()
-        self._function, self._items, self._count = function, items, 0
+        self._function = function
+        self._items = items
+        self._count = 0
         self._deadline = None if timeout is None else time.monotonic() + timeout
 
     def submit(self, executor: Executor, limit: int | None) -> None:
@@ -237,17 +244,17 @@ class _Results:
 
         If `executor` is given, one more item is submitted for each result.
         """
-        early: dict[int, tuple[Any, BaseException | None]] = {}
+        received: dict[int, tuple[Any, BaseException | None]] = {}
         index = 0
         try:
             while index < self._count:
                 if executor is not None:
                     self.submit(executor, 1)
-                while index not in early:
-                    self._receive(early)
-                if (error := early[index][1]) is not None:
+                while index not in received:
+                    self._receive(received)
+                if (error := received[index][1]) is not None:
                     raise error  # noqa: TRY301 - the handler only takes note
-                yield early.pop(index)[0]
+                yield received.pop(index)[0]
                 index += 1
         except Exception:
             self.calls.excuse()
@@ -255,13 +262,13 @@ class _Results:
         finally:
             self.is_cancelled = True
 
-    def _receive(self, early: dict[int, tuple[Any, BaseException | None]]) -> None:
+    def _receive(self, received: dict[int, tuple[Any, BaseException | None]]) -> None:
         left_s = None if self._deadline is None else max(0.0, self._deadline - time.monotonic())
         try:
             index, value, error = take_next(self.ended, left_s)
         except Empty:
             raise TimeoutError("the timeout of map has expired before its next result") from None
-        early[index] = (value, error)
+        received[index] = (value, error)
 
 
 class _Item:
@@ -270,7 +277,8 @@ class _Item:
     __slots__ = ("_index", "_results")
 
     def __init__(self, results: _Results, index: int) -> None:
-        self._results, self._index = results, index
+        self._results = results
+        self._index = index
 
     def cancel(self) -> bool:
         self.set_exception(futures.CancelledError())

@@ -1,7 +1,7 @@
-"""`ItemJob`: a job over numbered items, on which `peerdisco.map` and the Executor are built.
+"""`ItemJob`, the kind of job behind `peerdisco.map` and `Executor`, which runs numbered items.
 
-It uploads, submits and downloads. `peerdisco/items/` pickles the items, and
-`peerdisco/dataflow/values/item_results.py` the results.
+This module uploads the items, submits the job and downloads the results. `peerdisco/items/` pickles
+the items, and `peerdisco/dataflow/values/item_results.py` pickles the results.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ from peerdisco.client.errors import (
 )
 from peerdisco.client.items.echo import Echo
 from peerdisco.client.items.function_names import function_name
-from peerdisco.client.items.resumed_map import resumption_of
+from peerdisco.client.items.resumed_map import load_resumption
 from peerdisco.client.items.resumption import Resumed
 from peerdisco.client.job import REFUSALS, Job
 from peerdisco.client.jobs.future import Outages
@@ -71,23 +71,26 @@ ITEM_OPTIONS = (
     *("max_cores", "priority", "required_files", "required_modules", "isolated", "owner"),
     *("packages", "wheels", "secrets", "env"),
 )
-"""The options of `Job.run` that a job over items takes."""
+"""The options of `Job.run` that also apply to `peerdisco.map` and `Executor`."""
 
 UNLISTED_BLOBS_MAX = 256
 """The maximum number of blobs that are added to the job's input tag at a time."""
 
 
 class Closed(PeerdiscoError):
-    """The job takes no more calls, and has not taken these."""
+    """Raised when calls cannot be added to a job because it no longer accepts any."""
 
 
-def checked_options(options: Mapping[str, Any]) -> dict[str, Any]:
-    """Check options and return the values that are set. Raises TypeError and BadJob."""
+def check_item_options(options: Mapping[str, Any]) -> dict[str, Any]:
+    """Validate the options of an item job, and return those that are set.
+
+    Raises TypeError or BadJob.
+    """
     for name in options:
         if name in ("cache", "resume"):
             raise TypeError(
-                f"the option {name!r} does not apply here: to take over the values of an earlier "
-                "map, pass that as resume= to peerdisco.map"
+                f"the option {name!r} does not apply here. To reuse the results of an earlier map, "
+                "pass that map as resume= to peerdisco.map"
             )
         if name in MAP_OPTIONS:
             raise TypeError(f"the option {name!r} is for peerdisco.map, not for an Executor")
@@ -105,16 +108,18 @@ def checked_options(options: Mapping[str, Any]) -> dict[str, Any]:
 
 
 class ItemJob:
-    """A job over items. One thread may `add` while another one calls `poll` and `read`.
+    """A job that calls a function on numbered items.
+
+    One thread may call `add` while another thread calls `poll` and `read`.
 
     Attributes:
         job: The `Job`, for its name and status, and to kill or purge it.
         count: The number of items that this object has submitted.
-        outages: Repeats requests while no node responds, once the job exists.
-        echo: Shows the warnings and printed lines of its calls.
-        calls: Pickles the calls that `add` takes; only an open job has it.
-        resumed: How many items were taken over, if this object has resumed a map.
-        bytes_sent, bytes_read: The sizes of the blobs that it has stored and of the results read.
+        outages: Retries requests while no node responds, once the job exists.
+        echo: Shows the warnings and printed lines of the job's calls.
+        calls: Pickles the calls for `add`. Only a job created by `for_calls` has this attribute.
+        resumed: How many results were reused, if this object has resumed a map.
+        bytes_sent, bytes_read: The total sizes of the uploaded blobs and of the results read.
     """
 
     def __init__(self, name: str, peer: Peer, *, trusted: bool) -> None:
@@ -122,17 +127,18 @@ class ItemJob:
         self.count = self.bytes_sent = self.bytes_read = 0
         self.outages = Outages(name)
         self.resumed: Resumed | None = None
-        self.echo, self._function_name = Echo(name), ""
+        self.echo = Echo(name)
+        self._function_name = ""
         self._shown_warnings: set[str] = set()
         self._is_trusted = trusted
         self._maker: BlockMaker | None = None
-        """Makes the blocks of further calls; None if the job takes no more."""
+        """Builds the blocks for further calls, or None if the job accepts no more calls."""
         self.calls: CallMaker
         self._packages: Packages
         self._libraries: Callable[[], Sequence[Library]]
         """Returns the libraries that the function and the items so far need; set by `_new`."""
         self._exists = self._may_exist = self._has_tag = False
-        self._unlisted: list[str] = []
+        self._untagged: list[str] = []
         self._warnings: dict[str, None] = {}
         self._limits: CallLimits | None = None
         self._generation = 0
@@ -150,14 +156,14 @@ class ItemJob:
         resume: str | None = None,
         iterables: Sequence[object] = (),
     ) -> ItemJob:
-        """Submit a job that calls a function with each tuple of arguments.
+        """Submit a job that calls a function with each tuple of arguments in `items`.
 
-        It takes over the values of the map whose full name is `resume`. A run looks into the
-        `iterables` from which the items come, to name an item in a message.
-        Raises TypeError, BadJob, the errors of `Job.run`, and what `items` raises.
+        The job reuses the results of the map whose full name is `resume`. `iterables` are the
+        sources of the items, which a run inspects to name an item in an error message. Raises
+        TypeError, BadJob, the errors of `Job.run`, and any exception from iterating over `items`.
         """
         if isasyncgenfunction(unwrap_callable(function)):
-            raise BadJob("the function of a map cannot yield: let it return a list")
+            raise BadJob("the function of a map cannot yield. Make it return a list instead")
         limits = limits_of(function, options)
         options = {
             key: value for key, value in options.items() if key not in CALL_OPTIONS + MAP_OPTIONS
@@ -165,14 +171,16 @@ class ItemJob:
         self, maker = cls._new(name or "map", peer, options, resumes=resume is not None)
         self._function_name = function_name(function)
         ignored = getattr(type(function), "uncompared_arguments", 0)
-        old = None if resume is None else resumption_of(self.job.cluster, resume, ignored)
+        earlier = None if resume is None else load_resumption(self.job.cluster, resume, ignored)
         if limits is not None:
-            self._limits = self._settled(limits, function, maker, resume)
+            self._limits = self._complete_limits(limits, function, maker, resume)
         with self._submitting():
             blocks = maker.of_items(function, items)
             pieces = blocks
-            if old is not None:
-                pieces, self.resumed = old.plan(blocks, maker.setup, self._store, self._keep)
+            if earlier is not None:
+                pieces, self.resumed = earlier.plan(
+                    blocks, maker.setup, self._store, self._retain_blobs
+                )
 
             def describe() -> Parts:
                 from peerdisco.client.runs.job_requests import describe_map  # only runs load it
@@ -196,13 +204,17 @@ class ItemJob:
         self.echo = Echo(name, self.echo.show_output)
         self._exists = True
 
-    def _settled(
+    def _complete_limits(
         self, limits: CallLimits, function: Function, maker: BlockMaker, resume: str | None
     ) -> CallLimits:
-        """Complete a map's limits; it gets no more tasks than it may have calls in flight."""
-        cluster, values = self.job.cluster, maker.values
-        if most := limits.concurrency:
-            maker.values = {**values, "max_cores": min(most, values.get("max_cores", most))}
+        """Fill in a map's call limits, and cap its number of tasks at its `concurrency`."""
+        cluster = self.job.cluster
+        values = maker.values
+        if concurrency := limits.concurrency:
+            maker.values = {
+                **values,
+                "max_cores": min(concurrency, values.get("max_cores", concurrency)),
+            }
             limits = replace(limits, implies_max_cores="max_cores" not in values)
         limits = with_code(
             limits, function, cluster, with_env(values.get("required_files"), values.get("env"))
@@ -219,9 +231,10 @@ class ItemJob:
         options: Mapping[str, Any],
         calls: CallMaker | None = None,
     ) -> ItemJob:
-        """Make an open job, to be submitted with its first calls. Raises TypeError and BadJob.
+        """Create a job that accepts calls through `add`. Raises TypeError or BadJob.
 
-        `calls` is the CallMaker of an Executor's earlier jobs, if there were any.
+        The job is submitted together with its first calls. `calls` is the `CallMaker` of the
+        executor's earlier jobs, if there were any.
         """
         if initializer is not None:
             _check_function("initializer", initializer)
@@ -246,7 +259,9 @@ class ItemJob:
         is_open: bool = False,
         calls: CallMaker | None = None,
     ) -> tuple[ItemJob, BlockMaker]:
-        values = checked_options({k: v for k, v in options.items() if k != "show_output"})
+        values = check_item_options(
+            {key: value for key, value in options.items() if key != "show_output"}
+        )
         self = cls(unique_job_name(name), peer, trusted=True)
         self.echo = Echo(self.job.name, options.get("show_output"))
         self._packages = Packages(self.job.cluster, values)
@@ -257,22 +272,23 @@ class ItemJob:
             sharer = calls.sharer
         self._warnings = sharer.by_value.warnings
         maker = BlockMaker(self._store, values, sharer)
-        known = weakref.proxy(maker)  # a Map keeps this job, but must not keep its pickles
-        self._libraries = lambda: libraries_of(known.imports(), values)
+        weak_maker = weakref.proxy(maker)  # a Map keeps this job, but must not keep its pickles
+        self._libraries = lambda: libraries_of(weak_maker.imports(), values)
         return self, maker
 
     def add(self, calls: Sequence[Call], alone: Container[int] = ()) -> range:
-        """Add calls of one generation, and return their numbers.
+        """Add calls of the same code generation to the job, and return their numbers.
 
-        The calls at the positions in `alone` each get a task of their own. Raises Closed, and what
-        `of_items` raises. After any error the job takes no more calls, since their numbers would be
+        Each call at a position in `alone` gets its own task. Raises Closed, or the errors of
+        `of_items`. After any error, the job accepts no more calls, because their numbers would be
         uncertain.
         """
         if (maker := self._maker) is None:
             raise Closed(f"job {self.job.name} takes no more calls")
         if self._exists and calls[0].generation != self._generation:
             raise Closed(f"the processes of job {self.job.name} have code that was redefined")
-        first, self._generation = self.count, calls[0].generation
+        first = self.count
+        self._generation = calls[0].generation
         with self._submitting():
             try:
                 blocks = maker.of_calls(calls, alone)
@@ -289,25 +305,30 @@ class ItemJob:
 
     def _check_libraries(self, maker: BlockMaker) -> None:
         """Raise Closed if new calls need a new library: nodes check a job's libraries only once."""
-        before, self._imports = self._imports, maker.imports()
+        before = self._imports
+        self._imports = maker.imports()
         if self._imports == before:
             return
         if self._exists and not set(libraries_of(self._imports)) <= set(libraries_of(before)):
             raise Closed(f"job {self.job.name} does not have the libraries of these calls")
 
     def close(self) -> None:
-        """Let the job end when the calls so far are done."""
-        maker, self._maker = self._maker, None
+        """Stop accepting calls, and let the job end when the existing calls have finished."""
+        maker = self._maker
+        self._maker = None
         if maker is not None and self._exists:
             with suppress(Refused):  # the job has ended, or was purged
                 self.job.cluster.add_items(self.job.name, self.count, (), close=True)
 
     def poll(self, wait_s: float, *, after: int | None = None) -> DoneBatches:
-        """Wait for batches that are done, skipping `after` of them; by default those seen.
+        """Wait up to `wait_s` seconds for finished batches, and return them.
 
-        Raises NotFound; and NoCluster or Unavailable only before the job was ever seen.
+        The first `after` batches are skipped. By default, those are the batches of earlier polls.
+        Raises NotFound if the job does not exist. Raises NoCluster or Unavailable only if the job
+        has never been seen.
         """
-        name, skipped = self.job.name, self._after if after is None else after
+        name = self.job.name
+        skipped = self._after if after is None else after
         ask = partial(self.job.cluster.done_batches, name, after=skipped, wait_s=wait_s)
         done = self.outages.retry(
             partial(ask, said_after=self.echo.after, lines=self.echo.wants_lines)
@@ -328,7 +349,7 @@ class ItemJob:
         name = self.job.name
         if (error := batch.error) is not None:
             numbers = range(batch.first, batch.first + batch.count)
-            return [Failure(ItemLost(name, one, error)) for one in numbers]
+            return [Failure(ItemLost(name, number, error)) for number in numbers]
 
         def load(file: Any, size: int, _url: str) -> Iterator[list[Any]]:
             self.bytes_read += size
@@ -351,7 +372,7 @@ class ItemJob:
 
     @contextmanager
     def _submitting(self) -> Iterator[None]:
-        """On an error, delete the input tag unless a job may exist whose purge would delete it."""
+        """Wrap a submission, and delete the input tag if it fails and the job cannot exist."""
         self._may_exist = self._exists
         try:
             yield
@@ -368,7 +389,7 @@ class ItemJob:
         with PICKLING, as_libraries(self._packages.provided):
             now = time.time_ns() / 1e9
             # The calls of an open job may need the tag later.
-            has_tag = self._has_tag or bool(self._unlisted) or maker.is_open
+            has_tag = self._has_tag or bool(self._untagged) or maker.is_open
             tag = input_tag(name) if has_tag else ""
             pack = maker.pack(
                 name,
@@ -384,7 +405,7 @@ class ItemJob:
         if len(pack) > PACK_BYTES_MAX:
             raise BadJob(f"the required_files take more than {PACK_BYTES_MAX >> 20} MiB")
         self._show_warnings()
-        self._list_blobs()
+        self._tag_new_blobs()
         self._may_exist = True
         try:
             self.outages.retry(lambda: self._packages.submit(pack))  # the same pack is the same job
@@ -401,7 +422,7 @@ class ItemJob:
     def _add(self, maker: BlockMaker, blocks: Sequence[Block]) -> None:
         name = self.job.name
         self._show_warnings()
-        self._list_blobs()
+        self._tag_new_blobs()
         self._check_secrets(block.data for block in blocks)
         try:
             self.outages.retry(lambda: self.job.cluster.add_items(name, self.count, blocks))
@@ -427,40 +448,48 @@ class ItemJob:
         if self._packages.are_asked_for and not self.bytes_sent and not self._exists:
             self._packages.prepare(self._libraries())  # it may refuse the job
         self._check_secrets(parts)
-        name, first = self.job.name, parts[0]
+        name = self.job.name
+        first = parts[0]
         body: Any = first if len(parts) == 1 else partial(_PartsFile, parts)
         blob = self.outages.retry(
             lambda: self.job.cluster.put_blob(body, owner=name, tag=input_tag(name))
         )
-        self._unlisted.append(blob.url)
+        self._untagged.append(blob.url)
         self.bytes_sent += sum(map(len, parts))
-        if len(self._unlisted) >= UNLISTED_BLOBS_MAX:
-            self._list_blobs()
+        if len(self._untagged) >= UNLISTED_BLOBS_MAX:
+            self._tag_new_blobs()
         return blob.url
 
-    def _keep(self, urls: list[str]) -> list[str]:
-        """Add another job's blobs to the input tag, so they outlive it; return the lost ones."""
-        self._list_blobs()
+    def _retain_blobs(self, urls: list[str]) -> list[str]:
+        """Add another job's blobs to the input tag to keep them alive. Return the lost URLs."""
+        self._tag_new_blobs()
         lost = []
         for start in range(0, len(urls), UNLISTED_BLOBS_MAX):
-            self._unlisted = some = urls[start : start + UNLISTED_BLOBS_MAX]
+            batch = urls[start : start + UNLISTED_BLOBS_MAX]
+            self._untagged = batch
             try:
-                self._list_blobs()
+                self._tag_new_blobs()
             except NotFound:
-                lost += some if len(some) == 1 else [u for one in some for u in self._keep([one])]
+                if len(batch) == 1:
+                    lost += batch
+                else:  # Try each blob separately, to find out which are lost.
+                    for url in batch:
+                        lost += self._retain_blobs([url])
         return lost
 
-    def _list_blobs(self) -> None:
-        if self._unlisted:
-            name, urls = self.job.name, [(url,) for url in self._unlisted]
-            self._has_tag, self._unlisted = True, []
+    def _tag_new_blobs(self) -> None:
+        if self._untagged:
+            name = self.job.name
+            urls = [(url,) for url in self._untagged]
+            self._has_tag = True
+            self._untagged = []
             self.outages.retry(
                 lambda: self.job.cluster.append(input_tag(name), urls, owner=name, brief=True)
             )
 
 
 class ItemLost(JobError):
-    """The process of an item has crashed or timed out in every attempt. The job has gone on."""
+    """The process that ran an item crashed or timed out in every attempt. The job continued."""
 
     def __init__(self, job: str, number: int, error: ErrorView) -> None:
         super().__init__(job, error.message, error)
@@ -483,7 +512,7 @@ def _check_function(what: str, function: object) -> None:
 
 
 class _PartsFile(RangeFile):
-    """Parts of memory as one file, so that a large array is uploaded without a copy of it."""
+    """Presents several buffers as one file, so that large arrays are uploaded without copying."""
 
     def __init__(self, parts: Sequence[Part]) -> None:
         self._parts = [memoryview(part) for part in parts if len(part)]

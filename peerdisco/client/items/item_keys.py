@@ -1,8 +1,9 @@
-"""The *key* of an item: a hash of its arguments, by which a resumed map finds its earlier result.
+"""Computes the key of an item, a hash of its arguments that lets a resumed map reuse its result.
 
-It is the `ValueHash` of the item as `stand_ins.py` loads it, so an ordinary map need not record it.
-Two items have the same key only if a worker would build them in the same way, regardless of which
-of their values were pickled separately, as parcels. Next: `resumption.py`.
+The key is the `ValueHash` of the item as loaded by `stand_ins.py`. It is computed from the pickled
+item, so an ordinary map does not need to store keys. Two items have the same key only if a worker
+would build them in the same way. The key does not depend on which of their values were pickled
+separately as shared objects, called parcels. `resumption.py` uses the keys.
 """
 
 from __future__ import annotations
@@ -29,7 +30,7 @@ _DEFINITION = "definition"
 
 
 class _Unreadable(Exception):
-    """Reading a blob has failed, which says nothing about an item."""
+    """Wraps an error from reading a blob, which must not be mistaken for an item without a key."""
 
 
 @dataclass(slots=True, eq=False)
@@ -37,9 +38,9 @@ class _Parcel(Loaded):
     """A separately pickled value, loaded with stand-ins.
 
     Attributes:
-        within: This parcel and those nested in it, by the ids of their values.
-        holders: The parcels whose parts it refers to.
-        walked: The parcel's hash, and the walk that has computed it.
+        within: This parcel and the parcels nested in it, by the ids of their values.
+        holders: The other parcels whose members this parcel refers to.
+        walked: The parcel's cached hash, and the `_Walk` that computed it.
     """
 
     within: dict[int, _Parcel] = field(default_factory=dict)
@@ -72,9 +73,13 @@ class ItemKeys:
         """Return each item's key, or None if it has none. Raises ZstdError and errors of `read`."""
         content = BlockContent.of(data, self.plain)
         self._table, self._function = setup.table | content.table, setup.function
-        self._cache = {at: one for at, one in self._cache.items() if at[0] in self._table}
+        self._cache = {
+            reference: parcel
+            for reference, parcel in self._cache.items()
+            if reference[0] in self._table
+        }
         try:
-            return [self._key(one) for _, group in content.groups for one in self.plain(group)]
+            return [self._key(entry) for _, group in content.groups for entry in self.plain(group)]
         except _Unreadable as error:
             raise error.args[0] from None
 
@@ -82,13 +87,16 @@ class ItemKeys:
         if type(entry) is tuple:
             with suppress(ValueError):  # raised for numpy numbers, which take the slow path
                 return blake3(encoded(entry[self._ignored :])).digest(KEY_BYTES)
-        item, holders = _Parcel(), list[Any]()
+        item = _Parcel()
+        holders = list[Any]()
         try:
             arguments = entry
             if type(entry) is bytearray:
                 arguments = self.plain(bytes(entry))
             elif type(entry) is bytes:
-                _, arguments, _ = self._stand_ins.load(entry, self._of_call(item, holders))[0]
+                _, arguments, _ = self._stand_ins.load(
+                    entry, self._make_call_loader(item, holders)
+                )[0]
             arguments = tuple(arguments[self._ignored :])
             if not holders and all(map(_is_small, arguments)):
                 return blake3(encoded(arguments)).digest(KEY_BYTES)
@@ -98,41 +106,42 @@ class ItemKeys:
         except Exception:  # the item cannot be loaded with stand-ins alone
             return None
 
-    def _of_call(self, item: _Parcel, holders: list[Any]) -> Callable[[Any], Any]:
-        """Return the loader of persistent ids for one call; it skips the map's function.
+    def _make_call_loader(self, item: _Parcel, holders: list[Any]) -> Callable[[Any], Any]:
+        """Return the function that loads one call's persistent ids, skipping the map's function.
 
-        If the call refers to a part of its function, or of a blob, that whole parcel counts and
-        goes into `holders`. A blob is then hashed once, and not for each of its parts.
+        If the call refers to a member of its function's parcel or of a parcel in a blob, that whole
+        parcel becomes part of the key and is added to `holders`. A blob is then hashed once instead
+        of once per member.
         """
         reached: set[Reference] = set()
         function: Reference | None = None
 
-        def outside(given: Any) -> Any:
+        def outside(persistent_id: Any) -> Any:
             nonlocal function
             if function is None:  # it comes first
-                function = given
-                if given == self._function:
+                function = persistent_id
+                if persistent_id == self._function:
                     return None
-            elif len(given) == 3:
-                reached.add(given)
-            elif (holder := given[0][0]) not in reached:
+            elif len(persistent_id) == 3:
+                reached.add(persistent_id)
+            elif (holder := persistent_id[0][0]) not in reached:
                 reached.add(holder)
                 if holder == function or isinstance(self._table[holder[0]], str):
-                    holders.append(self._outside(item, self._cache, holder))
-            return self._outside(item, self._cache, given)
+                    holders.append(self._load_persistent_id(item, self._cache, holder))
+            return self._load_persistent_id(item, self._cache, persistent_id)
 
         return outside
 
-    def _outside(self, outer: _Parcel, cache: _Cache, given: Any) -> Any:
-        if type(given) is int:  # within a shared value
-            return self._stand_ins.new("shared", given)
-        if type(given) is list:  # an `Alias`
-            return given[0]
-        if len(given) == 2:  # a `Member`
-            outer.holders.add(given[0][0])
-        return outer.object_for(given, partial(self._inner, outer, cache))
+    def _load_persistent_id(self, outer: _Parcel, cache: _Cache, persistent_id: Any) -> Any:
+        if type(persistent_id) is int:  # within a shared value
+            return self._stand_ins.new("shared", persistent_id)
+        if type(persistent_id) is list:  # an `Alias`
+            return persistent_id[0]
+        if len(persistent_id) == 2:  # a `Member`
+            outer.holders.add(persistent_id[0][0])
+        return outer.object_for(persistent_id, partial(self._get_parcel, outer, cache))
 
-    def _inner(self, outer: _Parcel, cache: _Cache, reference: Reference) -> _Parcel:
+    def _get_parcel(self, outer: _Parcel, cache: _Cache, reference: Reference) -> _Parcel:
         if reference not in cache:
             cache[reference] = None  # so a failure is not repeated for each item
             cache[reference] = self._load(reference, cache)
@@ -145,7 +154,8 @@ class ItemKeys:
 
     def _load(self, reference: Reference, cache: _Cache) -> _Parcel:
         key, role, _ = reference
-        place, parcel = self._table[key], _Parcel()
+        place = self._table[key]
+        parcel = _Parcel()
         try:
             content = memoryview(bytearray(self._read(place) if isinstance(place, str) else place))
         except Exception as error:
@@ -153,14 +163,14 @@ class ItemKeys:
         trailer = trailer_of(content)
         named, parcel.memo = self._stand_ins.load(
             content[: trailer.pickle_bytes],
-            partial(self._outside, parcel, cache),
+            partial(self._load_persistent_id, parcel, cache),
             trailer.views(content),
         )
         value = named if role == Role.SHARED else _without_long_text(named[VALUE])
         is_library = type(value) is StandInClass and value.parts[0] == "name" and len(named) == 1
         if role & (Role.DEFINITION | Role.SHARED) and not is_library:
             if role & Role.ARGUMENT and type(value) is tuple:  # the parcel holds a whole call
-                if self._function in parcel.holders:  # it counts, as in `_of_call`
+                if self._function in parcel.holders:  # it counts, as in `_make_call_loader`
                     value = value[0], (*value[1], value[0]), value[2]
                 return _Parcel({VALUE: value}, within=parcel.within)
             digest = _Walk(parcel.within).of(named)
@@ -172,9 +182,9 @@ class ItemKeys:
 
 
 class _Walk(ValueHash):
-    """Hashes a value independently of its position, so that each parcel is hashed only once.
+    """Hashes a value independently of where it occurs, so that each parcel is hashed only once.
 
-    To that end, a repeated object is identified by its distance from the last new object.
+    To achieve this, a repeated object is identified by its distance from the last new object.
     """
 
     def __init__(self, parcels: Mapping[int, _Parcel]) -> None:
@@ -182,12 +192,14 @@ class _Walk(ValueHash):
         self._parcels = parcels
         self._equals: dict[bytes, list[StandInClass]] = {}
         self.layers = [(0, self.numbers)]
-        """Pairs of an offset and the numbers of the objects seen, for this walk and its parcels."""
+        """For this walk and each parcel in it, an offset and the numbers of the objects seen."""
 
     def _token(self, value: Any) -> bytes | None:
         if type(value) is StandInClass and value.parts[0] == _DEFINITION:
             # Equal closures have variables of their own, so they are numbered.
-            if value not in (equals := self._equals.setdefault(digest := value.parts[1], [])):
+            digest = value.parts[1]
+            equals = self._equals.setdefault(digest, [])
+            if value not in equals:
                 equals.append(value)
             return b"=%b%d;" % (digest, equals.index(value))
         for first, numbers in self.layers:
@@ -196,19 +208,25 @@ class _Walk(ValueHash):
                 self.count += 1
                 return b"@%d;" % (self.count - first - numbers[id(value)])
         if (parcel := self._parcels.get(id(value))) is not None:
-            return self._of_parcel(parcel, value)
+            return self._hash_parcel(parcel, value)
         return self._known.get(id(value))
 
-    def _of_parcel(self, parcel: _Parcel, value: object) -> bytes | None:
-        """Return a parcel's hash; None if this walk has already met some of its objects."""
+    def _hash_parcel(self, parcel: _Parcel, value: object) -> bytes | None:
+        """Return a parcel's hash, or None if this walk has already seen some of its objects."""
         if parcel.walked is None:
-            walk = _Walk({at: one for at, one in parcel.within.items() if one is not parcel})
+            walk = _Walk(
+                {
+                    object_id: inner
+                    for object_id, inner in parcel.within.items()
+                    if inner is not parcel
+                }
+            )
             parcel.walked = walk.of(value), walk
         digest, walk = parcel.walked
         pairs = product(self.layers, walk.layers)
-        if not all(ours.keys().isdisjoint(its.keys()) for (_, ours), (_, its) in pairs):
+        if not all(ours.keys().isdisjoint(theirs.keys()) for (_, ours), (_, theirs) in pairs):
             return None
-        self.layers += ((self.count + first, some) for first, some in walk.layers if some)
+        self.layers += ((self.count + first, numbers) for first, numbers in walk.layers if numbers)
         self.count += walk.count
         return digest
 
@@ -220,7 +238,7 @@ class _Walk(ValueHash):
         )
 
     def _in_runs(self, items: Sequence[Any]) -> Iterator[Any]:
-        """Encode small items together; else yield each singly, since it might be a parcel."""
+        """Encode a sequence at once if all items are small, or else yield the items one by one."""
         if SCALARS.issuperset(map(type, items)) or all(map(_is_small, items)):
             yield from (True, encoded(items))
         else:
@@ -243,7 +261,7 @@ def _is_small(value: Any) -> bool:
 
 
 def _without_long_text(value: Any) -> Any:
-    """Replace a long string or bytes by a stand-in with its hash; return other values as is."""
+    """Replace a long string or bytes object with a stand-in for its hash. Keep other values."""
     kind = type(value)
     if kind not in (str, bytes) and not (kind is memoryview and value.readonly):
         return value

@@ -1,4 +1,4 @@
-"""Wrappers that fit the iterators of a `Map` to progress bars and to asyncio."""
+"""Iterator wrappers that make a `Map` work with progress bars and asyncio."""
 
 from __future__ import annotations
 
@@ -11,10 +11,11 @@ T = TypeVar("T")
 
 
 class Counted(Generator[T, None, None]):
-    """A generator whose `len` is the number of values that are left, as tqdm asks."""
+    """A generator whose `len` is the number of remaining values, which tqdm uses as its total."""
 
     def __init__(self, values: Generator[T, None, None], count: int) -> None:
-        self._values, self._left = values, count
+        self._values = values
+        self._left = count
 
     def __len__(self) -> int:
         return self._left
@@ -32,22 +33,23 @@ class Counted(Generator[T, None, None]):
 
 
 async def in_threads(values: Iterator[T]) -> AsyncIterator[T]:
-    """Wait for each value, none of which is None, in a thread of its own.
+    """Iterate asynchronously by fetching each value in a new thread. No value may be None.
 
-    The threads are not the loop's, since a program whose wait was cancelled could then not exit.
+    The event loop's thread pool is not used, because a program could then not exit after cancelling
+    the wait.
     """
     import asyncio  # slow to import, and already loaded where this is called
 
-    def take(taken: Future[T | None]) -> None:
-        if taken.set_running_or_notify_cancel():
+    def take(future: Future[T | None]) -> None:
+        if future.set_running_or_notify_cancel():
             try:
-                taken.set_result(next(values, None))
+                future.set_result(next(values, None))
             except BaseException as error:
-                taken.set_exception(error)
+                future.set_exception(error)
 
     while True:
-        taken: Future[T | None] = Future()
-        threading.Thread(target=take, args=[taken], daemon=True).start()
-        if (value := await asyncio.wrap_future(taken)) is None:
+        future: Future[T | None] = Future()
+        threading.Thread(target=take, args=[future], daemon=True).start()
+        if (value := await asyncio.wrap_future(future)) is None:
             return
         yield value

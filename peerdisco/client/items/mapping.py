@@ -1,7 +1,7 @@
-"""`peerdisco.map`: the builtin `map` as one job, and `Map`, which reads its results.
+"""`peerdisco.map`, which runs the built-in `map` as a job, and `Map`, which reads the results.
 
-A `Map` keeps the list of batches that are done, but the values of only one batch. Everything else
-stays in the cluster, so any program can read the results again, even after the job was killed.
+A `Map` holds the list of finished batches, but the values of only one batch at a time. Everything
+else stays in the cluster, so any program can read the results again, even after the job was killed.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ from peerdisco.client.items.resumption import Resumed
 from peerdisco.client.job import NOT_FOUND, Job
 from peerdisco.client.jobs import left_running
 from peerdisco.client.jobs.future import VERSION_NEVER
-from peerdisco.client.jobs.links import linked
+from peerdisco.client.jobs.links import link_to_job
 from peerdisco.client.jobs.plain_names import ask_for_full_name
 from peerdisco.client.jobs.progress import Show, is_interactive, new_display
 from peerdisco.client.resolve import Peer, connect
@@ -46,7 +46,7 @@ from peerdisco_common.rest.jobs import DoneBatch, JobView
 from peerdisco_common.urls import BLOB, blob_id
 
 POLL_S = 1.0
-"""Duration of a long poll for batches, after which progress and warnings are brought up to date."""
+"""The duration of a long poll for batches, after which progress and warnings are refreshed."""
 FRAME_S = 0.2
 """Minimum time between two updates of the progress."""
 STATUS_TIMEOUT_S = 2.0
@@ -128,9 +128,9 @@ def map(  # noqa: A001 - it stands for the builtin
     if not (callable(function) and iterables):
         raise TypeError("map() takes a callable, and then at least one iterable of its arguments")
     _check_length(iterables)
-    old = None
+    resumed_name = None
     if resume is not None:
-        peer, old = _resumed(resume, peer)
+        peer, resumed_name = _resolve_resume(resume, peer)
     options |= {"show_output": show_output, "concurrency": concurrency, "rate": rate}
     options |= {
         "remember": remember,
@@ -141,11 +141,11 @@ def map(  # noqa: A001 - it stands for the builtin
         "wait_for_remembered": wait_for_remembered,
     }
     arguments = zip(*iterables, strict=False)
-    items = ItemJob.of_items(function, arguments, name, peer, options, old, iterables)
-    if old is not None:
-        Steps.current.work.excuse_job(old)
+    items = ItemJob.of_items(function, arguments, name, peer, options, resumed_name, iterables)
+    if resumed_name is not None:
+        Steps.current.work.excuse_job(resumed_name)
     if items.resumed is not None:
-        sys.stderr.write(f"peerdisco: resuming {old}: {items.resumed}\n")
+        sys.stderr.write(f"peerdisco: resuming {resumed_name}: {items.resumed}\n")
     results: Map[T] = Map.__new__(Map)
     results._begin(items, items.count, True, return_exceptions, show)  # noqa: SLF001 - it is a constructor
     if rate or max_calls or remember or concurrency or is_async(function):
@@ -221,7 +221,9 @@ class Map(Generic[T]):
                 "call peerdisco.map(), in lower case"
             )
         cluster = connect(peer)
-        items = ItemJob.named(name if "@" in name else _only_map(cluster, name), cluster, trusted)
+        items = ItemJob.named(
+            name if "@" in name else _find_unique_map(cluster, name), cluster, trusted
+        )
         count = items.poll(0.0, after=0).items  # it refuses a job of another kind
         items.echo = Echo(items.job.name, show_output)
         self._begin(items, count, trusted, return_exceptions, show)
@@ -234,16 +236,18 @@ class Map(Generic[T]):
         if return_exceptions:
             Steps.current.work.excuse_items(self.name)
         self.resumed: Resumed | None = items.resumed
-        self._items, self._count, self._is_trusted = items, count, trusted
+        self._items = items
+        self._count = count
+        self._is_trusted = trusted
         self._progress = _Progress(items.job, show)
         self._lock = threading.Lock()
         self._done: list[DoneBatch] = []
-        """The batches that are done, in the order in which they ended."""
+        """The finished batches, in the order in which they finished."""
         self._sorted: list[DoneBatch] = []
         self._missing = count
         self._has_ended = self._is_purged = self._is_paid = False
         self._latest: tuple[int, list[Any]] = (0, [])
-        """The first index and the results of the batch that `[index]` has read last."""
+        """The first index and the results of the batch that was last read by indexing."""
 
     def __len__(self) -> int:
         return self._count
@@ -252,12 +256,14 @@ class Map(Generic[T]):
         with self._reporting_early_end():
             for first, results in self._read(self._in_order()):
                 for index, result in enumerate(results, first):
-                    yield self._failed(index, result) if type(result) is Failure else result
+                    yield (
+                        self._raise_or_return(index, result) if type(result) is Failure else result
+                    )
 
     async def __aiter__(self) -> AsyncIterator[T]:
         async for first, results in in_threads(self._read(self._in_order())):
             for index, result in enumerate(results, first):
-                yield self._failed(index, result) if type(result) is Failure else result
+                yield self._raise_or_return(index, result) if type(result) is Failure else result
 
     def __reversed__(self) -> Iterator[T]:
         # Python's default would take an item's IndexError for the end of the sequence.
@@ -271,11 +277,12 @@ class Map(Generic[T]):
 
     def __getitem__(self, index: SupportsIndex | slice) -> T | list[T]:
         if isinstance(index, slice):
-            return [self._get(one, is_alone=False) for one in range(self._count)[index]]
+            return [self._get(number, is_alone=False) for number in range(self._count)[index]]
         return self._get(index, is_alone=True)
 
     def _get(self, index: SupportsIndex, *, is_alone: bool) -> T:
-        if not -self._count <= (number := operator.index(index)) < self._count:
+        number = operator.index(index)
+        if not -self._count <= number < self._count:
             raise IndexError(f"map {self.name} has no item {number}: it has {self._count}")
         number %= self._count
         first, results = self._latest
@@ -283,7 +290,9 @@ class Map(Generic[T]):
             with closing(self._read(self._in_order(number, number + 1))) as batches:
                 first, results = self._latest = next(batches)
         result = results[number - first]
-        value: T = self._failed(number, result, is_alone) if type(result) is Failure else result
+        value: T = (
+            self._raise_or_return(number, result, is_alone) if type(result) is Failure else result
+        )
         return value
 
     def as_completed(self) -> Iterator[tuple[int, T]]:
@@ -295,9 +304,12 @@ class Map(Generic[T]):
 
     def _as_completed(self) -> Generator[tuple[int, T]]:
         with self._reporting_early_end():
-            for first, results in self._read(self._as_done()):
+            for first, results in self._read(self._in_completion_order()):
                 for index, result in enumerate(results, first):
-                    yield index, self._failed(index, result) if type(result) is Failure else result
+                    yield (
+                        index,
+                        self._raise_or_return(index, result) if type(result) is Failure else result,
+                    )
 
     @contextmanager
     def _reporting_early_end(self) -> Iterator[None]:
@@ -327,7 +339,7 @@ class Map(Generic[T]):
                 if type(result) is not Failure:
                     yield index, result
                 elif self.return_exceptions:
-                    yield index, self._failed(index, result)
+                    yield index, self._raise_or_return(index, result)
 
     def done(self) -> bool:
         """Return True if all items have finished or the job has ended."""
@@ -352,7 +364,7 @@ class Map(Generic[T]):
         return f"<Map {self.name} of {plural(self._count, 'item')}>"
 
     def _repr_html_(self) -> str:
-        return linked(repr(self), self.name, self.job.cluster)
+        return link_to_job(repr(self), self.name, self.job.cluster)
 
     def __reduce__(self) -> tuple[Any, ...]:
         """Pickle only the name and options. As with a `Job`, the copy uses the default cluster."""
@@ -368,27 +380,29 @@ class Map(Generic[T]):
         """
         while index < (self._count if stop is None else stop):
             known = len(self._done)
-            place = bisect_right(self._sorted, index, key=_FIRST)
-            batch = self._sorted[place - 1] if place else None
+            position = bisect_right(self._sorted, index, key=_FIRST)
+            batch = self._sorted[position - 1] if position else None
             if batch is not None and batch.first <= index < batch.first + batch.count:
                 index = batch.first + batch.count
                 yield batch
             else:
                 yield known
 
-    def _as_done(self) -> Iterator[DoneBatch | int]:
+    def _in_completion_order(self) -> Iterator[DoneBatch | int]:
         """Yield the job's batches in the order in which they finish.
 
         While no new batch is available, this yields the number of finished batches. See `_read`.
         """
-        given, left = 0, self._count
-        while left:
-            if given == len(self._done):
-                yield given
+        position = 0
+        remaining = self._count
+        while remaining:
+            if position == len(self._done):
+                yield position
                 continue
-            batch, given = self._done[given], given + 1
+            batch = self._done[position]
+            position += 1
             if batch.first < self._count:  # the job of an Executor may have grown
-                left -= batch.count
+                remaining -= batch.count
                 yield batch
 
     def _read(self, batches: Iterator[DoneBatch | int]) -> Generator[tuple[int, list[Any]]]:
@@ -404,11 +418,15 @@ class Map(Generic[T]):
                 if ahead:
                     batch, download = ahead.popleft()
                 elif (awaited := self._await_next(batches)) is not None:
-                    batch, download = awaited, None
+                    batch = awaited
+                    download = None
                 else:
                     return
-                while len(ahead) < READ_AHEAD_MAX and type(more := next(batches, 0)) is DoneBatch:
-                    ahead.append((more, _download(self.job.cluster, more)))
+                while len(ahead) < READ_AHEAD_MAX:
+                    following = next(batches, 0)
+                    if type(following) is not DoneBatch:
+                        break
+                    ahead.append((following, _download(self.job.cluster, following)))
                 results = self._items.read(batch, wait_for_result(download) if download else None)
             yield batch.first, results
 
@@ -422,7 +440,7 @@ class Map(Generic[T]):
             if batch < len(self._done):
                 continue
             if has_ended:
-                self._raise_end()
+                self._raise_job_error()
             with self._progress.frame():
                 self._poll(batch, POLL_S)
                 if self._has_ended or not self._missing:
@@ -453,7 +471,7 @@ class Map(Generic[T]):
         try:
             yield
         except KeyboardInterrupt as interrupt:
-            if advice := self._advice():
+            if advice := self._how_to_stop():
                 interrupt.add_note(advice)
                 left_running.announce_interrupt(interrupt)
             raise
@@ -463,7 +481,7 @@ class Map(Generic[T]):
         finally:
             self._progress.hide()
 
-    def _failed(self, index: int, failure: Failure, is_alone: bool = False) -> Any:
+    def _raise_or_return(self, index: int, failure: Failure, is_alone: bool = False) -> Any:
         """Raise a failed item's exception, or return it if `return_exceptions` is set.
 
         Unless the item is read alone, its exception also ends the reading of the other items, and
@@ -481,14 +499,19 @@ class Map(Generic[T]):
         notes = [*vars(error).get("__notes__", ())]
         # The same exception may have been raised before: drop the note that it got then.
         notes = [note for note in notes if not str(note).startswith(heading)]
-        others = "With return_exceptions=True, exceptions are values and the others can be read."
-        own = "\n".join(
-            filter(None, [f"{heading}{index}. {others}", self._advice(), self._how_to_resume()])
+        others = (
+            "With return_exceptions=True, exceptions are returned as values, and the other "
+            "results can be read."
         )
-        vars(error)["__notes__"] = [*notes, own]
+        new_note = "\n".join(
+            filter(
+                None, [f"{heading}{index}. {others}", self._how_to_stop(), self._how_to_resume()]
+            )
+        )
+        vars(error)["__notes__"] = [*notes, new_note]
         raise error
 
-    def _advice(self) -> str:
+    def _how_to_stop(self) -> str:
         """Return a message that explains how to stop the job and how to read its results later.
 
         Returns "" if the job has nothing left to do.
@@ -505,7 +528,7 @@ class Map(Generic[T]):
             "that have no value."
         )
 
-    def _raise_end(self) -> NoReturn:
+    def _raise_job_error(self) -> NoReturn:
         """Raise the error that ended the job early, noting how many items had finished."""
         try:
             self.job.result(show=False)
@@ -553,9 +576,10 @@ class _Progress:
         if self._display is not None:
             self._draw(self._refresh(POLL_S))
         with self._drawing:
-            shown, self._display = self._display, None
-            if shown is not None:
-                shown.stop()
+            display = self._display
+            self._display = None
+            if display is not None:
+                display.stop()
 
     def _draw(self, status: JobView | None) -> None:
         with self._drawing:
@@ -588,10 +612,10 @@ def _download(cluster: Cluster, batch: DoneBatch) -> Future[bytes | None]:
     data: Future[bytes | None] = Future()
 
     def download() -> None:
-        found = None
+        content = None
         with suppress(Exception), cluster.open_blob(blob_id(batch.url)) as blob:
-            found = blob.read() if len(blob) <= READ_AHEAD_BYTES_MAX else None
-        data.set_result(found)
+            content = blob.read() if len(blob) <= READ_AHEAD_BYTES_MAX else None
+        data.set_result(content)
 
     if batch.url.startswith(BLOB):
         with suppress(RuntimeError):  # no thread starts while the program exits
@@ -601,7 +625,7 @@ def _download(cluster: Cluster, batch: DoneBatch) -> Future[bytes | None]:
     return data
 
 
-def _resumed(resume: object, peer: Peer) -> tuple[Cluster, str]:
+def _resolve_resume(resume: object, peer: Peer) -> tuple[Cluster, str]:
     """Resolve the `resume` argument to a cluster and the name of the job to resume.
 
     Without `peer`, a `Map` or `Job` object is resumed on its own cluster.
@@ -613,12 +637,12 @@ def _resumed(resume: object, peer: Peer) -> tuple[Cluster, str]:
         raise TypeError(f"resume takes an earlier Map or its name; got {resume!r:.100}")
     cluster = connect(peer)
     try:
-        return cluster, job if "@" in job else _only_map(cluster, job)
+        return cluster, job if "@" in job else _find_unique_map(cluster, job)
     except NotFound as error:
         raise BadJob(f"cannot resume: {error}") from None
 
 
-def _only_map(cluster: Cluster, name: str) -> str:
+def _find_unique_map(cluster: Cluster, name: str) -> str:
     """Resolve a map's short name to its full job name.
 
     Raises NotFound if no job matches. Raises BadJob if several match, because a guess could read

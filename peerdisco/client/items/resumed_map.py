@@ -1,4 +1,4 @@
-"""Finds the map that `peerdisco.map(resume=)` names, and refuses what cannot be resumed."""
+"""Finds the earlier map that `peerdisco.map(resume=...)` names, and checks that it is resumable."""
 
 from __future__ import annotations
 
@@ -9,29 +9,32 @@ from peerdisco import jobpack
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import BadJob, NotFound
 from peerdisco.client.items.resumption import Resumption
-from peerdisco.client.jobs.plain_names import instead_of_shorthand
+from peerdisco.client.jobs.plain_names import explain_shorthand
 from peerdisco_common.rest.jobs import DoneBatch
 from peerdisco_common.urls import blob_id
 
 POLL_S = 5.0
 
 
-def resumption_of(cluster: Cluster, name: str, ignored: int) -> Resumption:
-    """Load what the map with this full name has done. Raises BadJob and errors of requests."""
+def load_resumption(cluster: Cluster, name: str, ignored: int) -> Resumption:
+    """Load the results of the map with this full name for reuse.
+
+    Raises BadJob or request errors.
+    """
     try:
         pack = cluster.job_pack(name)
-        _check(name, pack)
-        return Resumption(pack, _done(cluster, name), partial(_read, cluster), ignored)
+        _check_resumable(name, pack)
+        return Resumption(pack, _wait_for_batches(cluster, name), partial(_read, cluster), ignored)
     except NotFound as error:
-        if advice := instead_of_shorthand(cluster, name):
+        if advice := explain_shorthand(cluster, name):
             raise BadJob(f"cannot resume {name}: {advice}") from None
         raise BadJob(
             f"cannot resume {name}: it was purged, or this cluster never had it or has lost its "
-            f"items ({error}). Leave out `resume` to run all items"
+            f"items ({error}). Remove `resume` to run all items"
         ) from None
 
 
-def _check(name: str, pack: bytes) -> None:
+def _check_resumable(name: str, pack: bytes) -> None:
     spec = jobpack.parse(pack, python=None).spec
     if spec.blocks is None:
         reason = "it is a MapReduce job, not a map. Pass it as `resume` to Job.run"
@@ -47,10 +50,11 @@ def _check(name: str, pack: bytes) -> None:
     raise BadJob(f"cannot resume {name}: {reason}")
 
 
-def _done(cluster: Cluster, name: str) -> list[DoneBatch]:
-    """Wait for a map's end, which an item's exception does not bring, and return its batches."""
+def _wait_for_batches(cluster: Cluster, name: str) -> list[DoneBatch]:
+    """Wait for a map to end, and return its finished batches. A failed item does not end a map."""
     done: list[DoneBatch] = []
-    count, wait_s = 0, 0.0
+    count = 0
+    wait_s = 0.0
     while True:
         page = cluster.done_batches(name, after=len(done), wait_s=wait_s)
         done += page.batches

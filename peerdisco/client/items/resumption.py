@@ -1,10 +1,16 @@
-"""`Resumption`: which items of a new map take over the values of an earlier one.
+"""Decides which items of a new map can reuse the results of an earlier map.
 
-The client compares keys (`item_keys.py`), and reads no result. It cuts the new map's blocks into
-pieces, each with a `Plan` that says where the value of each item is, if it has one. Tasks copy
-these values instead of calling the function, so the new job has ordinary batches and results. Until
-they are copied, the new job's tag keeps the old blobs, and a map that resumes the new job follows
-its plans. Next: `peerdisco/worker/items/taking.py`.
+The client compares the items' keys (`item_keys.py`), and does not read any results. It splits the
+new map's blocks into *pieces*. Each piece has a `Plan` that lists the *place* of each item's
+earlier result, which is a number that encodes a blob and a position in it. Tasks copy those results
+instead of calling the function (`peerdisco/worker/items/taking.py`), so the new job has ordinary
+batches and results.
+
+For example, if the earlier map finished `a` and `c` but failed on `b`, a new map over `c, b, d`
+copies the result of `c`, and calls the function for `b` and `d`.
+
+Until the results are copied, the new job's tag keeps the old blobs alive. A map that resumes the
+new job follows that job's plans.
 """
 
 from __future__ import annotations
@@ -31,21 +37,24 @@ from peerdisco.messages import BLOCK_LOGGED_BYTES_MAX, Block
 
 PIECE_BLOBS = 256
 PIECE_BYTES = 64 << 20
-"""Limits the earlier results of one piece, since a node fetches them all for any of its batches."""
+"""The limits on the earlier results of one piece, all of which a node fetches for any batch."""
 
 LISTED_MAX = 100_000
-"""Limits the blobs listed by all pieces. Beyond it, as after a shuffle, pieces become larger."""
+"""The limit on the blobs listed by all pieces. Beyond it, as after a shuffle, pieces grow."""
 
 STRETCHES_MAX = 256
-"""A stretch of items that are all taken, or all run, has its own pieces unless the map is more than
-this many times as long. The coordinator then knows which items are quick."""
+"""Limits how many runs of consecutive reused or recomputed items get their own pieces.
+
+A run gets its own pieces if it covers at least one in this many items of the map. The coordinator
+then knows which items are quick.
+"""
 
 _FAILED, _UNFINISHED, _NEW = RUN - 1, RUN - 2, RUN - 3
-"""Why an item has no value. An item with a value has its position instead, as in a `Plan`."""
+"""Negative codes for why an item has no earlier result. Other items have their result's place."""
 
 
 class Done(Protocol):
-    """A batch of the earlier map, as REST shows it."""
+    """A finished batch of the earlier map, as the REST API reports it."""
 
     @property
     def first(self) -> int: ...
@@ -60,12 +69,12 @@ class Done(Protocol):
 
 
 class Resumed(NamedTuple):
-    """How many items of a resumed map take over a value, and why the others run.
+    """How many items of a resumed map reuse an earlier result, and why the other items run.
 
     Attributes:
-        failed: Items that had raised, crashed or timed out.
+        failed: Items that raised an exception, crashed or timed out in the earlier map.
         unfinished: Items that had no result, or whose result is lost.
-        new: Items that the earlier map did not have, or not as often.
+        new: Items that the earlier map did not contain, or contained fewer times.
     """
 
     taken: int
@@ -81,7 +90,7 @@ class Resumed(NamedTuple):
 
 
 class Resumption:
-    """What an earlier map has done. Its methods pass on the errors of `read`.
+    """The items and results of an earlier map. The methods propagate errors from `read`.
 
     Args:
         pack: The job pack of the earlier map.
@@ -92,15 +101,15 @@ class Resumption:
         self._read = read
         self._item_keys = ItemKeys(read, ignored)
         self._results: dict[str, int] = {}
-        """Numbers the blobs of results, by URL."""
+        """The number assigned to each blob of results, by URL."""
         self._sizes: list[int] = []
         parsed = jobpack.parse(pack)
         options = self._item_keys.plain(jobpack.payload(pack, parsed).functions)
-        self._keys, self._places = self._items(
+        self._keys, self._places = self._read_keys_and_places(
             parsed.spec.blocks or (), ItemSetup(*options["items"])
         )
         for batch in done:
-            self._add(batch)
+            self._add_batch(batch)
 
     def plan(
         self,
@@ -109,28 +118,34 @@ class Resumption:
         store: Store,
         keep: Callable[[list[str]], Collection[str]],
     ) -> tuple[list[Block], Resumed]:
-        """Replace the new map's blocks by pieces that take over values, and count the items.
+        """Replace the new map's blocks with pieces that reuse earlier results, and count the items.
 
-        `keep` protects blobs for the new job, and returns those that are lost.
+        `keep` protects blobs from garbage collection for the new job, and returns those already
+        lost.
         """
-        places = self._matched(self._items(blocks, setup)[0])
+        places = self._match_items(self._read_keys_and_places(blocks, setup)[0])
         urls = list(self._results)
         used = dict.fromkeys(located(place)[0] for place in places if place >= 0)
-        if lost := {self._results[url] for url in keep([urls[number] for number in used])}:
+        lost = {self._results[url] for url in keep([urls[number] for number in used])}
+        if lost:
             places = [
-                _UNFINISHED if one >= 0 and located(one)[0] in lost else one for one in places
+                _UNFINISHED if place >= 0 and located(place)[0] in lost else place
+                for place in places
             ]
-        counts = Counter(one for one in places if one < 0)
+        counts = Counter(place for place in places if place < 0)
         taken = len(places) - counts.total()
         resumed = Resumed(taken, counts[_FAILED], counts[_UNFINISHED], counts[_NEW])
-        return self._pieces(blocks, places, store) if taken else list(blocks), resumed
+        return self._build_pieces(blocks, places, store) if taken else list(blocks), resumed
 
-    def _items(self, blocks: Sequence[Block], setup: ItemSetup) -> tuple[list[Any], list[int]]:
-        """Return each item's key, and the place of the value that its job planned to take over."""
+    def _read_keys_and_places(
+        self, blocks: Sequence[Block], setup: ItemSetup
+    ) -> tuple[list[Any], list[int]]:
+        """Return each item's key, and the place of the result that its job planned to reuse."""
         keys: list[bytes | None] = []
         places: list[int] = []
         keys_of = self._item_keys.of_block
-        source, found = "", list[bytes | None]()
+        source = ""
+        source_keys = list[bytes | None]()
         for block in blocks:
             data = block.data or self._read(block.url)
             if (plan := BlockContent.of(data, self._item_keys.plain).plan) is None:
@@ -138,63 +153,73 @@ class Resumption:
                 places += [_UNFINISHED] * block.count
                 continue
             if plan.source != source:
-                source, found = plan.source, keys_of(self._read(plan.source), setup)
-            keys += found[plan.skip : plan.skip + block.count]
-            bases = [self._base(url, size) for url, size in plan.results]
+                source = plan.source
+                source_keys = keys_of(self._read(plan.source), setup)
+            keys += source_keys[plan.skip : plan.skip + block.count]
+            bases = [self._register_results(url, size) for url, size in plan.results]
             for place in plan.places:
                 number, position = located(place)
                 places.append(_UNFINISHED if place == RUN else bases[number] + position)
         return keys, places
 
-    def _base(self, url: str, size: int) -> int:
+    def _register_results(self, url: str, size: int) -> int:
         """Register a blob of results, and return the place of its first value."""
         if url not in self._results:
             self._results[url] = len(self._sizes)
             self._sizes.append(size)
         return self._results[url] * jobpack.BLOCK_ITEMS_MAX
 
-    def _add(self, batch: Done) -> None:
+    def _add_batch(self, batch: Done) -> None:
         places = self._places
         if not batch.url:
             if places[batch.first] < 0:  # else the crash only hit the copying of a good value
                 places[batch.first] = _FAILED
             return
-        base = self._base(batch.url, batch.size)
+        base = self._register_results(batch.url, batch.size)
         places[batch.first : batch.first + batch.count] = range(base, base + batch.count)
         marks = zlib.decompressobj().decompress(batch.failed, batch.count)
         for number, has_failed in enumerate(marks, batch.first):
             if has_failed:
                 places[number] = _FAILED
 
-    def _matched(self, keys: list[bytes | None]) -> list[int]:
-        """Find the place of an earlier value for each new item. No value is taken twice."""
+    def _match_items(self, keys: list[bytes | None]) -> list[int]:
+        """Return the place of an earlier result for each new item, using no result twice."""
         places = [_NEW] * len(keys)
-        left: dict[bytes, list[int]] = {}
+        unmatched: dict[bytes, list[int]] = {}
         # Among equal items, each keeps the value at its index; the others come in their order.
         for has_values in (False, True):
             for number in reversed(range(len(self._keys))):
-                key, place = self._keys[number], self._places[number]
+                key = self._keys[number]
+                place = self._places[number]
                 if key is None or (place >= 0) is not has_values:
                     continue
                 if has_values and number < len(keys) and keys[number] == key:
                     places[number] = place
                 else:
-                    left.setdefault(key, []).append(place)
+                    unmatched.setdefault(key, []).append(place)
         for number, key in enumerate(keys):
-            if places[number] == _NEW and key is not None and (others := left.get(key)):
+            if places[number] == _NEW and key is not None and (others := unmatched.get(key)):
                 places[number] = others.pop()
         return places
 
-    def _pieces(self, blocks: Sequence[Block], places: list[int], store: Store) -> list[Block]:
-        factor, pieces, logged = 1, [], 0
+    def _build_pieces(
+        self, blocks: Sequence[Block], places: list[int], store: Store
+    ) -> list[Block]:
+        factor = 1
+        pieces = []
+        logged = 0
+        # Enlarge the pieces until they list few enough blobs, or until they cannot grow any more.
         while True:
-            cuts = list(self._cuts(blocks, places, factor))
+            cuts = list(self._iter_piece_bounds(blocks, places, factor))
             listed = sum(len(block.urls) + len(blobs) for block, _, _, blobs in cuts)
-            is_least = factor * PIECE_BLOBS >= len(self._sizes)
-            if listed <= LISTED_MAX or (is_least and factor * PIECE_BYTES >= sum(self._sizes)):
+            fits_all_blobs = factor * PIECE_BLOBS >= len(self._sizes)
+            if listed <= LISTED_MAX or (
+                fits_all_blobs and factor * PIECE_BYTES >= sum(self._sizes)
+            ):
                 break
             factor *= 4
-        urls, sources = list(self._results), dict[bytes, str]()
+        urls = list(self._results)
+        sources = dict[bytes, str]()
         for block, skip, numbers, blobs in cuts:
             if not blobs and len(numbers) == block.count:
                 pieces.append(block)
@@ -202,23 +227,29 @@ class Resumption:
             if block.data and block.data not in sources:
                 sources[block.data] = store([block.data])
             source = block.url or sources[block.data]
-            own = [_within(places[number], blobs) for number in numbers]
+            piece_places = [_place_in_piece(places[number], blobs) for number in numbers]
             results = [(urls[blob], self._sizes[blob]) for blob in blobs]
-            data = BlockContent({}, [], Plan(source, skip, results, own)).encoded()
+            data = BlockContent({}, [], Plan(source, skip, results, piece_places)).encoded()
             needs = (source, *block.values, *(url for url, _ in results))
             is_logged = len(data) < BLOCK_LOGGED_BYTES_MAX and logged < LOGGED_BYTES_MAX
             logged += len(data) * is_logged
             url, data = ("", data) if is_logged else (store([data]), b"")
-            pieces.append(Block(len(own), url, data, needs, len(own) - own.count(RUN)))
+            pieces.append(
+                Block(
+                    len(piece_places), url, data, needs, len(piece_places) - piece_places.count(RUN)
+                )
+            )
         return pieces
 
-    def _cuts(
+    def _iter_piece_bounds(
         self, blocks: Sequence[Block], places: list[int], factor: int
     ) -> Iterator[tuple[Block, int, range, dict[int, int]]]:
-        """Yield for each piece its block, its offset in that block, its items, and its blobs."""
-        borders, first = _borders(places), 0
+        """Yield each piece's block, offset in that block, item numbers and blobs of results."""
+        borders = _find_run_bounds(places)
+        first = 0
         for block in blocks:
-            start, end = first, first + block.count
+            start = first
+            end = first + block.count
             while start < end:
                 stop = min(end, borders[bisect_right(borders, start)])
                 blobs: dict[int, int] = {}
@@ -238,14 +269,14 @@ class Resumption:
             first = end
 
 
-def _within(place: int, blobs: dict[int, int]) -> int:
-    """Convert a place among all blobs to one among the blobs of a piece."""
+def _place_in_piece(place: int, blobs: dict[int, int]) -> int:
+    """Convert a place among all blobs to a place among the blobs of one piece."""
     blob, position = located(place)
     return RUN if place < 0 else blobs[blob] * jobpack.BLOCK_ITEMS_MAX + position
 
 
-def _borders(places: list[int]) -> list[int]:
-    """Return the bounds of long stretches of all taken or all run items, then the map's end."""
+def _find_run_bounds(places: list[int]) -> list[int]:
+    """Return the bounds of long runs of reused or of recomputed items, and the end of the map."""
     borders: list[int] = []
     start = 0
     for _, stretch in groupby(place >= 0 for place in places):

@@ -1,4 +1,4 @@
-"""`Snapshots`: pickles the calls of an Executor at once, in the threads that make them."""
+"""Pickles each `Executor` call when it is submitted, so that later changes do not affect it."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from peerdisco.jobpack import Unpicklable
 
 
 class NamedFunction(NamedTuple):
-    """The function of a `map` as pickled at its start, or itself if it cannot be pickled."""
+    """The function of an `Executor.map`, pickled when the map started if that was possible."""
 
     function: Function | Pinned
     kind: Hashable
@@ -26,25 +26,26 @@ class NamedFunction(NamedTuple):
 
 
 class Snapshots:
-    """Pickles calls for a dispatcher. A call that cannot be pickled fails without the others."""
+    """Pickles calls and passes them to a dispatcher. A pickling error fails only that call."""
 
     def __init__(self, calls: CallMaker, dispatcher: Dispatcher) -> None:
-        self._calls, self._dispatcher = calls, dispatcher
+        self._calls = calls
+        self._dispatcher = dispatcher
         self.renew()
         renew_in_children(self)
 
     def renew(self) -> None:
-        """Make a new lock, since no other thread is pickling in a forked child."""
+        """Create a new lock, because a forked child may inherit a lock that another thread held."""
         self._lock = threading.RLock()
 
-    def pinned(self, function: Function) -> NamedFunction:
+    def pin(self, function: Function) -> NamedFunction:
         """Pickle a function now, for later calls of `submit_all`."""
         with self._lock:
             self._calls.sharer.next_instant()
             try:
-                return _named(self._calls.sharer.pinned(function), function)
+                return _name_function(self._calls.sharer.pinned(function), function)
             except Exception:  # each call will report the error
-                return _named(function, function)
+                return _name_function(function, function)
 
     def submit(
         self,
@@ -53,8 +54,10 @@ class Snapshots:
         arguments: tuple[Any, ...],
         keywords: Mapping[str, Any],
     ) -> None:
-        """Pickle and queue one call. Raises what `Dispatcher.put` raises."""
-        self._submit(promise, _named(function, function), arguments, keywords, is_alone=True)
+        """Pickle and queue one call. Raises the same errors as `Dispatcher.put`."""
+        self._submit(
+            promise, _name_function(function, function), arguments, keywords, is_alone=True
+        )
 
     def submit_all(
         self,
@@ -62,7 +65,7 @@ class Snapshots:
         items: Iterator[tuple[Any, ...]],
         promise: Callable[[], Promise],
     ) -> None:
-        """Pickle and queue a call for each tuple of arguments. Raises like `submit` and `items`."""
+        """Pickle and queue a call for each tuple of arguments, with a new `promise()` for each."""
         is_alone = runs_code(items)
         self._next_instant()
         try:
@@ -80,7 +83,7 @@ class Snapshots:
         *,
         is_alone: bool,
     ) -> None:
-        """Pickle and queue a call; `is_alone` if values may change just before and after it."""
+        """Pickle and queue a call. Set `is_alone` if user code may change values between calls."""
         self._dispatcher.check()
         try:
             with self._lock:
@@ -93,7 +96,7 @@ class Snapshots:
                         self._calls.sharer.next_instant()
         except Exception as error:
             if promise.set_running_or_notify_cancel():
-                promise.set_exception(_for_future(error))
+                promise.set_exception(_prepare_error(error))
         else:
             self._dispatcher.put(promise, pinned.kind, call)
 
@@ -102,12 +105,12 @@ class Snapshots:
             self._calls.sharer.next_instant()
 
 
-def _named(sent: Function | Pinned, function: Function) -> NamedFunction:
+def _name_function(sent: Function | Pinned, function: Function) -> NamedFunction:
     return NamedFunction(sent, kind_of(function), function_name(function))
 
 
-def _for_future(error: Exception) -> Exception:
-    """Prepare an error for a future: drop its frames, which would keep the arguments alive."""
+def _prepare_error(error: Exception) -> Exception:
+    """Prepare an error for a future by dropping its traceback, which keeps the arguments alive."""
     if not isinstance(error, Unpicklable):
         return error.with_traceback(None)
     refusal = BadJob(str(error))

@@ -1,8 +1,8 @@
-"""Unpickles items without importing or calling anything, since anybody may have pickled them.
+"""Unpickles items without importing or calling anything, because the pickles are untrusted.
 
-Whatever a pickle names or builds gets an inert *stand-in*, which notes how it was built. That
-leaves out what varies between runs of a program: file names, line numbers and the ids of classes.
-Next: `item_keys.py`.
+Each name or object in a pickle becomes an inert *stand-in* that records how it was built. The
+record omits details that vary between runs of a program: file names, line numbers and class ids.
+`item_keys.py` hashes the stand-ins.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ NAMES_MAX = 4096
 
 _VALUE_MODULES = frozenset({"datetime", "decimal", "fractions", "pathlib", "uuid", "zoneinfo"})
 _VALUE_NAMES = frozenset({"builtins.complex", "builtins.range", "numpy.dtype", "numpy.scalar"})
-"""Names that build plain values, for which object identity does not matter."""
+"""The names of types and functions that build plain values, whose identity does not matter."""
 
 _CODE_ARGUMENTS = 18
 _CODE_PLACES = (10, 13, 14)
@@ -30,7 +30,7 @@ _CODE_PLACES = (10, 13, 14)
 
 
 class Built:
-    """Stands for an object: what was called to make it, and what was done to it afterwards."""
+    """A stand-in for an object, which records the call that created it and later modifications."""
 
     __slots__ = ("__weakref__", "is_value", "parts")
 
@@ -40,7 +40,11 @@ class Built:
 
     def __call__(self, *arguments: Any) -> Built:
         if self.parts[1:] == [("CodeType",)] and len(arguments) == _CODE_ARGUMENTS:
-            arguments = tuple(one for n, one in enumerate(arguments) if n not in _CODE_PLACES)
+            arguments = tuple(
+                argument
+                for position, argument in enumerate(arguments)
+                if position not in _CODE_PLACES
+            )
         return Built(self, arguments)
 
     def __setstate__(self, state: Any) -> None:
@@ -50,13 +54,13 @@ class Built:
         self.parts += "item", key, value
 
     def extend(self, values: Iterable[Any]) -> None:
-        """Note the values that the unpickler appends."""
+        """Record the values that the unpickler appends to this object."""
         for value in values:
             self.parts += "append", value
 
 
 class StandInClass(type):
-    """Stands for whatever a pickle may use as a class: a name, a definition, a new class."""
+    """A stand-in for anything that a pickle may use as a class: a name, definition or new class."""
 
     parts: list[Any]
     called: Callable[[Any, tuple[Any, ...]], Any]
@@ -70,7 +74,7 @@ class StandInClass(type):
 
 
 class StandIns:
-    """Loads pickles with stand-ins. It is reentrant."""
+    """Loads pickles with stand-ins instead of real objects. `load` is reentrant."""
 
     def __init__(self) -> None:
         self._names: BoundedDict[tuple[str, str], StandInClass] = BoundedDict(NAMES_MAX)
@@ -81,7 +85,8 @@ class StandIns:
     ) -> tuple[Any, Any]:
         """Return the value of a pickle, and its memo. `outside` loads persistent ids."""
         unpickler = _Unpickler(data, buffers, self._named, outside)
-        outer, self._pairs = self._pairs, []
+        outer = self._pairs
+        self._pairs = []
         try:
             value = unpickler.load()
             for result, called, (first, state) in self._pairs:
@@ -93,26 +98,26 @@ class StandIns:
             self._pairs = outer
 
     def plain(self, data: bytes) -> Any:
-        """Load a pickle that refers to no parcel."""
+        """Load a pickle that does not refer to any separately pickled value."""
         return self.load(data)[0]
 
     def new(self, *parts: Any) -> StandInClass:
         return StandInClass("", (), {"parts": list(parts), "called": self._call, "__new__": _new})
 
     def _named(self, module: str, name: str) -> StandInClass:
-        if (found := self._names.use((module, name))) is None:
-            found = self._names[module, name] = self.new("name", module, name)
+        if (stand_in := self._names.use((module, name))) is None:
+            stand_in = self._names[module, name] = self.new("name", module, name)
             top = module.partition(".")[0]
-            found.makes_values = top in _VALUE_MODULES or f"{top}.{name}" in _VALUE_NAMES
-            found.internal = name if module == internals.MODULE else ""
-        return found
+            stand_in.makes_values = top in _VALUE_MODULES or f"{top}.{name}" in _VALUE_NAMES
+            stand_in.internal = name if module == internals.MODULE else ""
+        return stand_in
 
     def _call(self, called: StandInClass, arguments: tuple[Any, ...]) -> Any:
         match called.internal, arguments:
             case internals.MAKE_CLASS | internals.MAKE_ENUM, (*others, _, extra):
-                made = self.new("class", called, *others, extra)
-                made.is_value = False
-                return made
+                stand_in = self.new("class", called, *others, extra)
+                stand_in.is_value = False
+                return stand_in
             case internals.MAKE_TYPE_VARIABLE, (*others, _):
                 arguments = tuple(others)
             case internals.MAKE_FUNCTION, (_, dict(module), *_):
@@ -134,13 +139,14 @@ class _Unpickler(pickle.Unpickler):
         self, data: Any, buffers: Any, named: Callable[..., Any], outside: Callable[[Any], Any]
     ) -> None:
         super().__init__(io.BytesIO(data), buffers=buffers)
-        self.named, self.outside = named, outside
+        self.named = named
+        self.outside = outside
 
     def find_class(self, module: str, name: str, /) -> Any:
         return self.named(module, name)
 
-    def persistent_load(self, given: Any, /) -> Any:
-        return self.outside(given)
+    def persistent_load(self, persistent_id: Any, /) -> Any:
+        return self.outside(persistent_id)
 
 
 def _new(kind: type, /, *arguments: Any, **keywords: Any) -> Built:

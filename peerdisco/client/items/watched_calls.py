@@ -1,4 +1,4 @@
-"""Tells a scheduled run which calls of an Executor have failed, and whether the program knows."""
+"""Tells a scheduled run which `Executor` calls failed, and whether the program saw the errors."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from peerdisco.client.runs.current import Steps
 
 
 class WatchedCalls:
-    """Calls whose failure the program learns through one exception, such as those of one `map`."""
+    """A group of calls that report failure through one exception, like the calls of one `map`."""
 
     def __init__(self, function: str) -> None:
         self._function = function
@@ -25,13 +25,13 @@ class WatchedCalls:
             self.excuse()
 
     def excuse(self) -> None:
-        """Note that the program has received an error of these calls."""
+        """Record that the program has received an error from these calls, and so has handled it."""
         self._is_excused = True
         Steps.current.work.excuse_call(self)
 
 
 class WatchedFuture(futures.Future[Any]):
-    """A future that notes whether the program has asked for its outcome."""
+    """A future that records whether the program has retrieved its result or exception."""
 
     def __init__(self, function: str) -> None:
         super().__init__()

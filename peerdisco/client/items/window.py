@@ -1,8 +1,9 @@
-"""How many calls of an Executor may be in the cluster at a time.
+"""Limits how many calls of an `Executor` are in the cluster at a time.
 
-A call that was sent cannot be cancelled, so the window is just large enough to keep the slots busy:
-two calls per slot. Short calls need more, to form batches. As in TCP's slow start, each call that
-ends widens the window, until it holds `AHEAD_S` of work; a slow batch narrows it at once.
+A call that has been sent cannot be cancelled, so the window is just large enough to keep the slots
+busy: two calls per slot. Short calls need a larger window to form batches. As in TCP slow start,
+each finished call widens the window, until it holds `AHEAD_S` seconds of work. A slow batch narrows
+the window immediately.
 """
 
 from __future__ import annotations
@@ -12,18 +13,21 @@ from collections.abc import Hashable, Sequence
 from functools import partial
 
 CALLS_PER_WORKER = 2
-"""One call runs, and the next waits at the node."""
+"""The base window per worker: one call runs while the next call waits at the node."""
 AHEAD_S = 0.5
-"""For how long the calls that were sent should keep the slots busy."""
+"""How many seconds of work the calls in flight should provide for the slots."""
 AHEAD_CALLS_MAX = 50_000
 GROWTH = 8
-"""How many calls each short call adds to the window; a few calls predict little about the rest."""
+"""How much each finished short call widens the window.
+
+A few calls predict little about the rest.
+"""
 KINDS_MAX = 1000
 CALL_MIN_S = 1e-7
 
 
 class Window:
-    """Limits the calls in the cluster, separately for each function, as their durations differ."""
+    """Limits the number of calls in flight, separately for each function since durations differ."""
 
     def __init__(self, ahead_s: float = AHEAD_S) -> None:
         self._ahead_s = ahead_s
@@ -31,7 +35,7 @@ class Window:
         self._ahead: dict[Hashable, int] = {}
 
     def record(self, kinds: Sequence[Hashable], work_s: float) -> None:
-        """Adjust the window to a finished batch, given each call's kind and their total time."""
+        """Adjust the window after a batch, given each call's function key and the total time."""
         if len(self._ahead) > KINDS_MAX:
             self.reset()
         for kind, count in Counter(kinds).items():
@@ -40,7 +44,7 @@ class Window:
             self._ahead[kind] = min(grown, enough, AHEAD_CALLS_MAX)
 
     def reset(self) -> None:
-        """Forget the measurements: after a pause, the same function may get other work."""
+        """Discard the measurements, because the same function may get other work after a pause."""
         self._ahead.clear()
 
     def size(self, kind: Hashable) -> int:
@@ -48,16 +52,16 @@ class Window:
         return CALLS_PER_WORKER * self.workers + self._ahead.get(kind, 0)
 
     def is_short(self, kind: Hashable) -> bool:
-        """Whether such calls may share a batch, where each waits for the results of all others."""
+        """Return True if calls of this kind are short enough to share a batch."""
         return self._ahead.get(kind, 0) >= self.workers
 
     def needs_refill(self, kind: Hashable, sent: int) -> bool:
-        """Whether to send more calls; waiting for room lets one request fill whole batches."""
+        """Return True if the window has emptied enough that one request can fill whole batches."""
         return 2 * sent < CALLS_PER_WORKER * self.workers + self.size(kind)
 
 
 def kind_of(function: object) -> Hashable:
-    """Return a key for calls of the same code; unlike the function, it keeps no data alive."""
+    """Return a key that identifies a function's code without keeping the function's data alive."""
     function = function.func if isinstance(function, partial) else function
     code = getattr(function, "__code__", None)
     return (str(getattr(function, "__qualname__", type(function))), id(code))

@@ -1,4 +1,4 @@
-"""What a client shows of the records that a job has skipped."""
+"""The list of bad records that a job has skipped, and the warning about them."""
 
 from __future__ import annotations
 
@@ -7,15 +7,15 @@ from peerdisco_common.rest.jobs import JobState, JobView
 
 
 class BadRecords(list[BadRecordView]):
-    """The first bad records of a job; `total` is the number of all."""
+    """The first bad records that a job skipped. `total` counts all of the job's bad records."""
 
-    def __init__(self, found: BadRecordList) -> None:
-        super().__init__(found.records)
-        self.total = found.total
+    def __init__(self, listing: BadRecordList) -> None:
+        super().__init__(listing.records)
+        self.total = listing.total
 
 
 def skipping_warnings(job: JobView, *, has_command: bool) -> tuple[str, ...]:
-    """The warning for a job that has succeeded without some records, if it has."""
+    """Return a warning if the job succeeded but skipped bad records, or else an empty tuple."""
     if job.state is not JobState.READY or not job.bad_records:
         return ()
     from peerdisco_common.display import bad_record_tally

@@ -1,7 +1,8 @@
-"""How tasks will call a job's readers, streams and reduce, and which nodes call them that way.
+"""Inspects the signatures of a job's readers, streams and reduce function before submission.
 
-Nodes of earlier releases go by the number of arguments alone, and know no partition columns. They
-would lose records or columns without an error, so such a job must not run on them.
+Nodes of earlier releases decide how to call a function only by counting its arguments, and do not
+support partition columns. They would silently lose records or columns, so this module also finds
+the wire version that such a job requires.
 """
 
 from __future__ import annotations
@@ -23,17 +24,18 @@ from peerdisco.util import argument_count, fourth_option, optional_params, takes
 from peerdisco_common.urls import is_foreign
 
 _NEW_OPTIONS = {"csv_reader": "quoting", "parquet_reader": "text_partitions"}
-_PARAMS_PLACES = {"map": 1, "map_init": 1, "reduce_init": 1, "partition": 2, "combiner": 4}
+_PARAMS_POSITIONS = {"map": 1, "map_init": 1, "reduce_init": 1, "partition": 2, "combiner": 4}
 
 
 def bind_options(functions: dict[str, Any], params: Any) -> None:
-    """In a job without params, let the fourth arguments that look like options keep their defaults.
+    """Bind the default value of a reader's or stream's fourth argument if the job has no params.
 
-    A task could not decide that: its functions may fill the empty `Params` that it starts with.
+    This applies to fourth arguments that look like options, and modifies `functions` in place. A
+    task could not make this decision, because its functions may fill the empty `Params` object.
     """
     has_params = params is not None and (not isinstance(params, Params) or bool(params))
 
-    def bound(stream: Callable[..., Any]) -> Callable[..., Any]:
+    def bind(stream: Callable[..., Any]) -> Callable[..., Any]:
         try:
             option = fourth_option(stream)
         except TypeError:  # the task reports it
@@ -44,14 +46,14 @@ def bind_options(functions: dict[str, Any], params: Any) -> None:
             return partial(stream, **{option.name: option.default})
         if not isinstance(params, str | bytes | int | float):
             warn(
-                f"`{option}`, the fourth argument of a reader or a stream, gets the job's params: "
-                "name it params, or put `*` before it to keep its default"
+                f"`{option}`, the fourth argument of a reader or a stream, gets the job's params. "
+                "Name it params, or put `*` before it to keep its default value"
             )
         return stream
 
-    for holder, name in _places(functions):
-        given = holder[name]
-        holder[name] = bound(given) if callable(given) else tuple(map(bound, given))
+    for holder, name in _iter_stream_entries(functions):
+        streams = holder[name]
+        holder[name] = bind(streams) if callable(streams) else tuple(map(bind, streams))
 
 
 def warn_of_none_params(functions: Mapping[str, Any]) -> None:
@@ -79,28 +81,32 @@ def _expects_none(name: str, function: Any) -> bool:
 def _params_argument(name: str, function: Callable[..., Any]) -> str | None:
     """Return the name of the argument in which a function takes the job's params, if any."""
     parameters = inspect.signature(function).parameters.values()
-    names = [one.name for one in parameters if one.kind <= one.POSITIONAL_OR_KEYWORD]
+    names = [
+        parameter.name
+        for parameter in parameters
+        if parameter.kind <= parameter.POSITIONAL_OR_KEYWORD
+    ]
     if "params" in names:
         return "params"
     if name.endswith("_reader"):
-        place = 3 if optional_params(function, None) else None
+        position = 3 if optional_params(function, None) else None
     elif name == "reduce":
-        place = 2 if takes_out(function) else 1
+        position = 2 if takes_out(function) else 1
     else:
-        place = _PARAMS_PLACES.get(name)
-    return names[place] if place is not None and place < len(names) else None
+        position = _PARAMS_POSITIONS.get(name)
+    return names[position] if position is not None and position < len(names) else None
 
 
-def wire_of_calls(functions: Mapping[str, Any]) -> int:
-    """The lowest wire version whose nodes call these functions as this release does."""
+def required_wire_version(functions: Mapping[str, Any]) -> int:
+    """Return the lowest wire version whose nodes call these functions as this release does."""
     if is_total(functions.get("sort")):
         return Feature.FUNCTION_OPTIONS.since
     with suppress(TypeError):  # a reduce without a signature fails on any node
         reduce = functions.get("reduce")
         if reduce is not None and takes_out(reduce) != (argument_count(reduce) > 2):
             return Feature.FUNCTION_OPTIONS.since
-    for stream in _streams(functions):
-        if _NEW_OPTIONS.get(_name(stream)) in getattr(stream, "keywords", ()):
+    for stream in _iter_streams(functions):
+        if _NEW_OPTIONS.get(_function_name(stream)) in getattr(stream, "keywords", ()):
             return Feature.FUNCTION_OPTIONS.since
         with suppress(TypeError):
             if bool(optional_params(stream, Params())) != (argument_count(stream) == 4):
@@ -111,48 +117,52 @@ def wire_of_calls(functions: Mapping[str, Any]) -> int:
 def reads_partitions(
     functions: Mapping[str, Any], inputs: Sequence[str], stored: Iterable[str] = ()
 ) -> bool:
-    """Whether a job may read the folder of a Parquet table, with its columns and markers.
+    """Return True if a job may read a Parquet table's folder, with partition columns and markers.
 
-    `stored` are the names of the files in its tags.
+    `stored` contains the names of the files in the job's input tags.
     """
-    streams = list(_streams(functions))
-    if "parquet_reader" not in map(_name, streams):  # but the user's own reader may call it
-        return bool(streams) and any(partition_values(n) for n in inputs if n.endswith(PARQUET))
+    streams = list(_iter_streams(functions))
+    if "parquet_reader" not in map(
+        _function_name, streams
+    ):  # but the user's own reader may call it
+        return bool(streams) and any(
+            partition_values(url) for url in inputs if url.endswith(PARQUET)
+        )
     is_in_folder = (partition_values(name) or is_marker(name) for name in chain(inputs, stored))
     return any(map(_may_be_folder, inputs)) or any(is_in_folder)
 
 
 def reads_row_groups(functions: Mapping[str, Any], stage: str) -> bool:
-    """Whether a Parquet reader alone reads the inputs of a stage, and has no `split` yet."""
-    own = functions.get("stages", {}).get(stage, {})
-    streams = own.get("input_stream") or (
+    """Return True if a stage reads with only a Parquet reader that has no `split` yet."""
+    stage_functions = functions.get("stages", {}).get(stage, {})
+    streams = stage_functions.get("input_stream") or (
         *functions.get(f"{stage}_input_stream", ()),
-        functions.get(f"{stage}_reader", own.get("reader")),
+        functions.get(f"{stage}_reader", stage_functions.get("reader")),
     )
-    if any("split" in getattr(one, "keywords", ()) for one in streams):
+    if any("split" in getattr(stream, "keywords", ()) for stream in streams):
         return False
-    names = [_name(one) for one in streams if one is not None]
+    names = [_function_name(stream) for stream in streams if stream is not None]
     readers = [name for name in names if name != "task_input_stream"]
     return readers in (["parquet_reader"], ["delta_file_reader"])
 
 
 def _may_be_folder(url: str) -> bool:
-    """Whether only the nodes will know which files a URL stands for."""
+    """Return True if a URL may be a folder or a pattern, which only the nodes can expand."""
     return is_foreign(url) and ("*" in url or not url.endswith(PARQUET))
 
 
-def _name(stream: Any) -> str:
+def _function_name(stream: Any) -> str:
     return getattr(getattr(stream, "func", stream), "__name__", "")
 
 
-def _places(functions: Mapping[str, Any]) -> Iterator[tuple[Any, str]]:
+def _iter_stream_entries(functions: Mapping[str, Any]) -> Iterator[tuple[Any, str]]:
     """Yield the dictionary and the key that hold each reader and each chain of streams."""
     for holder in (functions, *functions.get("stages", {}).values()):
-        for name, given in holder.items():
-            if name.endswith(("_reader", "put_stream")) and given is not None:
+        for name, value in holder.items():
+            if name.endswith(("_reader", "put_stream")) and value is not None:
                 yield holder, name
 
 
-def _streams(functions: Mapping[str, Any]) -> Iterator[Any]:
-    for holder, name in _places(functions):
+def _iter_streams(functions: Mapping[str, Any]) -> Iterator[Any]:
+    for holder, name in _iter_stream_entries(functions):
         yield from [holder[name]] if callable(holder[name]) else holder[name]

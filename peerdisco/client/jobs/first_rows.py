@@ -1,4 +1,4 @@
-"""The first rows of results as text and as HTML, which `Records` shows at a prompt or in a cell."""
+"""Previews of a job's first result rows as text and HTML, for prompts and notebook cells."""
 
 from __future__ import annotations
 
@@ -20,24 +20,24 @@ from peerdisco_common.terminal import escape_line
 
 ROWS_MAX, COLUMNS_MAX, CELL_CHARACTERS_MAX = 10, 20, 60
 WAIT_S = 5.0
-"""How long showing may take: a cluster may be down, or a lost result be computed again."""
+"""The maximum wait for a preview, since the cluster may be down or recomputing a lost result."""
 
 _Parts = Callable[[Reader], Iterable[Iterable[Any]]]
 
 
 @dataclass(frozen=True, slots=True)
 class Preview:
-    """A caption and the cells of a table, whose first line is its header."""
+    """A caption and the cells of a table. The first element of `lines` is the header."""
 
     caption: str
     lines: Sequence[Sequence[str]] = ()
 
     def text(self) -> str:
-        return "\n".join([f"<Records: {self.caption}>", *_aligned(self.lines)])
+        return "\n".join([f"<Records: {self.caption}>", *_align_columns(self.lines)])
 
     def plain_text(self) -> str:
         """Return the table, followed by its caption."""
-        return "\n".join([*_aligned(self.lines), f"({self.caption})"])
+        return "\n".join([*_align_columns(self.lines), f"({self.caption})"])
 
     def html(self, title: str = "Records") -> str:
         rows = "".join(
@@ -50,7 +50,7 @@ class Preview:
 
 
 class FirstRows:
-    """Reads the first rows in a thread: once, unless that fails."""
+    """Reads the first result rows in a background thread, and caches the preview on success."""
 
     def __init__(self, parts: _Parts, count: int = ROWS_MAX, columns: Sequence[str] = ()) -> None:
         self._parts = parts
@@ -59,7 +59,7 @@ class FirstRows:
         self._reading: Future[Preview] | None = None
 
     def get(self) -> Preview:
-        """The rows, or a caption that says why there are none. Only the first call waits."""
+        """Return the preview, or a caption that explains its absence. Only the first call waits."""
         if (reading := self._reading) is None:
             reading = self._reading = Future()
             thread = threading.Thread(target=self._read, args=[reading], daemon=True)
@@ -74,19 +74,19 @@ class FirstRows:
 
     def _read(self, reading: Future[Preview]) -> None:
         try:
-            rows = chain.from_iterable(self._parts(_named_rows))
+            rows = chain.from_iterable(self._parts(_read_named_rows))
             reading.set_result(build_preview(rows, self._count, self._columns))
         except Exception as error:
             reading.set_exception(error)
 
 
-def _named_rows(file: BinaryIO, size: int, url: str) -> Iterator[dict[str, Any]]:
-    form, file = identify(file)
-    if form is TABLE_STREAM:
+def _read_named_rows(file: BinaryIO, size: int, url: str) -> Iterator[dict[str, Any]]:
+    file_format, file = identify(file)
+    if file_format is TABLE_STREAM:
         from peerdisco.dataflow.columns.arrays import values_of
 
-        for one in read_tables(file, trusted=False):
-            table = one.table.slice(0, ROWS_MAX + 1)
+        for batch in read_tables(file, trusted=False):
+            table = batch.table.slice(0, ROWS_MAX + 1)
             for row in zip(*map(values_of, table.columns), strict=True):
                 yield dict(zip(table.column_names, row, strict=True))
         return
@@ -120,21 +120,21 @@ def build_preview(
         caption += f", {COLUMNS_MAX} of {len(names)} columns"
         del names[COLUMNS_MAX:]
     lines: list[Iterable[object]] = [names, *(map(row.get, names) for row in first)]
-    return Preview(caption, [list(map(_cell, line)) for line in lines])
+    return Preview(caption, [list(map(_format_cell, line)) for line in lines])
 
 
-def whole_table(rows: Sequence[dict[str, Any]]) -> Iterator[str]:
-    """The lines that show all of some rows, which have the same keys."""
+def format_table(rows: Sequence[dict[str, Any]]) -> Iterator[str]:
+    """Return the lines of an aligned text table of all the rows, which must have the same keys."""
     lines: list[Iterable[object]] = [*rows[:1], *(row.values() for row in rows)]
-    return _aligned([list(map(_cell, line)) for line in lines])
+    return _align_columns([list(map(_format_cell, line)) for line in lines])
 
 
-def _aligned(lines: Sequence[Sequence[str]]) -> Iterator[str]:
+def _align_columns(lines: Sequence[Sequence[str]]) -> Iterator[str]:
     widths = [max(map(len, column)) for column in zip(*lines, strict=True)]
     return ("  ".join(map(str.ljust, line, widths)).rstrip() for line in lines)
 
 
-def _cell(value: object) -> str:
+def _format_cell(value: object) -> str:
     text = escape_line(as_text(value)[: CELL_CHARACTERS_MAX + 1])
     text = text.encode(errors="backslashreplace").decode()
     return text if len(text) <= CELL_CHARACTERS_MAX else f"{text[: CELL_CHARACTERS_MAX - 3]}..."

@@ -1,4 +1,4 @@
-"""What makes a `Job` a future: its end can be waited for, awaited, and reported to callbacks.
+"""Implements the future interface of `Job`: waiting, `await` and completion callbacks.
 
 `follow` is the loop that waits for a job, and `Outages` decides what happens when no node responds.
 A few threads watch all jobs that have callbacks. They exit when no such job is left.
@@ -38,23 +38,23 @@ from peerdisco_common.urls import JOB
 logger = logging.getLogger(__name__)
 
 THREADS_MAX = 32
-"""With more jobs than this, each thread polls several in turn."""
+"""The maximum number of watcher threads. With more jobs, each thread polls several in turn."""
 POLL_S = 10.0
-"""Default duration of one long poll; a node reports a change at once."""
+"""The default duration of a long poll. A node responds as soon as the status changes."""
 POLL_MIN_S, POLL_MAX_S = 0.05, 30.0
-"""The limits of one long poll; a live node always responds within the maximum."""
+"""The shortest and longest long poll. A live node always responds within the maximum."""
 FIRST_WAIT_S = 1.0
-"""How long the first status request waits for the end: most small jobs need no second one."""
+"""How long the first status request waits for the job to end, which suffices for small jobs."""
 FIRST_TIMEOUT_MIN_S = 6.0
-"""Lets the first status request fail over from a dead node, even with `timeout=0`."""
+"""The minimum timeout of the first status request, which allows failover even with `timeout=0`."""
 TIMEOUT_MIN_S = 2.0
-"""The minimum timeout of status requests after the first, and of those that must not block."""
+"""The minimum timeout of later status requests, and the timeout of non-blocking requests."""
 PAUSE_S = 0.25
-"""Pause between two status requests, and after a failed one."""
+"""The pause between two status requests, and after a failed request."""
 
 OUTDATED_STREAM = (
-    "the records that stream() has yielded are outdated: a lost task wrote other records when it "
-    "ran again, and the results were computed anew. The job is ready: start again with result()"
+    "the records that stream() has yielded are outdated, because a lost task produced different "
+    "records when it ran again. The job has finished: call result() to read its final records"
 )
 
 VERSION_NEVER = 1 << 53
@@ -69,7 +69,7 @@ J = TypeVar("J", bound="Future")
 
 
 class JobHost(Protocol):
-    """What knows and controls a job: its `Cluster`, or the `InlineJob` that ran it here."""
+    """The object that reports on a job and controls it: a `Cluster` or an `InlineJob`."""
 
     ends_with_us: bool
 
@@ -92,11 +92,12 @@ class JobHost(Protocol):
 
 @dataclass(slots=True)
 class Outages:
-    """Repeats the requests about a job while no node responds: its cluster may come back.
+    """Retries requests about a job while no node responds, because the cluster may come back.
 
     Attributes:
-        is_known: Whether the cluster has had the job. Until then, an outage is an error.
-        is_silent: Whether to leave out the warning, which is printed once.
+        is_known: Whether the cluster has confirmed that the job exists. Until then, an outage is
+            an error.
+        is_silent: Whether to suppress the warning about an outage, which is printed only once.
     """
 
     job: str
@@ -124,20 +125,26 @@ def follow(
     deadline: float = math.inf,
     poll_s: float = POLL_S,
 ) -> Iterator[JobView]:
-    """Yield a job's status at its end or at each change, and at least every `poll_s` seconds."""
+    """Poll a job's status and yield each response, until the job ends.
+
+    A poll returns when the job ends, after `poll_s` seconds, or, with `each_change`, as soon as the
+    status changes. `deadline` is a `time.monotonic` value after which outages are no longer
+    retried.
+    """
     job: JobView | None = None
 
     def status() -> JobView:
-        left = max(0.0, deadline - time.monotonic())
-        wait_s = max(POLL_MIN_S, min(left, poll_s, POLL_MAX_S))
+        remaining_s = max(0.0, deadline - time.monotonic())
+        wait_s = max(POLL_MIN_S, min(remaining_s, poll_s, POLL_MAX_S))
         if job is None:
-            wait_s = 0.0 if each_change else min(left, FIRST_WAIT_S)
+            wait_s = 0.0 if each_change else min(remaining_s, FIRST_WAIT_S)
         since = job.version if job and each_change else VERSION_NEVER
-        timeout_s = max(left, TIMEOUT_MIN_S if job else FIRST_TIMEOUT_MIN_S)
+        timeout_s = max(remaining_s, TIMEOUT_MIN_S if job else FIRST_TIMEOUT_MIN_S)
         return host.job(outages.job, since=since, wait_s=wait_s, patience_s=timeout_s)
 
     while job is None or not job.state.is_final:
-        job, outages.is_known = outages.retry(status, deadline), True
+        job = outages.retry(status, deadline)
+        outages.is_known = True
         yield job
 
 
@@ -146,7 +153,7 @@ class JobCancelled(JobError, futures.CancelledError):
 
 
 class _Derived:
-    """Like `property`, except that a program's subclass may set an attribute of that name."""
+    """A read-only property that a user's subclass can override with an instance attribute."""
 
     def __init__(self, get: Callable[[Any], object]) -> None:
         self._get = get
@@ -194,9 +201,9 @@ class Future:
             urls = self.wait(show=show, timeout=timeout)
         except JobError as error:
             self._raise_if_cancelled(error)
-            if (own := original_exception(error)) is None:
+            if (original := original_exception(error)) is None:
                 raise
-            raise own from error.with_traceback(None)  # so that the first frame is the user's
+            raise original from error.with_traceback(None)  # so that the first frame is the user's
         return Records.at(urls, self.cluster)
 
     def exception(self, timeout: float | None = None) -> Exception | None:
@@ -210,10 +217,12 @@ class Future:
             self.wait(timeout=timeout)
         except JobError as error:
             self._raise_if_cancelled(error)
-            if (own := original_exception(error)) is None:
+            if (original := original_exception(error)) is None:
                 return error
-            own.__cause__ = error.with_traceback(None)  # its text has the traceback from the node
-            return own
+            original.__cause__ = error.with_traceback(
+                None
+            )  # its text has the traceback from the node
+            return original
         return None
 
     def _raise_if_cancelled(self, error: JobError) -> None:
@@ -262,11 +271,11 @@ class Future:
         already received. In that case, iteration stops yielding and raises PeerdiscoError when the
         job ends. Call `result` to read the complete, final records.
         """
-        return Records(self.cluster, self._ready_parts, is_stream=True)
+        return Records(self.cluster, self._iter_ready_parts, is_stream=True)
 
     def __await__(self) -> Generator[Any, None, Records]:
         """Wait as `result` does. Cancelling the wait, as a timeout does, does not stop the job."""
-        return self._awaited().__await__()
+        return self._wait_async().__await__()
 
     # `wait` and `as_completed` of `concurrent.futures` lock the `_condition` of all futures, read
     # each `_state`, and add themselves to its `_waiters`. The names date from Python 3.2.
@@ -290,7 +299,7 @@ class Future:
                 self._completion = _Completion(self)
             return self._completion
 
-    async def _awaited(self) -> Records:
+    async def _wait_async(self) -> Records:
         import asyncio  # slow to import, and already loaded where this is called
 
         ended: futures.Future[Records] = futures.Future()
@@ -305,18 +314,21 @@ class Future:
         _Completion(self).add_callback(notify)
         return await asyncio.wrap_future(ended)
 
-    def _ready_parts(self, reader: Reader | None) -> Iterator[Iterator[Any]]:
+    def _iter_ready_parts(self, reader: Reader | None) -> Iterator[Iterator[Any]]:
+        """Yield an iterator of records for each result partition, as soon as it is ready."""
         seen = Counter[str]()
         for job in follow(self._job_host, Outages(self.name, is_silent=True), each_change=True):
             urls = self._ready_urls(job)
             # Partitions with equal records are one blob, so each occurrence of a URL counts.
             ready = Counter(map(_without_node, urls))
-            # One that was yielded and is not listed any more may come back with other records.
-            is_consistent, fresh = seen <= ready, ready - seen
-            for url in urls if is_consistent else ():
-                if fresh[_without_node(url)] > 0:
-                    fresh[_without_node(url)] -= 1
-                    seen[_without_node(url)] += 1
+            # An output that was yielded but is no longer listed may return with other records.
+            is_consistent = seen <= ready
+            unseen = ready - seen
+            for url in urls:
+                output = _without_node(url)
+                if is_consistent and unseen[output] > 0:
+                    unseen[output] -= 1
+                    seen[output] += 1
                     yield result_iterator(ResultUrls([[url]], self.cluster), reader=reader)
             if not job.state.is_final:
                 time.sleep(PAUSE_S)  # noqa: TID251 - a client, not a node
@@ -351,9 +363,9 @@ def as_completed(jobs: Iterable[J], timeout: float | None = None) -> Iterator[J]
 
     def wait_for_next() -> int:
         while True:
-            left = None if deadline is None else max(0.0, deadline - time.monotonic())
+            remaining_s = None if deadline is None else max(0.0, deadline - time.monotonic())
             try:
-                index = take_next(ended, left)
+                index = take_next(ended, remaining_s)
             except Empty:
                 raise StillRunning(
                     f"{len(waiting)} of {total} jobs are still running after {timeout} s"
@@ -368,14 +380,14 @@ def as_completed(jobs: Iterable[J], timeout: float | None = None) -> Iterator[J]
 
 
 def _without_node(url: str) -> str:
-    """The URL of an output without its node, since a lost output is recomputed on another one."""
+    """Remove the node from an output's URL, since a lost output is recomputed on another node."""
     return _NODE.sub(r"\1", url, count=1)
 
 
 class _Completion:
-    """The end of a job: its state as last seen, and the waiters and callbacks to notify.
+    """Tracks whether a job has ended, and holds the waiters and callbacks to notify when it does.
 
-    It is also the lock that `concurrent.futures` takes before it reads the state.
+    This object also serves as the lock that `concurrent.futures` takes before reading the state.
     """
 
     def __init__(self, future: Future) -> None:
@@ -393,16 +405,17 @@ class _Completion:
         """Register a callback for the job's end. With `ask`, check first whether it has ended."""
         with self._lock:
             self._callbacks.append(callback)
-        if self.state == FINISHED or (ask and self._is_over()):
+        if self.state == FINISHED or (ask and self._has_ended()):
             self.finish()
         else:
             _watchers.watch(self)
 
     def finish(self) -> None:
-        """Notify the waiters of the end, and then call the callbacks that were not called yet."""
+        """Mark the job as ended, notify the waiters, and call the pending callbacks."""
         with self._lock:
             self._notify_waiters()
-            callbacks, self._callbacks = self._callbacks, []
+            callbacks = self._callbacks
+            self._callbacks = []
         for callback in callbacks:
             try:
                 callback()
@@ -410,11 +423,12 @@ class _Completion:
                 logger.exception("event=callback_failed job=%s", self.name)
 
     def poll(self, wait_s: float) -> bool:
-        """Wait up to `wait_s`, and finish if the job has ended or its status is unavailable.
+        """Wait up to `wait_s` seconds for the job to end, and call `finish` if it does.
 
-        Returns whether it has finished. An outage is waited out if the cluster has had the job.
+        Return True if `finish` was called. An outage also counts as the end of the job, unless the
+        cluster has confirmed that the job exists.
         """
-        is_over = self.state == FINISHED or self._is_over(wait_s, math.inf)
+        is_over = self.state == FINISHED or self._has_ended(wait_s, math.inf)
         if is_over is None:
             time.sleep(PAUSE_S)  # noqa: TID251 - a client, not a node
             is_over = not self._is_known
@@ -423,10 +437,10 @@ class _Completion:
                 self.finish()
         return is_over
 
-    def settle(self) -> bool:
-        """At exit, let the callbacks of an ended job complete. False if no node responds."""
+    def finish_at_exit(self) -> bool:
+        """Run the pending callbacks if the job has ended. Return False if no node responds."""
         with self._calling:
-            if is_over := bool(self._callbacks) and self._is_over():
+            if is_over := bool(self._callbacks) and self._has_ended():
                 self.finish()
         return is_over is not None
 
@@ -435,7 +449,7 @@ class _Completion:
         self._lock.acquire()
         if self.state == FINISHED:
             return
-        if self._is_over():
+        if self._has_ended():
             self._notify_waiters()
         else:
             _watchers.watch(self)
@@ -449,8 +463,8 @@ class _Completion:
     def __exit__(self, *_: object) -> None:
         self._lock.release()
 
-    def _is_over(self, wait_s: float = 0.0, timeout_s: float = TIMEOUT_MIN_S) -> bool | None:
-        """Whether the job has ended or is gone; None if no node responds."""
+    def _has_ended(self, wait_s: float = 0.0, timeout_s: float = TIMEOUT_MIN_S) -> bool | None:
+        """Return True if the job has ended or no longer exists, or None if no node responds."""
         try:
             host = self._future._job_host  # noqa: SLF001 - this is a part of the future
             with peeking():
@@ -463,7 +477,8 @@ class _Completion:
         return view.state.is_final
 
     def _notify_waiters(self) -> None:
-        was_running, self.state = self.state != FINISHED, FINISHED
+        was_running = self.state != FINISHED
+        self.state = FINISHED
         if not (was_running and self.waiters):
             return
         try:
@@ -478,7 +493,7 @@ class _Completion:
 
 
 class _Watchers:
-    """Threads that poll jobs until these have ended."""
+    """A pool of threads that poll watched jobs until the jobs end."""
 
     def __init__(self) -> None:
         self.renew()
@@ -489,7 +504,7 @@ class _Watchers:
         self._lock = threading.Lock()
         self._watched: dict[_Completion, None] = {}
         self._waiting: deque[_Completion] = deque()
-        """The watched jobs that no thread has taken."""
+        """The watched jobs that no thread is currently polling."""
         self._threads = 0
         self._settles_at_exit = False
 
@@ -502,7 +517,7 @@ class _Watchers:
             if not self._settles_at_exit:
                 self._settles_at_exit = True
                 with suppress(RuntimeError):  # the program is exiting already
-                    at_exit(self._settle)
+                    at_exit(self._finish_at_exit)
             if self._threads >= min(len(self._watched), THREADS_MAX):
                 return
             self._threads += 1
@@ -523,11 +538,11 @@ class _Watchers:
                 else:
                     self._waiting.append(completion)
 
-    def _settle(self) -> None:
+    def _finish_at_exit(self) -> None:
         with self._lock:
             watched = list(self._watched)
         for completion in watched:
-            if not completion.settle():
+            if not completion.finish_at_exit():
                 break  # otherwise each job would delay the exit in turn
 
 
@@ -535,21 +550,23 @@ _watchers = _Watchers()
 
 
 def original_exception(failure: JobError) -> Exception | None:
-    """Rebuild the exception that a function of the job raised; None if that is impossible here.
+    """Rebuild the exception that a job's function raised, or return None if that is impossible.
 
-    Nodes send it as data: the name of its class, its arguments and its attributes. Only classes
-    that this program has loaded are used, and none of their code runs here.
+    Nodes send the exception as plain data: its class name, arguments and attributes. Only classes
+    that this program has already loaded are used, and none of their code runs here.
     """
     error = failure.error
     if error is None or not error.exception:
         return None
     from peerdisco.dataflow.values.exceptions import exception_in
 
-    if (made := exception_in(error.exception)) is not None:
-        notes = made.__dict__.get("__notes__")
+    if (exception := exception_in(error.exception)) is not None:
+        notes = exception.__dict__.get("__notes__")
         place = "\n".join((*failure.circumstances(), f"  of job {failure.job}")).strip()
-        made.__dict__["__notes__"] = [*(notes if isinstance(notes, list) else ()), place]
+        exception.__dict__["__notes__"] = [*(notes if isinstance(notes, list) else ()), place]
         if getattr(sys.modules.get("IPython"), "get_ipython", lambda: None)() is not None:
-            shown = failure._render_traceback_()
-            made.__dict__["_render_traceback_"] = partial(list, shown)  # it can be pickled
-    return made
+            traceback_lines = failure._render_traceback_()
+            exception.__dict__["_render_traceback_"] = partial(
+                list, traceback_lines
+            )  # it can be pickled
+    return exception

@@ -1,4 +1,4 @@
-"""Tasks in the client's process, for a debugger: `run(runner="inline")` and `Job.debug`.
+"""Runs tasks in the client's process for debugging: `run(runner="inline")` and `Job.debug`.
 
 This module decides which tasks there are and what they read; `worker/local.py` runs them. Their
 files are in a temporary folder. Tags and stored files are read from the cluster, which is contacted
@@ -23,12 +23,12 @@ from typing import Any, NamedTuple
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import BadJob, JobError, NotFound
 from peerdisco.client.jobs.output import check_output, store_parts
-from peerdisco.client.jobs.packing import packed
-from peerdisco.client.jobs.planning import planned
+from peerdisco.client.jobs.packing import build_pack
+from peerdisco.client.jobs.planning import plan_job
 from peerdisco.client.opening import open_any
 from peerdisco.client.resolve import LazyCluster, Peer
 from peerdisco.client.results import ResultUrls
-from peerdisco.client.storage.chunks import size_for
+from peerdisco.client.storage.chunks import choose_chunk_size
 from peerdisco.client.tagging.tagnames import default_token
 from peerdisco.client.tagging.walking import expand
 from peerdisco.client.transport.connection import Body
@@ -66,18 +66,19 @@ from peerdisco_common.rest.jobs import EventView, JobState, JobView, StageView
 from peerdisco_common.rest.messages import BlobView
 
 TASKS_MIN = 2
-"""The fewest maps and reduces, so that code which works with only one task fails here too."""
+"""The minimum number of map and reduce tasks, so that code that assumes one task fails here too."""
 OWN_LIBRARIES = "{} runs tasks with the libraries of this program, not with the job's packages"
 
 Outputs = dict[tuple[int, int], list[Input]]
-"""The outputs of a stage by their task and label."""
+"""The outputs of a stage, by task number and label."""
 
 
 class InlineJob:
-    """Runs a whole job, one task after the other, and is then its `JobHost`.
+    """Runs a whole job in this process, one task at a time, and then acts as the job's `JobHost`.
 
-    With `is_discreet`, the program does not notice the tasks: they leave its working directory and
-    its builtins alone, and their warnings are only collected. Such tasks must not run user code.
+    With `is_discreet`, tasks have no visible effect on the program: they do not change its working
+    directory or builtins, and their warnings are collected instead of shown. Such tasks must not
+    run user code.
 
     Attributes:
         cluster: The cluster for reading the results; their files exist as long as this object does.
@@ -94,18 +95,18 @@ class InlineJob:
         has_reduce = arguments["reduce"] is not None or is_total(arguments["sort"])
         if arguments["partitions"] in (1, AUTO) and (has_reduce or arguments.get("pipeline")):
             arguments = arguments | {"partitions": TASKS_MIN}
-        plan = planned(arguments)
+        plan = plan_job(arguments)
         if plan.values.pop("packages", None) is not None:
             warn(OWN_LIBRARIES.format("runner='inline'"))
         self.cluster = _Workspace(peer)
         check_output(self.cluster, plan.values.get("output", ""))
         # Packing also refuses the jobs that could not be sent to a cluster.
-        pack, _ = packed(_LocalUploads(self.cluster), name, plan)
+        pack, _ = build_pack(_LocalUploads(self.cluster), name, plan)
         self._outputs: list[list[str]] = []
         self._bad_records = BadRecordList()
         try:
             spec = parse(pack).spec
-            with _variables_of(spec):
+            with _use_job_variables(spec):
                 self._view = self._run(spec, plan.functions)
         except TooManyBadRecords as error:
             raise JobError(name, "\n".join([str(error), *error.__notes__])) from error.__cause__
@@ -132,63 +133,72 @@ class InlineJob:
     ready_outputs = stage_outputs
 
     def kill(self, name: str) -> None:
-        """Does nothing, since the job has ended."""
+        """Do nothing, because an inline job has already ended."""
 
     def purge(self, name: str) -> None:
-        """Does nothing; the files are deleted when nothing refers to them."""
+        """Do nothing. An inline job's files are deleted when no object refers to them."""
 
     def _run(self, spec: JobSpec, functions: dict[str, Any]) -> JobView:
-        began = time.time_ns() / 1e9
+        started_at = time.time_ns() / 1e9
         on_warning = self.task_warnings.setdefault if self._is_discreet else None
         runner = self.cluster.runner(spec, functions, on_warning)
         inputs = list(split_inputs(_first_inputs(self.cluster, spec), spec))
         runner.sample(inputs)
         parts = _first_parts(spec, inputs)
-        before, made = 1, {(number, 0): [one] for number, one in enumerate(inputs)}
+        previous_task_count = 1
+        outputs = {(number, 0): [entry] for number, entry in enumerate(inputs)}
         stages = []
-        for stage, step in enumerate(spec.stages):
+        for stage, stage_spec in enumerate(spec.stages):
             if is_commit(spec, stage):
-                self._commit(runner, spec, [one for some in made.values() for one in some])
-                stages.append(StageView(name=step.name, done=1))
+                self._commit(
+                    runner, spec, [entry for labelled in outputs.values() for entry in labelled]
+                )
+                stages.append(StageView(name=stage_spec.name, done=1))
                 break
             if stage:
-                groups = group(step.grouping, parts, predecessors=before)
+                groups = group(stage_spec.grouping, parts, predecessors=previous_task_count)
             else:
-                groups = group_inputs(step.grouping, parts, inputs, spec.file_groups)
-            tasks = [_LocalTask(one.label, _read_by(one, made)) for one in groups]
+                groups = group_inputs(stage_spec.grouping, parts, inputs, spec.file_groups)
+            tasks = [
+                _LocalTask(input_group.label, _inputs_of_group(input_group, outputs))
+                for input_group in groups
+            ]
             scanned = scanned_by(spec.stages, stage, inputs, runner.contributions_before)
             tasks += _scan_tasks(spec, inputs, scanned)
-            if len(tasks) == len(groups) == 1 and step.grouping is Grouping.GROUP_LABEL:
+            if len(tasks) == len(groups) == 1 and stage_spec.grouping is Grouping.GROUP_LABEL:
                 tasks = [tasks[0]._replace(is_alone=True)]
-            made = _run_stage(runner, stage, tasks)
+            outputs = _run_stage(runner, stage, tasks)
+            # A stage runs a second time if its tasks have reported schema updates.
             if runner.repeats():
-                made = _run_stage(runner, stage, tasks)
-            parts = [TaskOutput(*source) for source, some in made.items() for _ in some]
-            before = len(tasks)
-            stages.append(_describe_stage(runner, spec, stage, tasks, made))
-            self._outputs.append([one.urls[0] for some in made.values() for one in some])
+                outputs = _run_stage(runner, stage, tasks)
+            parts = [TaskOutput(*source) for source, labelled in outputs.items() for _ in labelled]
+            previous_task_count = len(tasks)
+            stages.append(_describe_stage(runner, spec, stage, tasks, outputs))
+            self._outputs.append(
+                [output.urls[0] for labelled in outputs.values() for output in labelled]
+            )
         self._bad_records = runner.bad_records
         return JobView(
             name=spec.name,
             owner=spec.owner,
             state=JobState.READY,
-            submitted_at=began,
+            submitted_at=started_at,
             finished_at=time.time_ns() / 1e9,
             inputs=len(inputs),
             bad_records=self._bad_records.total,
             stages=tuple(stages),
-            counters=sum_user_counters(pair for one in stages for pair in one.counters.items()),
+            counters=sum_user_counters(pair for view in stages for pair in view.counters.items()),
             results=tuple((url,) for url in self._outputs[-1]),
             side_results=self._write_side_results(runner.side_results),
             findings=runner.findings,
         )
 
     def _commit(self, runner: LocalRunner, spec: JobSpec, written: list[Input]) -> None:
-        made = runner.run(len(spec.stages) - 1, 0, 0, commit_inputs(written))
+        outputs = runner.run(len(spec.stages) - 1, 0, 0, commit_inputs(written))
         if is_tag(spec.output):
-            paths = next((one for one in made if one.label == PATHS), None)
-            store_parts(self.cluster, spec, final_parts(written, made), paths)
-        self._outputs.append([one.urls[0] for one in made if one.label == MANIFEST])
+            paths = next((output for output in outputs if output.label == PATHS), None)
+            store_parts(self.cluster, spec, final_parts(written, outputs), paths)
+        self._outputs.append([output.urls[0] for output in outputs if output.label == MANIFEST])
 
     def _write_side_results(self, side_results: dict[str, bytes]) -> tuple[tuple[str, str], ...]:
         if not side_results:
@@ -202,7 +212,7 @@ class InlineJob:
 
 
 class _LocalTask(NamedTuple):
-    """What a task reads; see `Assignment`."""
+    """The inputs of a task that runs in this process. The fields match those of `Assignment`."""
 
     label: int
     inputs: Sequence[Input]
@@ -249,40 +259,41 @@ def _scan_tasks(
 
 def _first_parts(spec: JobSpec, inputs: Sequence[Input]) -> list[TaskOutput]:
     later = read_later(spec.stages)
-    return [TaskOutput(number, 0) for number, one in enumerate(inputs) if one.name not in later]
+    return [TaskOutput(number, 0) for number, entry in enumerate(inputs) if entry.name not in later]
 
 
-def _read_by(found: InputGroup, sources: Outputs) -> list[Input]:
-    return [part for source in found.sources for part in sources[source]]
+def _inputs_of_group(input_group: InputGroup, sources: Outputs) -> list[Input]:
+    return [part for source in input_group.sources for part in sources[source]]
 
 
 def _run_stage(runner: LocalRunner, stage: int, tasks: Sequence[_LocalTask]) -> Outputs:
-    made: Outputs = {}
+    outputs: Outputs = {}
     for number, task in enumerate(tasks):
         for output in task.run(runner, stage, number):
-            made.setdefault((number, output.label), []).append(output)
+            outputs.setdefault((number, output.label), []).append(output)
         runner.check_bad_records(stage, is_complete=number == len(tasks) - 1)
-    return made
+    return outputs
 
 
 def run_again(
     cluster: Cluster, view: JobView, task: str, arguments: dict[str, Any] | None, *, trusted: bool
 ) -> ResultUrls:
-    """Run one task of a job, with the functions in `arguments` or else those in its pack."""
+    """Rerun a job's task in this process, with the functions in `arguments` or in its job pack."""
     job = view.name
     if view.items:
         raise BadJob(
-            f"job {job} calls a function for each item, so it has no task to debug: an item's "
-            "exception names its number, and you can call the function with that item yourself"
+            f"job {job} calls a function for each item, so it has no task to debug. An item's "
+            "exception reports the item's number, so you can call the function with that item "
+            "yourself"
         )
     if not task and view.error is not None and view.error.stage:
         task = f"{view.error.stage}:{view.error.task}"
     stage, _, number = task.rpartition(":")
-    names = [one.name for one in view.stages]
+    names = [stage_view.name for stage_view in view.stages]
     if stage in STAGE_NAMES and (view.sampling or view.ranges):
         raise BadJob(
-            f"the task {task} only samples the keys of job {job}: debug('map:0') runs its map, and "
-            "a job with runner='inline' samples in this process"
+            f"the task {task} only samples the keys of job {job}. Use debug('map:0') to run a map "
+            "task, or run the job with runner='inline' to sample in this process"
         )
     if stage not in names or not number.isdecimal():
         reason = f"has no task {task!r}" if task else "has no failed task"
@@ -307,25 +318,28 @@ def run_again(
         )
     if pack.spec.environment is not None:
         warn(OWN_LIBRARIES.format("debug"))
-    functions = _loaded(data, pack) if arguments is None else planned(arguments).functions
+    functions = _load_functions(data, pack) if arguments is None else plan_job(arguments).functions
     if is_commit(pack.spec, names.index(stage)):
         raise BadJob(f"the task {task} only commits the output, and runs no function of the job")
     functions.pop("output", None)  # the records are returned instead
-    index, workspace = names.index(stage), _Workspace(cluster)
-    local = _task_of(cluster, pack.spec, view, index, int(number))
+    index = names.index(stage)
+    workspace = _Workspace(cluster)
+    local_task = _reconstruct_task(cluster, pack.spec, view, index, int(number))
     runner = workspace.runner(pack.spec, functions)
     runner.findings, runner.contributions = view.findings or (), list(view.contributions)
-    runner.repeated = {place for place, one in enumerate(view.stages) if one.repeated}
+    runner.repeated = {
+        position for position, stage_view in enumerate(view.stages) if stage_view.repeated
+    }
     if view.ranges and not index:
         runner.use_ranges(view.ranges)
-    with _variables_of(pack.spec):
-        outputs = local.run(runner, index, int(number))
-    return ResultUrls([one.urls for one in outputs], workspace)
+    with _use_job_variables(pack.spec):
+        outputs = local_task.run(runner, index, int(number))
+    return ResultUrls([output.urls for output in outputs], workspace)
 
 
 @contextmanager
-def _variables_of(spec: JobSpec) -> Iterator[None]:
-    """Give this process a job's `env`, and its secrets from this program's environment."""
+def _use_job_variables(spec: JobSpec) -> Iterator[None]:
+    """Temporarily set a job's `env` and secrets as environment variables of this process."""
     try:
         variables = (*spec.options.env, *secrets_from(os.environ, spec.options.secrets))
     except MissingSecret as error:
@@ -334,56 +348,67 @@ def _variables_of(spec: JobSpec) -> Iterator[None]:
         yield
 
 
-def _task_of(cluster: Cluster, spec: JobSpec, view: JobView, stage: int, number: int) -> _LocalTask:
-    """Find what a task has read in the cluster. Raises NotFound and BadJob."""
-    step, known = spec.stages[stage], None
-    has_ranges = spec.auto_partitions and step.grouping is Grouping.GROUP_LABEL
-    if stage and (has_ranges or step.inputs):
-        known = next(iter(cluster.tasks(spec.name, stage, first=number, limit=1).tasks), None)
-        if known is None:
-            raise NotFound(404, f"stage {step.name} of job {spec.name} has no task {number}")
-    if not stage or (known is not None and known.scanned is not None):
-        read = list(_first_inputs(cluster, spec))
-        if len(read) != view.inputs:  # nodes of earlier releases do not split
-            read = list(split_inputs(read, spec))
-        if known is not None and known.scanned is not None:
-            return next(_scan_tasks(spec, read, range(known.scanned, len(read))))
-        parts = _first_parts(spec, read)
-        groups = group_inputs(step.grouping, parts, read, spec.file_groups)
-        read = [read[part.producer] for part in parts]
+def _reconstruct_task(
+    cluster: Cluster, spec: JobSpec, view: JobView, stage: int, number: int
+) -> _LocalTask:
+    """Determine which inputs a task read when it ran in the cluster. Raises NotFound or BadJob."""
+    stage_spec = spec.stages[stage]
+    task_view = None
+    has_ranges = spec.auto_partitions and stage_spec.grouping is Grouping.GROUP_LABEL
+    if stage and (has_ranges or stage_spec.inputs):
+        task_view = next(iter(cluster.tasks(spec.name, stage, first=number, limit=1).tasks), None)
+        if task_view is None:
+            raise NotFound(404, f"stage {stage_spec.name} of job {spec.name} has no task {number}")
+    if not stage or (task_view is not None and task_view.scanned is not None):
+        inputs = list(_first_inputs(cluster, spec))
+        if len(inputs) != view.inputs:  # nodes of earlier releases do not split
+            inputs = list(split_inputs(inputs, spec))
+        if task_view is not None and task_view.scanned is not None:
+            return next(_scan_tasks(spec, inputs, range(task_view.scanned, len(inputs))))
+        parts = _first_parts(spec, inputs)
+        groups = group_inputs(stage_spec.grouping, parts, inputs, spec.file_groups)
+        inputs = [inputs[part.producer] for part in parts]
     else:
-        places = [(output_address(url), url) for url in cluster.stage_outputs(spec.name, stage - 1)]
-        parts = [TaskOutput(one.task, one.label, node_of(url)) for one, url in places]
-        read = [Input((url,), one.label, producer=one.task) for one, url in places]
-        if known is not None and has_ranges:
-            first, last = known.labels or (0, -1)
-            read = [one for one in read if first <= one.label <= last]
-            return _LocalTask(first, read, share=known.share or WHOLE)
-        groups = group(step.grouping, parts, predecessors=1)
+        addresses = [
+            (output_address(url), url) for url in cluster.stage_outputs(spec.name, stage - 1)
+        ]
+        parts = [
+            TaskOutput(address.task, address.label, node_of(url)) for address, url in addresses
+        ]
+        inputs = [Input((url,), address.label, producer=address.task) for address, url in addresses]
+        if task_view is not None and has_ranges:
+            first, last = task_view.labels or (0, -1)
+            inputs = [entry for entry in inputs if first <= entry.label <= last]
+            return _LocalTask(first, inputs, share=task_view.share or WHOLE)
+        groups = group(stage_spec.grouping, parts, predecessors=1)
     if not 0 <= number < len(groups):
         raise NotFound(
-            404, f"stage {step.name} of job {spec.name} has {plural(len(groups), 'task')}, from 0"
+            404,
+            f"stage {stage_spec.name} of job {spec.name} has {plural(len(groups), 'task')}, from 0",
         )
-    if step.concurrent and len(groups) > 1:  # its tasks were numbered as their inputs arrived
+    if stage_spec.concurrent and len(groups) > 1:  # its tasks were numbered as their inputs arrived
         raise BadJob(
-            f"cannot determine what task {number} of the concurrent stage {step.name} "
+            f"cannot determine what task {number} of the concurrent stage {stage_spec.name} "
             "has read: debug a job in which that stage is not concurrent"
         )
-    sources = {(part.producer, part.label): [one] for part, one in zip(parts, read, strict=True)}
-    return _LocalTask(groups[number].label, _read_by(groups[number], sources))
+    sources = {
+        (part.producer, part.label): [entry] for part, entry in zip(parts, inputs, strict=True)
+    }
+    return _LocalTask(groups[number].label, _inputs_of_group(groups[number], sources))
 
 
 def _first_inputs(cluster: Cluster, spec: JobSpec) -> Iterator[Input]:
     """Yield the inputs of the first stage, with tags expanded."""
-    for one in spec.listed_inputs():
-        for replicas in expand(cluster, [one.urls], token=default_token(write=False)):
-            origin = one.origin or str(file_name(replicas) or "")
-            yield Input(readable(replicas), origin=origin, name=one.name)
+    for entry in spec.listed_inputs():
+        for replicas in expand(cluster, [entry.urls], token=default_token(write=False)):
+            origin = entry.origin or str(file_name(replicas) or "")
+            yield Input(readable(replicas), origin=origin, name=entry.name)
 
 
-def _loaded(data: bytes, pack: Pack) -> dict[str, Any]:
+def _load_functions(data: bytes, pack: Pack) -> dict[str, Any]:
     """Unpickle the functions in a job pack, which the caller must trust."""
-    pickled, loader = payload(data, pack), PlainLoader()
+    pickled = payload(data, pack)
+    loader = PlainLoader()
     functions: dict[str, Any] = loader.load(pickled.functions, pickled.modules)
     return functions | {"params": loader.load(pickled.params, pickled.modules)}
 
@@ -402,7 +427,10 @@ class _Workspace(LazyCluster):
         functions: dict[str, Any],
         on_warning: Callable[[str], None] | None = None,
     ) -> LocalRunner:
-        """Return a runner for a job's tasks, which are discreet if `on_warning` is given."""
+        """Return a runner for a job's tasks.
+
+        With `on_warning`, they are discreet (see `InlineJob`).
+        """
         loaded = live_functions(functions)
         fetch = partial(open_any, self)
         calls = None
@@ -427,7 +455,7 @@ def _remove_own_folder(folder: Path, owner_process: int) -> None:
 
 
 class _LocalUploads(LazyCluster):
-    """A cluster for packing an inline job: it stores input files in the workspace's folder."""
+    """A stand-in cluster for packing an inline job, which copies "uploads" to a local folder."""
 
     def __init__(self, workspace: _Workspace) -> None:
         super().__init__(workspace)
@@ -438,7 +466,7 @@ class _LocalUploads(LazyCluster):
         return 1
 
     def chunk_bytes(self, total: int) -> int:
-        return max(1, min(size_for(total, 1), total // TASKS_MIN))
+        return max(1, min(choose_chunk_size(total, 1), total // TASKS_MIN))
 
     def put_blob(self, body: Body, **_: Any) -> BlobView:
         path = self._folder / f"file-{next(self._numbers)}"

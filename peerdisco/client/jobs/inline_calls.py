@@ -1,4 +1,4 @@
-"""`InlineCalls`: keeps the limits of calls for tasks that run in the client's process."""
+"""Enforces call limits, such as rate limits, for tasks that run in the client's process."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from peerdisco.worker.process.event_loop import EventLoop
 
 
 class InlineCalls:
-    """Stands for the coordinator of tasks that run one after the other."""
+    """Takes the coordinator's role of granting calls, for inline tasks that run one at a time."""
 
     def __init__(self, spec: JobSpec) -> None:
         self._gates = {
@@ -26,7 +26,7 @@ class InlineCalls:
 
     @contextmanager
     def task(self) -> Iterator[CallHost]:
-        """An event loop for one task. Its `per_process` objects are closed with it."""
+        """Provide an event loop for one task, then close it and the `per_process` objects."""
         loop = EventLoop(self._ask)
         try:
             yield loop
@@ -39,8 +39,8 @@ class InlineCalls:
         gate = self._gates[request.step]
         if gate.limits.remember:
             raise BadJob(
-                "only nodes remember results, so this would pay for all calls again: run the "
-                "query on a cluster, or leave out remember="
+                "only nodes remember results, so an inline job would pay for all calls again. Run "
+                "the query on a cluster, or remove remember="
             )
         grant = gate.grant(0, request, request.waiting, time.monotonic())
         if request.is_stuck and grant.is_spent and not request.in_flight:

@@ -1,4 +1,4 @@
-"""What the inputs of a job mean.
+"""Resolves the inputs of a job, and uploads those that are local files.
 
 A name without a scheme is a file on this machine, which is uploaded under a tag of the job, or else
 a tag of the cluster, or a pattern such as `logs/*.gz`. `file://` is a file on each node. A list
@@ -60,22 +60,22 @@ Input = str | Path | Sequence[str]
 
 BAD_REQUEST = 400
 FILES_PER_SLOT = 4
-"""With at least this many tables for each slot, they are not split."""
+"""CSV files are not split if there are at least this many of them per slot."""
 HINT_SIMILARITY, TYPO_SIMILARITY = 0.6, 0.7
-"""How similar to a known scheme an unknown one must be to get a hint, and to count as a typo."""
+"""The similarity to a known URL scheme at which an unknown scheme gets a hint, or is a typo."""
 
 UNCUT = Cut()
 
 Location = Path | tuple[str, ...]
-"""A file of this machine, or the URLs of an input elsewhere."""
+"""The path of a local file, or the replica URLs of a remote input."""
 OnProtectedTag = Callable[[str], object]
-"""Called with the name of each tag that is read with its token."""
+"""A callback that receives the name of each input tag that is read with a token."""
 OnTableFile = Callable[[str], object]
-"""Called with the path or URL of each file that is found in the folder of a table."""
+"""A callback that receives the path or URL of each file found in a table's folder."""
 
 
 class TableFile(str):
-    """The path or URL of one file in the folder of a table, which keeps its partition columns."""
+    """The path or URL of a file in a table's folder, whose partition columns must be kept."""
 
 
 class TablePattern(str):
@@ -83,7 +83,7 @@ class TablePattern(str):
 
 
 class ProtectedEntry(list[str]):
-    """The URLs of one entry of a tag that needs a read token; the job must record that `tag`."""
+    """The URLs of an entry in a read-protected tag. The job must record the name in `tag`."""
 
     def __init__(self, urls: Iterable[str], tag: str) -> None:
         super().__init__(urls)
@@ -95,7 +95,7 @@ class PackInputs:
     """The inputs of a job pack.
 
     Attributes:
-        origins: The display names of the inputs, in the same order; empty if none has one.
+        origins: The display names of the inputs, in the same order; empty if no input has a name.
         pushed: The tag entries of the files that were uploaded for the job.
         cut: How these files were cut into chunks.
     """
@@ -113,9 +113,10 @@ def find_inputs(
     protected: OnProtectedTag = lambda _: None,
     in_table: OnTableFile = lambda _: None,
 ) -> list[Location]:
-    """Locate each input, without uploading anything. Raises BadInput and TokenNeeded.
+    """Locate each input without uploading anything. Raises BadInput or TokenNeeded.
 
-    `schemes` are those that functions of the job open.
+    `schemes` lists the URL schemes that the job's own functions open. `protected` is called with
+    each tag that needs a read token, and `in_table` with each file in a table's folder.
     """
     listed = _as_list(inputs)
     if not current_run():
@@ -125,15 +126,16 @@ def find_inputs(
         table_files: list[str] = []
         return _locate(cluster, group, schemes, protected, table_files.append), table_files
 
-    found: list[Location] = []
+    # A run records its listings of external files, so that it sees the same files after a restart.
+    locations: list[Location] = []
     for is_recorded, members in groupby(listed, is_external):
         group = list(members)
         perform = partial(list_files, group)
         places, names = read_recorded("list files", group, perform) if is_recorded else perform()
-        found += places
+        locations += places
         for name in names:
             in_table(name)
-    return found
+    return locations
 
 
 def _locate(
@@ -143,49 +145,49 @@ def _locate(
     protected: OnProtectedTag,
     in_table: OnTableFile,
 ) -> list[Location]:
-    found: list[Location] = []
-    named: set[Location] = set()
-    for given in inputs:
-        if isinstance(given, str | Path) and (parts := written_table(given)):
-            table = [(one,) if has_scheme(one) else Path(one) for one in parts]
-            for one in parts:
-                in_table(one)
-            found += table
-            named.update(table)
+    locations: list[Location] = []
+    explicitly_named: set[Location] = set()
+    for source in inputs:
+        if isinstance(source, str | Path) and (parts := written_table(source)):
+            table = [(part,) if has_scheme(part) else Path(part) for part in parts]
+            for part in parts:
+                in_table(part)
+            locations += table
+            explicitly_named.update(table)
             continue
         try:
-            places = _find(cluster, given, protected, in_table)
+            places = _resolve_input(cluster, source, protected, in_table)
         except BadInput:
-            check_ended(given)  # an unfinished job's output gets a clearer error
+            check_ended(source)  # an unfinished job's output gets a clearer error
             raise
-        found += places
-        if not isinstance(given, str | Path) or places in ([Path(given)], [(given,)]):
-            named.update(places)
-    found = only_committed(found, named)
-    urls = [url for entry in found if isinstance(entry, tuple) for url in entry]
+        locations += places
+        if not isinstance(source, str | Path) or places in ([Path(source)], [(source,)]):
+            explicitly_named.update(places)
+    locations = only_committed(locations, explicitly_named)
+    urls = [url for entry in locations if isinstance(entry, tuple) for url in entry]
     if foreign := {url.partition(":")[0]: url for url in urls if is_foreign(url)}:
         _check_schemes(foreign, tuple(schemes))
-    return found
+    return locations
 
 
-def stored_names(cluster: Cluster, found: Sequence[Location]) -> Iterator[str]:
+def stored_names(cluster: Cluster, locations: Sequence[Location]) -> Iterator[str]:
     """Yield the names of the stored files among the inputs, reading tags only as needed."""
-    entries = (entry for entry in found if isinstance(entry, tuple))
+    entries = (entry for entry in locations if isinstance(entry, tuple))
     for entry in expand(cluster, entries, ignore_missing=True):
         if file := file_name(entry):
             yield file.name
 
 
-def count_inputs(found: Sequence[Location], *, split: bool) -> int:
-    """The minimum number of inputs that the job will have; `split` is as in `push_inputs`."""
-    empty = (split and isinstance(entry, Path) and not entry.stat().st_size for entry in found)
-    return len(found) - sum(empty)
+def count_inputs(locations: Sequence[Location], *, split: bool) -> int:
+    """Return a lower bound on the job's number of inputs. For `split`, see `push_inputs`."""
+    empty = (split and isinstance(entry, Path) and not entry.stat().st_size for entry in locations)
+    return len(locations) - sum(empty)
 
 
 def push_inputs(
     cluster: Cluster,
     job: str,
-    found: Sequence[Location],
+    locations: Sequence[Location],
     *,
     split: bool,
     rows: Dialect | None = None,
@@ -194,24 +196,29 @@ def push_inputs(
     cut: Cut = UNCUT,
     known: Container[str] = (),
 ) -> PackInputs:
-    """Upload the local files, keeping the order of the inputs; no tag refers to them yet.
+    """Upload a job's local input files, and return all inputs in their original order.
 
-    With `split`, files are chunked by lines, or by the `rows` of a dialect, as `DDFS.chunk` does;
-    each chunk is one task. Otherwise the job's own reader gets them whole. Files in `in_tables` get
-    names that include their partition columns. The size of chunks is that of `cut`, or else chosen
-    to suit the cluster. Chunks whose URLs are in `known` are not sent again.
+    No tag refers to the uploaded blobs yet. With `split`, files are chunked as by `DDFS.chunk`,
+    between lines or between CSV rows in the dialect `rows`, and each chunk becomes a task.
+    Otherwise, the job's reader receives whole files. Files in `in_tables` get names that include
+    their partition columns. The chunk size comes from `cut`, or else is chosen to suit the cluster.
+    Chunks whose URLs are in `known` are not uploaded again.
     """
-    paths = [entry for entry in found if isinstance(entry, Path)]
+    paths = [entry for entry in locations if isinstance(entry, Path)]
     if paths and split and cut.chunk_bytes is None:
-        cut = replace(cut, chunk_bytes=_chunk_bytes(cluster, paths, has_rows=rows is not None))
+        cut = replace(
+            cut, chunk_bytes=_choose_chunk_bytes(cluster, paths, has_rows=rows is not None)
+        )
     if paths and split and cut.chunk_bytes:
-        blobs = _chunked(cluster, job, paths, encoding, rows, cut, known)
+        blobs = _upload_chunks(
+            cluster, job, paths, encoding=encoding, rows=rows, cut=cut, known=known
+        )
     else:
-        blobs = _whole(cluster, job, paths)
+        blobs = _upload_whole_files(cluster, job, paths)
     pushed = iter(blobs)
     resolved: list[tuple[tuple[str, ...], str]] = []
     files: list[tuple[str, ...]] = []
-    for entry in found:
+    for entry in locations:
         if isinstance(entry, Path):
             name = with_slashes(entry)
             name = name_in_table(name) if name in in_tables else name
@@ -227,29 +234,30 @@ def push_inputs(
 
 
 Pushed = list[list[tuple[BlobView, Part | None]]]
-"""The blobs of each file, each with the part of the file that it holds, or None for all of it."""
+"""For each file, its blobs and the part of the file in each blob (None for the whole file)."""
 
 
-def _chunk_bytes(cluster: Cluster, paths: Sequence[Path], *, has_rows: bool) -> int:
+def _choose_chunk_bytes(cluster: Cluster, paths: Sequence[Path], *, has_rows: bool) -> int:
     if has_rows and len(paths) >= FILES_PER_SLOT * cluster.slots():
         return 0  # there are enough tasks, and finding the ends of rows is slow
     return cluster.chunk_bytes(sum(path.stat().st_size for path in paths))
 
 
-def _whole(cluster: Cluster, job: str, paths: Sequence[Path]) -> Pushed:
+def _upload_whole_files(cluster: Cluster, job: str, paths: Sequence[Path]) -> Pushed:
     blobs: list[BlobView] = []
     for start in range(0, len(paths), FILES_AT_ONCE):
-        some = sources_of(paths[start : start + FILES_AT_ONCE])
+        sources = sources_of(paths[start : start + FILES_AT_ONCE])
         with ExitStack() as spools:
-            pieces = [spools.enter_context(source.piece(cluster)) for source in some]
+            pieces = [spools.enter_context(source.piece(cluster)) for source in sources]
             blobs += upload(cluster, pieces, owner=job)
     return [[(blob, None)] for blob in blobs]
 
 
-def _chunked(
+def _upload_chunks(
     cluster: Cluster,
     job: str,
     paths: Sequence[Path],
+    *,
     encoding: str | None,
     rows: Dialect | None,
     cut: Cut,
@@ -272,14 +280,18 @@ def _chunked(
     return [[(chunk.blob, chunk.part) for chunk in chunks] for chunks in stored]
 
 
-def _check_schemes(urls: Mapping[str, str], own: tuple[str, ...]) -> None:
-    known, similarity = own, TYPO_SIMILARITY
+def _check_schemes(urls: Mapping[str, str], custom: tuple[str, ...]) -> None:
+    """Raise BadInput for an unknown scheme. `urls` maps each scheme to an example URL."""
+    known = custom
+    similarity = TYPO_SIMILARITY
     try:
         from fsspec import available_protocols
     except ImportError:  # the nodes may have it: refuse only what looks like a typo
         is_complete = False
     else:
-        known, similarity, is_complete = (*own, *available_protocols()), HINT_SIMILARITY, True
+        known = (*custom, *available_protocols())
+        similarity = HINT_SIMILARITY
+        is_complete = True
     built_in = [prefix.removesuffix("://") for prefix in READ_BY_NODES if prefix != BLOB]
     for scheme, url in urls.items():
         hint = did_you_mean(scheme, (*built_in, *known), similarity)
@@ -293,32 +305,33 @@ def _as_list(inputs: Iterable[Input]) -> list[Input]:
     if isinstance(inputs, str | Path):
         return [inputs]
     try:
-        given = [inputs] if isinstance(inputs, Replicas) and inputs.output else list(inputs)
-        for one in given:
-            if isinstance(one, Replicas) and one.output:
-                source = one.output if istag(one.output) else f"{one.output.rstrip('/')}/"
+        entries = [inputs] if isinstance(inputs, Replicas) and inputs.output else list(inputs)
+        for entry in entries:
+            if isinstance(entry, Replicas) and entry.output:
+                source = entry.output if istag(entry.output) else f"{entry.output.rstrip('/')}/"
                 raise BadInput(
-                    "the results of a job with an output only name its parts: to read its "
+                    "the results of a job with an output only name its parts. To read its "
                     f"records, pass input=[{source!r}] with a reader for their format"
                 )
-        return list(without_second_urls(given))
+        return list(without_second_urls(entries))
     except TypeError:
         raise BadInput(f"input must be a list of names or URLs; got {inputs!r}") from None
 
 
-def _find(
+def _resolve_input(
     cluster: Cluster, entry: Input, protected: OnProtectedTag, in_table: OnTableFile
 ) -> list[Location]:
     """Resolve one input to local files, or to the URLs of inputs elsewhere."""
     if isinstance(entry, ProtectedEntry):
         protected(entry.tag)
     if isinstance(entry, TablePattern):
-        places = _find(cluster, str(entry), protected, in_table)
+        places = _resolve_input(cluster, str(entry), protected, in_table)
         for place in places:
             in_table(with_slashes(place) if isinstance(place, Path) else place[0])
         return places
     if isinstance(entry, TableFile):
-        in_table(entry := str(entry))
+        entry = str(entry)
+        in_table(entry)
         if is_foreign(entry):  # no pattern, whatever its folders are called
             return [(entry,)]
     if isinstance(entry, Path):
@@ -330,7 +343,7 @@ def _find(
         if not urls or not all(isinstance(url, str) and has_scheme(url) for url in urls):
             raise BadInput(f"a nested input list must contain replica URLs; got {urls!r}")
         if istag(urls[0]) or urls[0].startswith(DIR):
-            return _find(cluster, urls[0], protected, in_table)
+            return _resolve_input(cluster, urls[0], protected, in_table)
         return [tuple(_readable_by_nodes(cluster, url) for url in urls)]
     if istag(entry):
         return _find_tag(cluster, entry, protected)
@@ -349,11 +362,13 @@ def _find(
         return _local_files(Path(entry), in_table)
     if "/" not in entry and _tag_exists(cluster, entry):
         return _find_tag(cluster, entry, protected)
-    if found := sorted(map(with_slashes, glob(entry, recursive=True))):
-        found = [one for one in found if not (Path(one).name == WRITES and Path(one).is_dir())]
+    if matches := sorted(map(with_slashes, glob(entry, recursive=True))):
+        matches = [
+            match for match in matches if not (Path(match).name == WRITES and Path(match).is_dir())
+        ]
         # `**` matches both a folder and its files, so duplicates are dropped.
         return list(
-            dict.fromkeys(file for one in found for file in _local_files(Path(one), in_table))
+            dict.fromkeys(file for match in matches for file in _local_files(Path(match), in_table))
         )
     raise BadInput(
         f"input {entry!r} not found: neither a file on this machine "
@@ -368,9 +383,9 @@ def _readable_by_nodes(cluster: Cluster, url: str) -> str:
 
 
 def _find_tag(cluster: Cluster, text: str, protected: OnProtectedTag) -> list[Location]:
-    """Return the tag's URL, or its current entries if reading it needs a token.
+    """Return the tag's URL, or the tag's current entries if reading it requires a token.
 
-    This way a token never enters a job, and the nodes need none.
+    As a result, a token is never stored in a job, and the nodes do not need one.
     """
     ref = parse_tag(text)
     token = ref.token if ref.token is not None else default_token(write=False)

@@ -1,4 +1,4 @@
-"""Tells the user that a job goes on, and perhaps costs money, although nobody waits for it."""
+"""Warns the user when a job keeps running, and may cost money, after the program stops waiting."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from peerdisco.client.runs.current import peeking
 from peerdisco.errors import PeerdiscoError
 
 WATCHED_MAX = 16
-"""How many of its latest paid jobs a program checks when it dies of an exception."""
+"""How many recent jobs with paid calls are checked when the program exits with an exception."""
 STATUS_TIMEOUT_S = 2.0
 
 _watched: deque[tuple[Cluster, str]] = deque(maxlen=WATCHED_MAX)
@@ -37,7 +37,7 @@ def announce_interrupt(interrupt: KeyboardInterrupt) -> None:
 
 
 def report_if_running(cluster: Cluster, job: str) -> None:
-    """Print how to stop a paid job, unless it has ended."""
+    """Print how to stop a job that makes paid calls, if the job is still running."""
     with suppress(ValueError):
         _watched.remove((cluster, job))
     with suppress(PeerdiscoError), peeking():
@@ -47,7 +47,7 @@ def report_if_running(cluster: Cluster, job: str) -> None:
 
 
 def watch(cluster: Cluster, job: str) -> None:
-    """Report a paid job if the program dies of an exception while the job runs."""
+    """Register a job with paid calls, to be reported if the program exits with an exception."""
     if not cluster.ends_with_us:
         _watched.append((cluster, job))
 

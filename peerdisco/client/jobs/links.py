@@ -1,4 +1,4 @@
-"""The links from a notebook to the pages of jobs."""
+"""Builds links from a notebook to a job's page in the web UI."""
 
 from __future__ import annotations
 
@@ -8,10 +8,10 @@ from peerdisco.client.cluster import Cluster
 from peerdisco_common.addresses import format_address
 
 
-def linked(text: str, job: str, host: object) -> str:
-    """A text as HTML, which links to the page of a job if its `host` is a cluster.
+def link_to_job(text: str, job: str, host: object) -> str:
+    """Return `text` as HTML, linked to the job's page in the web UI if `host` is a cluster.
 
-    The link has no token, since notebooks are saved and passed on; a page asks for a login.
+    The link contains no token, because notebooks are saved and shared. The page asks for a login.
     """
     from html import escape
 

@@ -1,6 +1,8 @@
-"""The client's part in a job's `output`: early checks, inline jobs, and such output as an input.
+"""The client's side of a job's `output` option.
 
-Next: `peerdisco/spec/written_output.py`.
+This module checks the target before submission, commits the output of inline jobs, and selects the
+committed parts when such an output is read as an input. See `peerdisco/spec/written_output.py` for
+the file layout.
 """
 
 from __future__ import annotations
@@ -55,7 +57,7 @@ _STAGED = re.compile(rf"(?<![^/]){TEMPORARY}/[0-9a-f]{{8}}/[^/]+\Z")
 _RECORD = re.compile(rf"(?<![^/]){WRITES}/[0-9a-f]{{8}}-[0-9a-f]{{16}}\Z")
 CONFLICT = 409
 RACES_MAX = 16
-"""How often an inline job tries to change a tag that others change meanwhile."""
+"""How many times an inline job tries to update a tag that others are changing concurrently."""
 
 
 def with_output(stages: tuple[StageSpec, ...], values: dict[str, Any]) -> tuple[StageSpec, ...]:
@@ -65,9 +67,12 @@ def with_output(stages: tuple[StageSpec, ...], values: dict[str, Any]) -> tuple[
             raise BadJob(f"{name} needs an output: pass output='tag://name' or a URL")
         return stages
     for name in values.keys() & {"temporary", "save", "save_results"}:
-        raise BadJob(f"a job with an output cannot have {name}: its results only name the parts")
+        raise BadJob(
+            f"a job with an output cannot have {name}, because its results are only a list of the "
+            "written files"
+        )
     if any(stage.name == COMMIT for stage in stages):
-        raise BadJob(f"a job with an output has its own stage {COMMIT!r}: rename yours")
+        raise BadJob(f"a job with an output has its own stage {COMMIT!r}. Rename your stage")
     extension = re.split(r"[.@]", shown(output).rstrip("/").rpartition("/")[2].lower())[1:][-1:]
     if not values.setdefault("output_format", EXTENSIONS.get("".join(extension), "")):
         raise BadJob(f"the output {shown(output)} needs an output_format: {', '.join(FORMATS)}")
@@ -76,7 +81,7 @@ def with_output(stages: tuple[StageSpec, ...], values: dict[str, Any]) -> tuple[
 
 
 def check_output(cluster: Cluster, output: str) -> None:
-    """Like `check_target`, for the option `output` of a job, which may be empty."""
+    """Apply `check_target` to a job's `output` option, unless the option is empty."""
     if output:
         check_target(cluster, WriteTarget.parse(output))
 
@@ -99,46 +104,50 @@ def _check_tag(cluster: Cluster, target: WriteTarget) -> None:
     files = []
     try:
         tag = cluster.tag(target.tag, token=default_token(write=False))
-        needs_token, files = tag.write_protected, list(map(file_name, tag.urls))
+        needs_token = tag.write_protected
+        files = list(map(file_name, tag.urls))
     except NotFound:
         needs_token = default_token(write=True) is not None  # the user expects the tag to get it
     except TokenNeeded:
         needs_token = True  # as far as can be known before the job's end
     if needs_token:
         raise BadJob(
-            f"the output {target} needs a write token, or would get that of {WRITE_TOKEN_VARIABLE}"
-            ", but a job cannot hold a token, since every user can read it. Without one, write to "
-            "another tag, and move its blobs: DDFS().put(tag, DDFS().blobs(other))"
+            f"the output {target} needs a write token, or would be protected with "
+            f"{WRITE_TOKEN_VARIABLE}. A job cannot hold a token, because every user can read the "
+            "job. Write to an unprotected tag instead, and then move its blobs: DDFS().put(tag, "
+            "DDFS().blobs(other))"
         )
     if not all(file and parse_part_path(file.name) for file in files):
         raise BadJob(
-            f"the output {target} has data that is not the output of a job, which would be lost: "
-            f"name another tag, or delete this one first (peerdisco ddfs rm {target.tag})"
+            f"the output {target} has data that is not the output of a job, and writing would "
+            "delete that data. Choose another tag, or delete this one first (peerdisco ddfs rm "
+            f"{target.tag})"
         )
 
 
 def store_parts(
     cluster: Cluster, spec: JobSpec, parts: Sequence[Input], paths: Input | None
 ) -> None:
-    """Upload the local parts of an inline job, and change its output tag. Raises BadJob.
+    """Upload the output parts of an inline job, and update its output tag. Raises BadJob.
 
-    `paths` is the commit's list of them, if the job has an `output_change`.
+    If the job has an `output_change`, `paths` is the file in which the commit lists the parts'
+    paths.
     """
     name = tag_name(spec.output)
-    blobs = upload(cluster, [whole(Path(file_path(one.urls[0]))) for one in parts], tag=name)
+    blobs = upload(cluster, [whole(Path(file_path(part.urls[0]))) for part in parts], tag=name)
     if paths is None or spec.output_change is None:
         names = part_names(spec.name, spec.output_format, len(parts))
         cluster.replace(name, list(map(entry_of, blobs, names)))
         return
-    new = decode(Path(file_path(paths.urls[0])).read_bytes(), list[str])
+    new_paths = decode(Path(file_path(paths.urls[0])).read_bytes(), list[str])
     for _ in range(RACES_MAX):
-        version, entries = _entries(cluster, name)
-        names = [str(file.name if (file := file_name(one)) else "") for one in entries]
+        version, entries = _read_tag(cluster, name)
+        names = [str(file.name if (file := file_name(entry)) else "") for entry in entries]
         try:
-            removed, added = Write(spec.name, spec.output_change).in_tag(names, new)
+            removed, added = Write(spec.name, spec.output_change).in_tag(names, new_paths)
         except Misfit as error:
             raise BadJob(f"cannot write the output {spec.output}: {error}") from None
-        kept = [one for one, path in zip(entries, names, strict=True) if path not in removed]
+        kept = [entry for entry, path in zip(entries, names, strict=True) if path not in removed]
         try:
             cluster.replace(
                 name,
@@ -153,7 +162,8 @@ def store_parts(
     raise BadJob(f"others keep changing the output {spec.output}. Nothing was written: try again")
 
 
-def _entries(cluster: Cluster, name: str) -> tuple[int, Sequence[Sequence[str]]]:
+def _read_tag(cluster: Cluster, name: str) -> tuple[int, Sequence[Sequence[str]]]:
+    """Return a tag's version and entries, or version 0 and no entries if it does not exist."""
     try:
         tag = cluster.tag(name, token=default_token(write=False))
     except NotFound:
@@ -164,24 +174,25 @@ def _entries(cluster: Cluster, name: str) -> tuple[int, Sequence[Sequence[str]]]
 def parts_in(cluster: Cluster, target: WriteTarget) -> dict[str, Sequence[str]]:
     """Return the URLs of each committed part of a target, by path. Raises BadInput or BadJob."""
     if target.is_tag:
-        entries = _entries(cluster, target.tag)[1]
+        entries = _read_tag(cluster, target.tag)[1]
         return {file.name: entry for entry in entries if (file := file_name(entry))}
     folder = target.location
     return read_recorded(f"list the parts of {target}", folder, lambda: _parts_in_folder(folder))
 
 
 def _parts_in_folder(output: str) -> dict[str, Sequence[str]]:
-    ledger = _ledger(output)
-    is_copy = ledger.uncommitted and TEMPORARY not in _files(f"{output.rstrip('/')}/")[0]
-    if is_copy and not _ledger(output).records:  # as the commit would find, after all the work
+    ledger = _load_ledger(output)
+    is_copy = ledger.uncommitted and TEMPORARY not in _list_folder(f"{output.rstrip('/')}/")[0]
+    if is_copy and not _load_ledger(output).records:  # as the commit would find, after all the work
         raise BadJob(f"the output {shown(output)} has {ledger.uncommitted[0]}, {COPIED}")
-    return {path: (_within(output, path),) for path in ledger.parts}
+    return {path: (_join_path(output, path),) for path in ledger.parts}
 
 
 def is_external(entry: object) -> bool:
-    """Return True if this is a run, and it must record what it finds at a place outside DDFS.
+    """Return True if this program is a run and `entry` is an input outside DDFS.
 
-    Such places are object stores, `file://` URLs, and the tables that jobs have written to folders.
+    A run must record its listings of such inputs, which are object stores, `file://` URLs, and
+    tables that jobs have written to folders.
     """
     attempt = current_attempt()
     if attempt is None:
@@ -196,13 +207,13 @@ def is_external(entry: object) -> bool:
 def committed_parts(folder: str) -> list[str]:
     """Return the paths of the parts that form the table in a folder. Raises BadInput."""
     if not is_external(folder):
-        return _ledger(folder).parts
-    return read_recorded(f"list {shown(folder)}", folder, lambda: _ledger(folder).parts)
+        return _load_ledger(folder).parts
+    return read_recorded(f"list {shown(folder)}", folder, lambda: _load_ledger(folder).parts)
 
 
 def parts_by_table(names: Iterable[str]) -> dict[str, list[str]]:
-    """Group the parts among some paths or URLs by the folder that their job has written."""
-    has_ledger = cache(lambda root: WRITES in _files(root)[0])
+    """Group the paths or URLs of output parts by their table's folder, ignoring other files."""
+    has_ledger = cache(lambda root: WRITES in _list_folder(root)[0])
     tables: dict[str, list[str]] = {}
     for name in names:
         if part := parse_part_path(name.rpartition("/")[2]):
@@ -214,33 +225,41 @@ def parts_by_table(names: Iterable[str]) -> dict[str, list[str]]:
 
 
 def _possible_roots(name: str) -> list[str]:
-    """Return the folders above a part that may be its table, the outermost first."""
+    """Return the folders above a part that could be the root of its table, outermost first."""
     folders = name.split("/")[:-1]
     depths = range(len(folders) - len(partition_folders(name)), len(folders) + 1)
-    return ["".join(f"{one}/" for one in folders[:depth]) for depth in depths]
+    return ["".join(f"{folder}/" for folder in folders[:depth]) for depth in depths]
 
 
 def written_table(entry: str | Path) -> list[str] | None:
-    """The paths or URLs of the parts in a folder; None unless it has a ledger. Raises BadInput."""
+    """Return the paths or URLs of the committed parts in a folder. Raises BadInput.
+
+    Return None if the folder has no ledger, which is the manifest of its commits.
+    """
     folder = with_slashes(entry)
     if is_foreign(folder):
-        has_ledger = folder.endswith("/") and "*" not in folder and WRITES in _files(folder)[0]
+        has_ledger = (
+            folder.endswith("/") and "*" not in folder and WRITES in _list_folder(folder)[0]
+        )
     else:
         has_ledger = os.path.isdir(
             f"{file_path(folder) if has_scheme(folder) else folder}/{WRITES}"
         )
     if not has_ledger:
         return None
-    ledger = _ledger(folder)
-    if others := table_files(folder, [one for one in ledger.others if one.endswith(PARQUET)]):
-        raise BadInput(f"{shown(folder)} has {others[0]}, which no job has written: move it away")
+    ledger = _load_ledger(folder)
+    if others := table_files(folder, [other for other in ledger.others if other.endswith(PARQUET)]):
+        raise BadInput(
+            f"{shown(folder)} has {others[0]}, which no job has written. Move that file out of the "
+            "folder"
+        )
     if not ledger.parts:
-        raise BadInput(f"{shown(folder)} has no committed part: write it again")
+        raise BadInput(f"{shown(folder)} has no committed part. Write the table again")
     _warn_of_uncommitted(folder, ledger.uncommitted)
-    return [_within(folder, path) for path in ledger.parts]
+    return [_join_path(folder, path) for path in ledger.parts]
 
 
-def _ledger(folder: str) -> Ledger:
+def _load_ledger(folder: str) -> Ledger:
     try:
         path = os.path.abspath(file_path(folder) if folder.startswith(FILE) else folder)
         return read_ledger(open_store(folder if is_foreign(folder) else FILE + with_slashes(path)))
@@ -249,7 +268,7 @@ def _ledger(folder: str) -> Ledger:
         raise BadInput(f"cannot list {shown(folder) or '.'}: {reason}") from None
 
 
-def _within(folder: str, path: str) -> str:
+def _join_path(folder: str, path: str) -> str:
     if not has_scheme(folder):
         return with_slashes(Path(folder, path))
     first, chain, archive = split_chain(folder)
@@ -261,25 +280,27 @@ def _warn_of_uncommitted(folder: str, paths: Sequence[str]) -> None:
     if not paths:
         return
     # A job that is committing, or has failed at it, still has its temporary folder.
-    marks = _files(f"{folder.rstrip('/') or '.'}/{TEMPORARY}/")[0]
-    unowned = [path for path in paths if (part := parse_part_path(path)) and part.mark not in marks]
-    still_uncommitted = set(_ledger(folder).uncommitted) if unowned else set()
-    if copied := [path for path in unowned if path in still_uncommitted]:
+    marks = _list_folder(f"{folder.rstrip('/') or '.'}/{TEMPORARY}/")[0]
+    orphans = [path for path in paths if (part := parse_part_path(path)) and part.mark not in marks]
+    still_uncommitted = set(_load_ledger(folder).uncommitted) if orphans else set()
+    if copied := [path for path in orphans if path in still_uncommitted]:
         warn(
             f"left out {plural(len(copied), 'part')} in {shown(folder) or '.'}, such as "
             f"{copied[0]}. Parts that are moved or copied in from another table do not count. To "
             "add their rows, move them out again, read them, and write them with mode='append'"
         )
-    if count := len(paths) - len(unowned):
+    if count := len(paths) - len(orphans):
         warn(
             f"left out {plural(count, 'part')} in {shown(folder) or '.'} of a job that has not "
-            "committed. Other programs would read them: if it has failed, resume or purge it"
+            "committed. Other programs would still read these files. If the job has failed, "
+            "resume or purge it"
         )
 
 
-def _uncommitted(names: Iterable[str]) -> set[str]:
-    """Those of some paths or URLs that lie in a folder with a ledger, but not in its table."""
-    files, ledgers = cache(lambda root: _files(root)[0]), cache(_ledger)
+def _find_uncommitted(names: Iterable[str]) -> set[str]:
+    """Return the paths or URLs of parts that are in a table's folder but not in its ledger."""
+    files = cache(lambda root: _list_folder(root)[0])
+    ledgers = cache(_load_ledger)
     tables = cache(lambda root: set(ledgers(root).parts))
     dropped = set()
     uncommitted: dict[str, list[str]] = {}
@@ -296,71 +317,80 @@ def _uncommitted(names: Iterable[str]) -> set[str]:
                         uncommitted.setdefault(root, []).append(path)
                 break
             if TEMPORARY in files(root):
-                raise _not_ended(root)
+                raise _unfinished_output_error(root)
     for root, paths in uncommitted.items():
         _warn_of_uncommitted(root, paths)
     return dropped
 
 
-def only_committed(found: Sequence[L], named: Container[L]) -> list[L]:
-    """Drop the inputs that lie in a job's output but are not committed parts. Raises BadInput.
+def only_committed(inputs: Sequence[L], named: Container[L]) -> list[L]:
+    """Filter out the files in a job's output folder that are not committed parts. Raises BadInput.
 
-    Files that the user has `named` one by one stay, except for a `_SUCCESS` beside parts.
+    Files in `named`, which the user listed explicitly, are kept, except for a `_SUCCESS` marker in
+    a folder with parts.
     """
-    names = [with_slashes(one) if isinstance(one, Path) else one[0] for one in found]
+    names = [with_slashes(entry) if isinstance(entry, Path) else entry[0] for entry in inputs]
     places = [name.rpartition("/") for name in names]
     with_parts = {folder + slash for folder, slash, file in places if is_part(file)}
-    listed = cache(_listed)
-    dropped = _uncommitted(name for one, name in zip(found, names, strict=True) if one not in named)
-    kept, left_out = [], Counter[str]()
-    for one, name, (above, slash, file) in zip(found, names, places, strict=True):
-        folder = above + slash
+    listed_parts = cache(_read_listed_parts)
+    dropped = _find_uncommitted(
+        name for entry, name in zip(inputs, names, strict=True) if entry not in named
+    )
+    kept = []
+    left_out = Counter[str]()
+    for entry, name, (parent, slash, file) in zip(inputs, names, places, strict=True):
+        folder = parent + slash
         if name in dropped or (file == SUCCESS and folder in with_parts):
             continue
-        if one in named:
-            kept.append(one)
+        if entry in named:
+            kept.append(entry)
         elif staged := _STAGED.search(name):
-            listed(name[: staged.start()])
+            listed_parts(name[: staged.start()])  # raises BadInput if the job has not committed
         elif _RECORD.search(name):
             continue
         elif (
             (part := parse_part_path(file))
             and not part.write
-            and listed(folder)
-            and file not in listed(folder)
+            and listed_parts(folder)
+            and file not in listed_parts(folder)
         ):
             left_out[folder] += 1
         else:
-            kept.append(one)
+            kept.append(entry)
     for folder, count in left_out.items():
         warn(
             f"left out {plural(count, 'part')} in {shown(folder) or '.'} that its {SUCCESS} does "
-            f"not list: to read the parts of several jobs, name each, or remove {SUCCESS}"
+            f"not list. To read the parts of several jobs, list each file, or remove {SUCCESS}"
         )
     return kept
 
 
 def check_ended(entry: object) -> None:
-    """Raise BadInput for a folder, or a pattern in one, that has only uncommitted parts."""
+    """Raise BadInput if a folder, or the folder of a pattern, contains only uncommitted parts."""
     if isinstance(entry, str | Path):
         folder = re.sub(r"(/[^/]*\*[^/]*)*/?\Z", "", with_slashes(entry), count=1) + "/"
-        if {name for name in _files(folder)[0] if name[0] != "."} == {TEMPORARY}:
-            raise _not_ended(folder)
+        if {name for name in _list_folder(folder)[0] if name[0] != "."} == {TEMPORARY}:
+            raise _unfinished_output_error(folder)
 
 
-def _not_ended(folder: str) -> BadInput:
+def _unfinished_output_error(folder: str) -> BadInput:
     return BadInput(
         f"{shown(folder) or '.'} has no {SUCCESS}: the job that writes it has failed or not ended"
     )
 
 
-def _files(folder: str) -> tuple[set[str], Callable[[], bytes]]:
-    """Return a folder's file names (none if unlistable), and a function that reads `_SUCCESS`."""
+def _list_folder(folder: str) -> tuple[set[str], Callable[[], bytes]]:
+    """Return a folder's file names, and a function that reads its `_SUCCESS` file.
+
+    The set of names is empty if this machine cannot list the folder.
+    """
     try:
         if is_foreign(folder):
             system, path = locate(folder)
             system.invalidate_cache()
-            files = {one.rstrip("/").rpartition("/")[2] for one in system.ls(path, detail=False)}
+            files = {
+                entry.rstrip("/").rpartition("/")[2] for entry in system.ls(path, detail=False)
+            }
             return files - {""}, lambda: system.cat_file(f"{path.rstrip('/')}/{SUCCESS}")
         place = Path(file_path(folder) if folder.startswith(FILE) else folder)
         return set(os.listdir(place)), (place / SUCCESS).read_bytes
@@ -368,18 +398,18 @@ def _files(folder: str) -> tuple[set[str], Callable[[], bytes]]:
         return set(), bytes
 
 
-def _listed(folder: str) -> set[str]:
-    """Return the parts that a folder's `_SUCCESS` lists; none if that file cannot be found."""
-    files, read = _files(folder)
+def _read_listed_parts(folder: str) -> set[str]:
+    """Return the parts listed in a folder's ledger or `_SUCCESS` file, or else an empty set."""
+    files, read = _list_folder(folder)
     if WRITES in files:
-        return {WRITES, *_ledger(folder).parts}
+        return {WRITES, *_load_ledger(folder).parts}
     try:
         parts = set(read().decode().split()) if SUCCESS in files else set()
     except Exception as error:  # the errors of fsspec's file systems have no common base
         reason = without_credentials(str(error), folder)
         raise BadInput(f"cannot read {shown(folder)}{SUCCESS}: {reason}") from None
     if not parts and TEMPORARY in files:
-        raise _not_ended(folder)
+        raise _unfinished_output_error(folder)
     if missing := sorted(parts - files):
         raise BadInput(f"{shown(folder)} lacks {missing[0]}, which its {SUCCESS} lists")
     return parts

@@ -25,7 +25,7 @@ from peerdisco.client.errors import BadJob
 from peerdisco.client.jobs.calls import (
     reads_partitions,
     reads_row_groups,
-    wire_of_calls,
+    required_wire_version,
 )
 from peerdisco.client.jobs.inputs import (
     Location,
@@ -37,7 +37,7 @@ from peerdisco.client.jobs.inputs import (
     stored_names,
 )
 from peerdisco.client.jobs.planning import JobPlan
-from peerdisco.client.jobs.traits import traits_of
+from peerdisco.client.jobs.traits import compute_traits
 from peerdisco.client.names import default_owner, input_tag, owner
 from peerdisco.client.packages.submitting import Packages
 from peerdisco.client.results import ResultUrls
@@ -65,44 +65,50 @@ RESUMABLE_S = 86_400.0
 KEEP_S = 3600.0
 """How long a failed job keeps its Raft group, through which clients find its outputs."""
 CACHED_CUT = Cut("", CHUNK_BYTES, is_growing=True, split_bytes=CHUNK_BYTES)
-"""How a job with `cache` cuts each file, whatever the cluster and the other inputs are."""
+"""How a job with `cache` splits its files, independently of the cluster and the other inputs."""
 SMALL_INPUTS_BYTES = 1 << 20
 FILE_OVERHEAD_BYTES = 16 << 10
 INPUTS_AT_ONCE = 8
 """Inputs of up to this total size, counting an overhead for each file, are uploaded together."""
 
 
-def packed(
+def build_pack(
     cluster: Cluster, name: str, plan: JobPlan, packages: Packages | None = None
 ) -> tuple[bytes, tuple[tuple[str, ...], ...]]:
-    """Upload a job's local files; return its job pack and the tag entries of those files.
+    """Upload a job's local files, and return its job pack and the tag entries of those files.
 
     `packages` is None for a job that runs in this process.
     """
     from peerdisco import jobpack  # programs that only look at jobs do not need it
 
-    spec, old = _new_spec(name, plan), _resumed(cluster, plan)
+    spec = _new_spec(name, plan)
+    resumed = _find_resumed_job(cluster, plan)
     protected: list[str] = []
     warnings: list[str] = []
     plans = plan.by_input or {"": plan}
-    sources = [_find(cluster, key, one, protected.append) for key, one in plans.items()]
-    spec = msgspec.structs.replace(spec, wire=max(spec.wire, *(one.wire for one in sources)))
+    sources = [
+        _find_source(cluster, key, input_plan, protected.append)
+        for key, input_plan in plans.items()
+    ]
+    spec = msgspec.structs.replace(spec, wire=max(spec.wire, *(source.wire for source in sources)))
     if packages is not None:
         _check_visible(spec, sources)
         spec = msgspec.structs.replace(spec, python=packages.python)
     if packages is not None and "packages" in plan.values:
-        packages.note_urls(_opened_by_fsspec(spec, sources))
-        _with_lock(spec, plan, packages)
-    spec, cuts = _with_reuse(cluster, spec, plan, sources, old)
+        packages.note_urls(_iter_fsspec_urls(spec, sources))
+        _add_lock_to_plan(spec, plan, packages)
+    spec, cuts = _with_reuse(cluster, spec, plan, sources, resumed)
     try:
-        if any(isinstance(entry, Path) for one in sources for entry in one.found):
-            count = sum(count_inputs(one.found, split=one.plan.splits) for one in sources)
-            _check(_build(spec, plan.functions, []), count, packages)
-        pushed = list(zip(sources, _push_all(cluster, name, sources, old, cuts), strict=True))
-        files = tuple(file for _, some in pushed for file in some.pushed)
+        if any(isinstance(entry, Path) for source in sources for entry in source.locations):
+            count = sum(
+                count_inputs(source.locations, split=source.plan.splits) for source in sources
+            )
+            _check_before_upload(_build(spec, plan.functions, []), count, packages)
+        pushed = list(zip(sources, _push_all(cluster, name, sources, resumed, cuts), strict=True))
+        files = tuple(file for _, inputs in pushed for file in inputs.pushed)
         if spec.reuse is not None and spec.reuse.ranges:  # ranges must outlive the resumed job
             files += ((spec.reuse.ranges,),)
-        spec = _with_tasks(cluster, spec, pushed, old)
+        spec = _with_tasks(cluster, spec, pushed, resumed)
         spec = msgspec.structs.replace(
             _with_inputs(spec, plan, pushed),
             temporary_tag=input_tag(name) if files else "",
@@ -115,23 +121,34 @@ def packed(
         raise BadJob(str(error)) from error
     for message in warnings:
         warn(message)
-    is_read = plan.stages[0].grouping is Grouping.SPLIT  # a task of `group_all` runs without input
-    splits = (reads_row_groups(one.functions, plan.stages[0].name) for one in plans.values())
-    if plan.values.get("split_size") and not (is_read and any(splits)):
+    _warn_about_inputs(plan, sources)
+    return pack, files
+
+
+def _warn_about_inputs(plan: JobPlan, sources: Sequence[_Source]) -> None:
+    """Warn if `split_size` has no effect, or if an input is empty."""
+    first = plan.stages[0]
+    is_split = first.grouping is Grouping.SPLIT  # a task of `group_all` runs without input
+    can_split = (reads_row_groups(source.plan.functions, first.name) for source in sources)
+    if plan.values.get("split_size") and not (is_split and any(can_split)):
         warn(
             "split_size has no effect: it is for maps and 'split' stages with a parquet_reader "
             "that has no `split` of its own"
         )
-    for one in sources:
-        if is_read and not one.found and not isinstance(one.plan.values.get("input"), ResultUrls):
-            warn(f"the input {one.name!r} is empty" if one.name else "the job has no input")
-    return pack, files
+    for source in sources:
+        is_job_result = isinstance(source.plan.values.get("input"), ResultUrls)
+        if is_split and not source.locations and not is_job_result:
+            warn(f"the input {source.name!r} is empty" if source.name else "the job has no input")
 
 
 def _check_visible(spec: JobSpec, sources: Sequence[_Source]) -> None:
     """Refuse `file://` URLs with a Windows drive or share, which a node would take for a folder."""
-    entries = (entry for one in sources for entry in one.found if isinstance(entry, tuple))
-    for url in chain([spec.output], *entries) if is_windows() else ():
+    if not is_windows():
+        return
+    entries = (
+        entry for source in sources for entry in source.locations if isinstance(entry, tuple)
+    )
+    for url in chain([spec.output], *entries):
         if url.startswith(FILE) and os.path.splitdrive(file_path(url))[0]:
             raise BadJob(
                 f"the nodes cannot see {url}, which is a Windows path. To read or write a file of "
@@ -155,10 +172,14 @@ def _new_spec(name: str, plan: JobPlan) -> JobSpec:
         keep_s=min(KEEP_S, resumable_s),
         resumable_s=0.0 if plan.worker else resumable_s,
         worker=plan.worker,
-        wire=Feature.STAGE_INPUTS.since if plan.mixes_encodings else wire_of_calls(plan.functions),
+        wire=Feature.STAGE_INPUTS.since
+        if plan.mixes_encodings
+        else required_wire_version(plan.functions),
     )
     if spec.save_results and spec.temporary:
-        raise BadJob("temporary results cannot be saved under a tag: choose one of the two")
+        raise BadJob(
+            "temporary results cannot be saved under a tag. Remove either temporary or save_results"
+        )
     return spec
 
 
@@ -167,14 +188,17 @@ def _with_reuse(
     spec: JobSpec,
     plan: JobPlan,
     sources: Sequence[_Source],
-    old: ResumedJob | None,
+    resumed: ResumedJob | None,
 ) -> tuple[JobSpec, tuple[Cut, ...]]:
-    """Add what finds stored tasks to a spec; also return those tasks' cuts, oldest first."""
+    """Add the fingerprints that let a job reuse cached or resumed tasks to its spec.
+
+    Also return how the earlier jobs split their inputs, oldest job first.
+    """
     cuts: tuple[Cut, ...] = ()
-    if spec.resumable_s or old is not None:
-        types = {one.name: one.partition_types for one in sources}
+    if spec.resumable_s or resumed is not None:
+        types = {source.name: source.partition_types for source in sources}
         with PICKLING:
-            spec = msgspec.structs.replace(spec, traits=traits_of(spec, plan, types))
+            spec = msgspec.structs.replace(spec, traits=compute_traits(spec, plan, types))
     if "cache" in plan.values:
         from peerdisco.client.jobs import recipes  # other jobs need not load it
 
@@ -182,14 +206,14 @@ def _with_reuse(
             spec = recipes.with_recipes(spec, plan)
         if "runner" not in plan.values:
             spec, cuts = recipes.cut_as_cached(cluster, spec)
-    if old is not None:
-        spec = old.continued_by(spec, plan.values.get("recompute_from"))
+    if resumed is not None:
+        spec = resumed.continued_by(spec, plan.values.get("recompute_from"))
         if spec.reuse is None or spec.reuse.resumes:  # else it reuses only the cache
-            cuts += old.spec.cuts
+            cuts += resumed.spec.cuts
     return spec, cuts
 
 
-def _resumed(cluster: Cluster, plan: JobPlan) -> ResumedJob | None:
+def _find_resumed_job(cluster: Cluster, plan: JobPlan) -> ResumedJob | None:
     if "resume" not in plan.values:
         return None
     from peerdisco.client.jobs.resumed_job import ResumedJob  # other jobs need not load it
@@ -199,7 +223,7 @@ def _resumed(cluster: Cluster, plan: JobPlan) -> ResumedJob | None:
 
 @dataclass(frozen=True, slots=True)
 class _Source:
-    """A named input, or all inputs of a job without names.
+    """A named input of a job, or all of the job's inputs if they have no names.
 
     Attributes:
         plan: The plan of a job with only this input.
@@ -210,37 +234,48 @@ class _Source:
 
     name: str
     plan: JobPlan
-    found: list[Location]
+    locations: list[Location]
     in_tables: set[str]
     wire: int
     partition_types: Mapping[str, str]
 
 
-def _find(cluster: Cluster, name: str, plan: JobPlan, protected: OnProtectedTag) -> _Source:
-    """Look for the files of an input, and give its reader the types of their partition columns."""
+def _find_source(cluster: Cluster, name: str, plan: JobPlan, protected: OnProtectedTag) -> _Source:
+    """Locate the files of an input, and pass the types of its partition columns to its reader."""
     inputs: Any = plan.values.get("input")
     in_tables: set[str] = set()
-    found = find_inputs(cluster, inputs, plan.values.get("schemes", ()), protected, in_tables.add)
-    given = (with_slashes(entry) if isinstance(entry, Path) else entry[0] for entry in found)
-    names = [name_in_table(one) if one in in_tables else one for one in given]
-    stored, stored_again = tee(stored_names(cluster, found))  # lazy: only Parquet jobs read them
-    typed, types = with_partition_types(plan.reader, chain(names, stored))
-    if typed is not plan.reader:
-        plan.set_reader(typed)  # an inline job runs these functions, not the pack's
+    locations = find_inputs(
+        cluster, inputs, plan.values.get("schemes", ()), protected, in_tables.add
+    )
+    paths = (with_slashes(entry) if isinstance(entry, Path) else entry[0] for entry in locations)
+    names = [name_in_table(path) if path in in_tables else path for path in paths]
+    stored, stored_again = tee(
+        stored_names(cluster, locations)
+    )  # lazy: only Parquet jobs read them
+    typed_reader, types = with_partition_types(plan.reader, chain(names, stored))
+    if typed_reader is not plan.reader:
+        plan.set_reader(typed_reader)  # an inline job runs these functions, not the pack's
     wire = Feature.TABLES.since if reads_partitions(plan.functions, names, stored_again) else 1
-    return _Source(name, plan, found, in_tables, wire, types)
+    return _Source(
+        name=name,
+        plan=plan,
+        locations=locations,
+        in_tables=in_tables,
+        wire=wire,
+        partition_types=types,
+    )
 
 
 def _push_all(
     cluster: Cluster,
     job: str,
     sources: Sequence[_Source],
-    old: ResumedJob | None,
+    resumed: ResumedJob | None,
     cuts: Sequence[Cut],
 ) -> list[PackInputs]:
     """Upload the local files of all inputs. Small inputs share one round trip."""
-    uploads = [partial(_push, cluster, job, source, old, cuts) for source in sources]
-    paths = [[entry for entry in source.found if isinstance(entry, Path)] for source in sources]
+    uploads = [partial(_push, cluster, job, source, resumed, cuts) for source in sources]
+    paths = [[entry for entry in source.locations if isinstance(entry, Path)] for source in sources]
     # A run must repeat its requests in the same order, and a thread cannot be interrupted.
     if sum(map(bool, paths)) < 2 or current_run() or not _are_small(chain.from_iterable(paths)):
         return [upload() for upload in uploads]
@@ -258,24 +293,24 @@ def _are_small(paths: Iterable[Path]) -> bool:
 
 
 def _push(
-    cluster: Cluster, job: str, source: _Source, old: ResumedJob | None, cuts: Sequence[Cut]
+    cluster: Cluster, job: str, source: _Source, resumed: ResumedJob | None, cuts: Sequence[Cut]
 ) -> PackInputs:
     plan = source.plan
     return push_inputs(
         cluster,
         job,
-        source.found,
+        source.locations,
         split=plan.splits,
         rows=plan.rows,
         encoding=plan.values.get("encoding"),
         in_tables=source.in_tables,
-        cut=_cut(source, cuts),
-        known=old.uploaded if old is not None else (),
+        cut=_choose_cut(source, cuts),
+        known=resumed.uploaded if resumed is not None else (),
     )
 
 
-def _cut(source: _Source, cuts: Sequence[Cut]) -> Cut:
-    """Choose how to cut an input: as in the `cuts` of earlier jobs, else as the cache needs."""
+def _choose_cut(source: _Source, cuts: Sequence[Cut]) -> Cut:
+    """Choose how to split an input, preferring the `cuts` of earlier jobs so that tasks match."""
     values = source.plan.values
     cut = CACHED_CUT if "cache" in values and "runner" not in values else Cut()
     for earlier in cuts:
@@ -289,9 +324,11 @@ def _cut(source: _Source, cuts: Sequence[Cut]) -> Cut:
 def _with_inputs(
     spec: JobSpec, plan: JobPlan, pushed: Sequence[tuple[_Source, PackInputs]]
 ) -> JobSpec:
-    inputs = tuple(urls for _, some in pushed for urls in some.inputs)
-    origins = [one for _, some in pushed for one in some.origins or [""] * len(some.inputs)]
-    names = [source.name for source, some in pushed for _ in some.inputs]
+    inputs = tuple(urls for _, packed in pushed for urls in packed.inputs)
+    origins = [
+        origin for _, packed in pushed for origin in packed.origins or [""] * len(packed.inputs)
+    ]
+    names = [source.name for source, packed in pushed for _ in packed.inputs]
     has_foreign_input = any(is_foreign(url) for urls in inputs for url in urls)
     return msgspec.structs.replace(
         spec,
@@ -299,7 +336,7 @@ def _with_inputs(
         wire=max(Feature.FOREIGN_CODE.since, spec.wire) if has_foreign_input else spec.wire,
         origins=tuple(origins) if any(origins) else (),
         input_names=tuple(names) if any(names) else (),
-        labels=_labels(inputs) if "pipeline" in plan.values else (),
+        labels=_input_labels(inputs) if "pipeline" in plan.values else (),
     )
 
 
@@ -307,12 +344,12 @@ def _with_tasks(
     cluster: Cluster,
     spec: JobSpec,
     pushed: Sequence[tuple[_Source, PackInputs]],
-    old: ResumedJob | None,
+    resumed: ResumedJob | None,
 ) -> JobSpec:
-    """Add to a spec how its small files are grouped, and how its large files are split."""
-    groups = [_file_groups(cluster, source, inputs, old) for source, inputs in pushed]
+    """Return the spec with the grouping of small files and the splits of large files added."""
+    groups = [_choose_file_groups(cluster, source, inputs, resumed) for source, inputs in pushed]
     divided = [
-        _splits(cluster, source, inputs, grouped)
+        _choose_splits(cluster, source, inputs, grouped)
         for (source, inputs), grouped in zip(pushed, groups, strict=True)
     ]
     return msgspec.structs.replace(
@@ -323,8 +360,8 @@ def _with_tasks(
     )
 
 
-def _file_groups(
-    cluster: Cluster, source: _Source, pushed: PackInputs, old: ResumedJob | None
+def _choose_file_groups(
+    cluster: Cluster, source: _Source, pushed: PackInputs, resumed: ResumedJob | None
 ) -> FileGroups | None:
     values = source.plan.values
     # `max_failed_inputs` skips whole tasks, so each file needs its own task.
@@ -333,18 +370,22 @@ def _file_groups(
     from peerdisco.client.jobs import small_files  # Only datasets need it.
 
     length = small_files.CACHED_LENGTH if "cache" in values else None
-    if old is not None:
-        length = next((rule.length for rule in old.spec.file_groups if rule.name == source.name), 1)
+    if resumed is not None:
+        length = next(
+            (rule.length for rule in resumed.spec.file_groups if rule.name == source.name), 1
+        )
     sizes = small_files.measure_files(cluster, pushed.inputs)
     return small_files.choose_groups(cluster, source.name, sizes, length)
 
 
-def _splits(
+def _choose_splits(
     cluster: Cluster, source: _Source, pushed: PackInputs, groups: FileGroups | None
 ) -> tuple[list[tuple[str, str, Split]], Cut]:
-    """Choose the Parquet files to divide among several tasks; also return the input's cut."""
-    plan, cut = source.plan, pushed.cut
-    size, first = plan.values.get("split_size"), plan.stages[0]
+    """Choose the Parquet files to split among tasks, and return them with the input's cut."""
+    plan = source.plan
+    cut = pushed.cut
+    size = plan.values.get("split_size")
+    first = plan.stages[0]
     is_scanned = first.grouping is Grouping.SPLIT or source.name in read_later(plan.stages)
     if not is_scanned or not reads_row_groups(plan.functions, first.name):
         return [], cut
@@ -360,8 +401,11 @@ def _splits(
     return splits, msgspec.structs.replace(cut, split_bytes=size)
 
 
-def _labels(inputs: tuple[tuple[str, ...], ...]) -> tuple[int, ...]:
-    """Return each input's label: a job's kept outputs retain theirs, and files have 0."""
+def _input_labels(inputs: tuple[tuple[str, ...], ...]) -> tuple[int, ...]:
+    """Return each input's label.
+
+    Outputs of earlier jobs keep their labels, and files have label 0.
+    """
     labels = [0] * len(inputs)
     for number, urls in enumerate(inputs):
         if urls and urls[0].startswith(JOB):
@@ -370,17 +414,22 @@ def _labels(inputs: tuple[tuple[str, ...], ...]) -> tuple[int, ...]:
     return tuple(labels) if any(labels) else ()
 
 
-def _opened_by_fsspec(spec: JobSpec, sources: list[_Source]) -> Iterator[str]:
+def _iter_fsspec_urls(spec: JobSpec, sources: list[_Source]) -> Iterator[str]:
     if spec.output and not is_tag(spec.output):
         yield spec.output
     for source in sources:
-        own = source.plan.values.get("schemes", ())
-        urls = (url for entry in source.found if isinstance(entry, tuple) for url in entry)
-        yield from (url for url in urls if is_foreign(url) and url.partition(":")[0] not in own)
+        custom_schemes = source.plan.values.get("schemes", ())
+        urls = (url for entry in source.locations if isinstance(entry, tuple) for url in entry)
+        yield from (
+            url for url in urls if is_foreign(url) and url.partition(":")[0] not in custom_schemes
+        )
 
 
-def _with_lock(spec: JobSpec, plan: JobPlan, packages: Packages) -> None:
-    """Put the lock into the plan for recipes: a project's code may change while no version does."""
+def _add_lock_to_plan(spec: JobSpec, plan: JobPlan, packages: Packages) -> None:
+    """Store the package lock in the plan, so that the lock becomes part of the cache key.
+
+    Version numbers are not enough, because a project's code can change while its version does not.
+    """
     from peerdisco import jobpack
 
     if packages.follows_imports and "cache" in plan.values:
@@ -400,13 +449,16 @@ def _check_size(pack: bytes) -> None:
         )
 
 
-def _check(pack: bytes, inputs: int, packages: Packages | None) -> None:
-    """Raises BadJob or BadPack for a job that the nodes would refuse after the uploads."""
+def _check_before_upload(pack: bytes, inputs: int, packages: Packages | None) -> None:
+    """Raise BadJob or BadPack if the nodes would reject the job, before its files are uploaded."""
     from peerdisco import jobpack
 
     _check_size(pack)
     if inputs > INPUTS_MAX:
-        raise BadJob(f"the job has {inputs} inputs; the limit is {INPUTS_MAX}: join small files")
+        raise BadJob(
+            f"the job has {inputs} inputs; the limit is {INPUTS_MAX}. Combine small files into "
+            "larger ones"
+        )
     spec = jobpack.parse(pack, python=None).spec
     if packages is not None:
         packages.check(spec)
@@ -419,13 +471,13 @@ def _build(spec: JobSpec, functions: dict[str, Any], warnings: list[str]) -> byt
         return jobpack.build(spec, functions, warnings.append)
 
 
-def worker_pack(
+def build_worker_pack(
     program: str | Path,
     stages: Mapping[str, str],
     files: Iterable[str | Path],
     environment: Mapping[str, str],
 ) -> bytes:
-    """A Disco job pack with a program and the files that it needs. Raises BadJob."""
+    """Build a Disco job pack that contains a worker program and its files. Raises BadJob."""
     from peerdisco.foreign.packs import BadDiscoPack, build_disco, parse_disco
 
     paths = [Path(program), *map(Path, files)]

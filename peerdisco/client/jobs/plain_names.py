@@ -1,4 +1,4 @@
-"""Jobs by their plain name: the `name` that a program gave, without the suffix from `@` on."""
+"""Error messages for a job that was given by its plain name, without the `@` suffix."""
 
 from __future__ import annotations
 
@@ -19,20 +19,25 @@ def ask_for_full_name(name: str, jobs: Sequence[JobSummary]) -> str:
     heading = f"{len(jobs)} jobs are named {name!r}; pass the full name of one. The newest are:"
     if len(jobs) == 1:
         heading = f"a job is named {name!r}; pass its full name:"
-    return _listed(heading, jobs)
+    return _format_job_list(heading, jobs)
 
 
-def instead_of_shorthand(cluster: Cluster, name: str) -> str:
-    """Return an error message for `@` or `@?TEXT`, which only commands accept; else ''."""
+def explain_shorthand(cluster: Cluster, name: str) -> str:
+    """Return an error message if `name` is `@` or `@?TEXT`, which only the CLI accepts.
+
+    The message lists the matching jobs. The result is empty for other names, or if no job matches.
+    """
     if name.startswith("@"):
-        wanted = name[1:].removeprefix("?")
+        text = name[1:].removeprefix("?")
         with suppress(Refused, Unavailable):
-            if found := [job for job in cluster.jobs().jobs if wanted in job.name]:
-                return _listed("pass the full name of a job here. The newest are:", found)
+            if matches := [job for job in cluster.jobs().jobs if text in job.name]:
+                return _format_job_list(
+                    "pass the full name of a job here. The newest are:", matches
+                )
     return ""
 
 
-def _listed(heading: str, jobs: Sequence[JobSummary]) -> str:
+def _format_job_list(heading: str, jobs: Sequence[JobSummary]) -> str:
     lines = [
         f"  {listed_name(job)}  {with_failures(job.state.value, job)}, "
         f"submitted {moment(job.submitted_at)} UTC by {job.owner}"

@@ -1,7 +1,7 @@
-"""From the arguments of `Job.run` to a `JobPlan`: the job's stages and its checked options.
+"""Converts the arguments of `Job.run` to a `JobPlan`: the job's stages and validated options.
 
-Single options are described in `peerdisco/spec/job_options.py`; the rules that involve several are
-here. Nothing here talks to a cluster. Next: `packing.py`, which adds the inputs.
+`peerdisco/spec/job_options.py` defines the individual options, and this module checks the rules
+that involve several options. It never contacts a cluster. `packing.py` adds the inputs to the plan.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from peerdisco.client.errors import BadJob
 from peerdisco.client.jobs.calls import bind_options, warn_of_none_params
 from peerdisco.client.jobs.output import with_output
 from peerdisco.client.submitting.named_inputs import arguments_by_input
-from peerdisco.client.submitting.stages import accepts, described_stages, has_stages
+from peerdisco.client.submitting.stages import accepts, describe_stages, has_stages
 from peerdisco.client.warnings import did_you_mean, warn
 from peerdisco.messages import RunOptions
 from peerdisco.program.per_process import PerProcess
@@ -46,13 +46,13 @@ T = TypeVar("T")
 
 
 class JobPlan(NamedTuple):
-    """A job without its inputs.
+    """A job's stages, options and functions, before its inputs are resolved and uploaded.
 
     Attributes:
         values: The checked values of the options that are set, by name.
         functions: The functions and options that are pickled for the workers, by name.
         splits: Whether the first stage reads lines or rows, so that files may be split.
-        rows: The dialect of the tables, if the first stage reads rows.
+        rows: The CSV dialect, if the first stage reads rows.
         worker: The display name of the program, if a worker in another language runs the tasks.
         by_input: For each named input, the plan of a job that reads only that input.
     """
@@ -67,14 +67,14 @@ class JobPlan(NamedTuple):
 
     @property
     def reader(self) -> Any:
-        holder, key = self._place_of_reader()
+        holder, key = self._locate_reader()
         return holder.get(key)
 
     def set_reader(self, reader: Any) -> None:
-        holder, key = self._place_of_reader()
+        holder, key = self._locate_reader()
         holder[key] = reader
 
-    def _place_of_reader(self) -> tuple[dict[str, Any], str]:
+    def _locate_reader(self) -> tuple[dict[str, Any], str]:
         first = self.stages[0].name
         if "stages" in self.functions:
             return self.functions["stages"][first], "reader"
@@ -82,7 +82,7 @@ class JobPlan(NamedTuple):
 
     @property
     def mixes_encodings(self) -> bool:
-        return len({one.values.get("encoding") for one in self.by_input.values()}) > 1
+        return len({plan.values.get("encoding") for plan in self.by_input.values()}) > 1
 
     @property
     def options(self) -> RunOptions:
@@ -96,11 +96,11 @@ def takes_job_options(run: Callable[P, T]) -> Callable[P, T]:
     """
 
     @wraps(run)
-    def complete(*job: P.args, **given: P.kwargs) -> T:
-        for name in given.keys() - OPTIONS.keys():
+    def complete(*job: P.args, **keywords: P.kwargs) -> T:
+        for name in keywords.keys() - OPTIONS.keys():
             hint = did_you_mean(name, OPTIONS)
             raise TypeError(f"{run.__qualname__} has no argument {name!r}{hint}")
-        return run(*job, **collect_arguments(job[0], given))
+        return run(*job, **collect_arguments(job[0], keywords))
 
     # Python 3.13 removes the indentation of docstrings.
     text = (run.__doc__ or "").replace("\n        ", "\n").rstrip()
@@ -110,13 +110,13 @@ def takes_job_options(run: Callable[P, T]) -> Callable[P, T]:
 
 
 def collect_arguments(job: object, given: Mapping[str, Any]) -> dict[str, Any]:
-    """Return all arguments of a run: the given ones, else the job's attributes, else defaults.
+    """Return all arguments of `Job.run`, from `given`, the job's attributes and the defaults.
 
-    A job with a pipeline has no functions but those of its stages, so `map` and the like may be
-    attributes for other purposes.
+    Earlier sources take precedence. A pipeline job only uses the functions of its stages, so its
+    attributes such as `map` are ignored.
     """
     warn_of_ignored(job, given)
-    defaults = {name: one.default for name, one in OPTIONS.items()}
+    defaults = {name: option.default for name, option in OPTIONS.items()}
     arguments = {**defaults, **options_in(job, Source.CLASS, given), **given}
     if arguments["pipeline"] is not None:
         arguments |= {name: given.get(name) for name in CLASSIC_OPTIONS}
@@ -124,34 +124,37 @@ def collect_arguments(job: object, given: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def options_in(holder: object, source: Source, given: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the options that a job's attributes or a module's globals set, unless `given`.
+    """Return the options set by a job's attributes or a module's globals, except those in `given`.
 
-    Programs for the first release may use the names of later options for other things. So in a job
-    with a map or a reduce, such an attribute is left out with a warning if it is no valid option.
+    Programs written for the first release may use the names of later options for other purposes. In
+    a job with a map or reduce function, such an attribute is therefore skipped with a warning if
+    its value is not valid for the option.
     """
-    names = [name for name, one in OPTIONS.items() if source in one.sources and name not in given]
+    names = [
+        name for name, option in OPTIONS.items() if source in option.sources and name not in given
+    ]
     has_functions = any(given.get(name, getattr(holder, name, None)) for name in ("map", "reduce"))
     may_be_older = has_functions and not getattr(holder, "_is_disco_job", False)
-    found = {}
+    options = {}
     for name in names:
-        is_doubtful = may_be_older and OPTIONS[name].wire > 1
+        is_ambiguous = may_be_older and OPTIONS[name].wire > 1
         try:
             value = getattr(holder, name)
-            if is_doubtful:
+            if is_ambiguous:
                 _check_attribute(name, value)
         except AttributeError:
             continue
         except Exception as error:  # a property may raise, too
-            if not is_doubtful:
+            if not is_ambiguous:
                 raise
             warn(f"the job's {name} is not used as the option of that name: {error}")
         else:
-            found[name] = value
-    return found
+            options[name] = value
+    return options
 
 
 def warn_of_ignored(holder: object, given: Container[str]) -> None:
-    """Warn of a job's attributes, or a module's globals, that look like options but are none."""
+    """Warn about job attributes or module globals named after options that must be arguments."""
     for name in PASSED_ONLY:
         value = getattr_static(holder, name, None)
         if name in given or not isinstance(value, str | int | list | tuple | dict):
@@ -166,7 +169,7 @@ def warn_of_ignored(holder: object, given: Container[str]) -> None:
 
 
 def _check_attribute(name: str, value: Any) -> None:
-    """Raises BadOption for a value that cannot be meant as the option."""
+    """Raise BadOption if an attribute's value is not valid for the option with the same name."""
     if value is None or isinstance(value, Iterator):  # a check would consume an iterator
         return
     OPTIONS[name].check(name, value)
@@ -174,12 +177,12 @@ def _check_attribute(name: str, value: Any) -> None:
         raise BadOption(f"it has no (grouping, Stage) pairs: {value!r:.100}")
 
 
-def planned(arguments: Mapping[str, Any]) -> JobPlan:
-    """Make the plan of a job from its arguments, which may be incomplete. Raises BadJob."""
+def plan_job(arguments: Mapping[str, Any]) -> JobPlan:
+    """Validate a job's arguments, which may omit options, and return its plan. Raises BadJob."""
     try:
         named = arguments_by_input(arguments)
         plan = _plan_named(named) if named else _plan(arguments, {})
-        _check_listed(plan)
+        _check_stage_inputs(plan)
     except BadOption as error:
         raise BadJob(str(error)) from error.__cause__
     stages = with_output(plan.stages, plan.values)
@@ -189,16 +192,21 @@ def planned(arguments: Mapping[str, Any]) -> JobPlan:
     return plan._replace(stages=stages)
 
 
-def _check_listed(plan: JobPlan) -> None:
+def _check_stage_inputs(plan: JobPlan) -> None:
     for stage in plan.stages:
-        for one in stage.inputs:
-            if one.name not in plan.by_input:
-                raise BadJob(f"stage {stage.name!r} reads {one.name!r}, which is not in inputs")
+        for stage_input in stage.inputs:
+            if stage_input.name not in plan.by_input:
+                raise BadJob(
+                    f"stage {stage.name!r} reads {stage_input.name!r}, which is not in inputs"
+                )
 
 
 def _check_resume(values: Mapping[str, Any], stages: Sequence[str]) -> None:
     if "resume" in values and "runner" in values:
-        raise BadJob("a job with runner='inline' cannot resume: finished tasks are in the cluster")
+        raise BadJob(
+            "a job with runner='inline' cannot resume, because the finished tasks are stored in "
+            "the cluster"
+        )
     if (stage := values.get("recompute_from")) is None:
         return
     if stage not in stages:
@@ -213,10 +221,13 @@ def _plan_named(named: Mapping[str, Mapping[str, Any]]) -> JobPlan:
     checked_stages: dict[int, dict[str, Any]] = {}
     plans = {name: _plan(arguments, checked_stages) for name, arguments in named.items()}
     first = next(iter(plans.values()))
-    functions = {**first.functions, "by_input": {n: one.functions for n, one in plans.items()}}
-    for one in plans.values():  # the job stores these only once, not per input
-        one.functions.pop("params", None)
-        one.functions.pop("required_files", None)
+    functions = {
+        **first.functions,
+        "by_input": {input_name: plan.functions for input_name, plan in plans.items()},
+    }
+    for plan in plans.values():  # the job stores these only once, not per input
+        plan.functions.pop("params", None)
+        plan.functions.pop("required_files", None)
     return first._replace(functions=functions, by_input=plans)
 
 
@@ -229,13 +240,13 @@ def _plan(arguments: Mapping[str, Any], checked_stages: dict[int, dict[str, Any]
         plan = _plan_classic(arguments)
     if plan.options.max_failed_inputs and plan.stages[0].grouping is not Grouping.SPLIT:
         raise BadJob(
-            "max_failed_inputs needs a map, or a first stage with the grouping 'split': other "
-            "tasks read all inputs"
+            "max_failed_inputs needs a map, or a first stage with the grouping 'split', because "
+            "any other task reads all inputs at once"
         )
     if "cache_for" in plan.values and "cache" not in plan.values:
         warn("cache_for has no effect: the job has no cache=True")
     if "cache" in plan.values and plan.values.get("cache_for") == 0:
-        raise BadJob("cache_for must be above 0: to keep nothing, leave cache out")
+        raise BadJob("cache_for must be above 0. To cache nothing, remove the option cache")
     if plan.values.get("params") is None:
         warn_of_none_params(plan.functions)
     bind_options(plan.functions, plan.values.get("params"))
@@ -257,12 +268,13 @@ def _plan_pipeline(
     classic = [name for name in CLASSIC_OPTIONS if arguments.get(name) not in (None, ())]
     if classic and classic != ["partitions"]:
         raise BadJob(
-            f"a job with a pipeline cannot have {' and '.join(classic)}: its stages have the "
-            "functions"
+            f"a job with a pipeline cannot have {' and '.join(classic)}. Put the functions in its "
+            "stages instead"
         )
     values = checked(arguments)
-    stages, by_stage = described_stages(values["pipeline"], checked_stages)
-    for stage in stages[1:] if values.get("partitions") == AUTO else ():
+    stages, by_stage = describe_stages(values["pipeline"], checked_stages)
+    later_stages = stages[1:] if values.get("partitions") == AUTO else ()
+    for stage in later_stages:
         if stage.grouping is Grouping.GROUP_LABEL and stage.concurrent:
             raise BadJob(
                 f"stage {stage.name!r} cannot be concurrent: partitions='auto' sizes its tasks by "
@@ -272,19 +284,19 @@ def _plan_pipeline(
             by_stage[stage.name]["reads_range"] = True
     functions = {**sent_to(Destination.WORKER, values), "stages": by_stage}
     first = by_stage[stages[0].name]
-    if "inputs" in values and _is_ready_reader(first.get("input_stream", ())):
+    if "inputs" in values and _is_builtin_reader(first.get("input_stream", ())):
         (first["reader"],) = first.pop("input_stream")
         return JobPlan(
             stages,
             values,
             functions,
-            *_splits({"map": first["process"], "map_reader": first["reader"]}),
+            *_find_splitting({"map": first["process"], "map_reader": first["reader"]}),
         )
     return JobPlan(stages, values, functions, splits="input_stream" not in first)
 
 
-def _is_ready_reader(streams: Sequence[Any]) -> bool:
-    """Whether a chain is a single built-in reader, for which files can be split safely."""
+def _is_builtin_reader(streams: Sequence[Any]) -> bool:
+    """Return True if a stream chain is a single built-in reader, so files can be split safely."""
     from peerdisco.dataflow.reader_kinds import ReaderKind, kind_of  # its package loads zstandard
 
     return len(streams) == 1 and kind_of(streams[0]) is not ReaderKind.FILES
@@ -293,15 +305,16 @@ def _is_ready_reader(streams: Sequence[Any]) -> bool:
 def _plan_classic(arguments: Mapping[str, Any]) -> JobPlan:
     from peerdisco.jobpack import classic_stages
 
-    splits, rows = _splits(arguments)
+    splits, rows = _find_splitting(arguments)
     values = checked(_with_commands(arguments))
-    maps, reduces = "map" in values, "reduce" in values
+    has_map = "map" in values
+    has_reduce = "reduce" in values
     if is_total(sort := arguments.get("sort")):
         _check_total_order(values)
-        reduces, values["by_ranges"] = True, values.get("partitions", 0) not in (0, 1)
+        has_reduce, values["by_ranges"] = True, values.get("partitions", 0) not in (0, 1)
     elif sort and isinstance(sort, str):
         warn(f"sort={sort!r:.100} sorts each partition, as True does: did you mean 'total'?")
-    if not maps and not reduces:
+    if not has_map and not has_reduce:
         raise BadJob("a job needs a map or a reduce function, or a pipeline")
     inputs = values.get("input")
     if not isinstance(inputs, Sized) or len(inputs):  # with no inputs, they may never be called
@@ -309,12 +322,14 @@ def _plan_classic(arguments: Mapping[str, Any]) -> JobPlan:
     functions = sent_to(Destination.WORKER, values)
     if warnings := _unused_options(values):
         functions["warnings"] = warnings
-    stages = classic_stages(maps=maps, reduces=reduces, partitions=values.get("partitions", 0))
+    stages = classic_stages(
+        maps=has_map, reduces=has_reduce, partitions=values.get("partitions", 0)
+    )
     return JobPlan(stages, values, functions, splits, rows)
 
 
 def _check_total_order(values: Mapping[str, Any]) -> None:
-    """Raises BadJob for options with which the results would not be sorted as a whole."""
+    """Raise BadJob for options that are incompatible with `sort="total"`."""
     if "map" not in values:
         raise BadJob("sort='total' needs a map: for inputs of pairs, use functions.nop_map")
     if not is_total(values["sort"]):
@@ -335,8 +350,8 @@ def _unused_options(values: Mapping[str, Any]) -> tuple[str, ...]:
     )
 
 
-def _splits(arguments: Mapping[str, Any]) -> tuple[bool, Dialect | None]:
-    """Whether the files of a classic job may be split, and their dialect if they are tables."""
+def _find_splitting(arguments: Mapping[str, Any]) -> tuple[bool, Dialect | None]:
+    """Return whether a map/reduce job's input files can be split, and their CSV dialect, if any."""
     from peerdisco.dataflow.reader_kinds import splits_of  # its package loads zstandard
 
     splits, rows = splits_of(arguments.get("map_reader"))
@@ -355,23 +370,23 @@ def _with_commands(arguments: Mapping[str, Any]) -> Mapping[str, Any]:
 
 
 def _check_signatures(mapper: Any, reducer: Any) -> None:
-    """Raises BadJob for a function that cannot take the arguments that tasks pass."""
+    """Raise BadJob if the map or reduce function cannot accept the arguments that tasks pass."""
     if _is_plain(mapper) and not accepts(mapper, ("entry", "params")):
-        raise BadJob(f"map must take (entry, params){_about_self(mapper)}")
+        raise BadJob(f"map must take (entry, params){_hint_about_self(mapper)}")
     if _is_plain(reducer):
         out = ("out",) if takes_out(reducer) else ()
         if not accepts(reducer, ("iter", *out, "params")):
             forms = "(iter, params) or (iter, out, params)"
-            raise BadJob(f"reduce must take {forms}{_about_self(reducer)}")
+            raise BadJob(f"reduce must take {forms}{_hint_about_self(reducer)}")
 
 
 def _is_plain(function: Any) -> bool:
-    """Whether a callable is a plain function or method, whose signature can be trusted."""
+    """Return True for a plain function or method, whose signature can be trusted."""
     if isinstance(function, PerProcess):
         function = function.method
     function = getattr(function, "__func__", function)
     return isinstance(function, FunctionType) and not hasattr(function, "__signature__")
 
 
-def _about_self(function: Callable[..., Any]) -> str:
+def _hint_about_self(function: Callable[..., Any]) -> str:
     return " after self, or be a @staticmethod" if hasattr(function, "__self__") else ""

@@ -1,4 +1,4 @@
-"""Profiles of a job's tasks, as one `pstats.Stats`."""
+"""Merges the profiles of a job's tasks into one `pstats.Stats` object."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from typing import Any
 from peerdisco_common.codec import decode
 
 ProfileRow = tuple[str, int, str, int, int, float, float]
-"""File, line and name of a function; its primitive calls, calls, own and cumulative seconds."""
+"""A function's file, line, name, primitive calls, total calls, own time and cumulative time."""
 
 
 class _Profile:
@@ -22,10 +22,10 @@ class _Profile:
         }
 
     def create_stats(self) -> None:
-        """Does nothing: `stats` is complete."""
+        """Do nothing. `pstats.Stats` calls this method, but `stats` is already complete."""
 
 
-def merged(profiles: Iterable[bytes]) -> pstats.Stats:
-    """The sum of all profiles, sorted by cumulative time."""
-    found: Any = map(_Profile, profiles)
-    return pstats.Stats(*found).strip_dirs().sort_stats("cumulative")
+def merge_profiles(profiles: Iterable[bytes]) -> pstats.Stats:
+    """Return the sum of the encoded profiles, sorted by cumulative time."""
+    profilers: Any = map(_Profile, profiles)
+    return pstats.Stats(*profilers).strip_dirs().sort_stats("cumulative")

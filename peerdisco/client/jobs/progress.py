@@ -1,8 +1,9 @@
-"""Shows a job's progress: bars in a terminal or a notebook, elsewhere a line for each change.
+"""Shows a job's progress as bars in a terminal or notebook, or elsewhere as lines of text.
 
-Everything goes to standard error, so that it does not mix with the program's output. Only `json`
-writes to standard output, one job status per line. A job over items is shown in items, since its
-tasks are cut while it runs and their number says nothing of what is left.
+Progress is written to standard error, so that it does not mix with the program's output. Only the
+`json` display writes to standard output, one job status per line. A `peerdisco.map` job is measured
+in items, because its tasks are created while it runs and their number does not show how much is
+left.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 import msgspec
 
-from peerdisco.client.jobs.links import linked
+from peerdisco.client.jobs.links import link_to_job
 from peerdisco.spec.library_notes import PREPARING, differences_in
 from peerdisco.spec.warning_texts import ALWAYS_SHOWN, TASK_WARNING
 from peerdisco_common.bounded import BoundedDict
@@ -32,17 +33,17 @@ if TYPE_CHECKING:
     from peerdisco_common.rest.jobs import EventView, JobView, Said, StageView
 
 ITEM_LINES_PAUSE_S = 5.0
-"""Minimum time between two lines about items, whose counts change all the time."""
+"""The minimum time between two status lines about items, whose counts change constantly."""
 
 DIFFERENCES_REMEMBERED_MAX = 1000
 _shown_differences: BoundedDict[tuple[str, ...], None] = BoundedDict(DIFFERENCES_REMEMBERED_MAX)
-"""The warnings about library versions that were shown; every job of a program gets the same."""
+"""The library version differences already shown, which would otherwise repeat for every job."""
 
 _PRINTED = re.compile(r"MSG: \[[^]]*\] (.*)", re.DOTALL)
 
 
 class Display:
-    """Shows the statuses of one job."""
+    """The base class of progress displays, which show the successive statuses of one job."""
 
     poll_s = math.inf
     """The longest time between two updates that the display needs, even if nothing changes."""
@@ -55,28 +56,31 @@ class Display:
         """Hand the terminal back to the program until the next update."""
 
     def erase(self) -> None:
-        """Remove the display for good, if the terminal or notebook allows that."""
+        """Remove the display permanently, if the terminal or notebook allows it."""
         self.stop(erase=True)
 
 
 Show = bool | str | Display | None
-"""False: nothing. True: text. "nocolor": lines. "json": JSON. None: as PEERDISCO_SHOW says,
-or else Disco's DISCO_EVENTS. Datasets may also pass a ready-made display."""
+"""The `show` argument, which selects a progress display.
+
+False shows nothing, True shows bars or lines, "nocolor" shows lines, and "json" prints JSON. None
+defers to PEERDISCO_SHOW, and then to Disco's DISCO_EVENTS. Datasets may also pass a `Display`.
+"""
 
 
 @contextmanager
 def display(show: Show, host: object = None) -> Iterator[Display | None]:
     """Yield the display that `show` asks for, or None, and stop it at the end of the block."""
-    shown = new_display(show, host)
+    progress = new_display(show, host)
     try:
-        yield shown
+        yield progress
     finally:
-        if shown is not None:
-            shown.stop()
+        if progress is not None:
+            progress.stop()
 
 
 def new_display(show: Show, host: object = None, *, default: bool = False) -> Display | None:
-    """Make the display that `show` asks for; None defers to the environment, then to `default`."""
+    """Create the display that `show` selects. None defers to the environment, then to `default`."""
     if isinstance(show, Display):
         return show
     configured = os.environ.get("PEERDISCO_SHOW", os.environ.get("DISCO_EVENTS", default))
@@ -92,7 +96,7 @@ def new_display(show: Show, host: object = None, *, default: bool = False) -> Di
 
 
 def is_interactive() -> bool:
-    """Whether standard error is a terminal, or the program runs in a notebook."""
+    """Return True if standard error is a terminal, or if the program runs in a notebook."""
     return _in_notebook() or (sys.stderr is not None and sys.stderr.isatty())
 
 
@@ -102,7 +106,7 @@ def is_at_prompt() -> bool:
 
 
 def show_step(text: str) -> None:
-    """In a terminal or a notebook, say what this program does for the next seconds."""
+    """Print a note about a slow client-side step, but only in a terminal or notebook."""
     if is_interactive():
         sys.stderr.write(f"peerdisco: {escape_line(text)}\n")
         sys.stderr.flush()
@@ -110,18 +114,18 @@ def show_step(text: str) -> None:
 
 def printed_in(event: EventView | Said) -> str | None:
     """Return the line that a task has printed, or None for any other event."""
-    found = _PRINTED.fullmatch(event.text)
-    return found[1] if found else None
+    match = _PRINTED.fullmatch(event.text)
+    return match[1] if match else None
 
 
 def show_printed(events: Iterable[EventView]) -> None:
-    """Write the lines that tasks have printed, each distinct line once."""
-    for line in dict.fromkeys(one for one in map(printed_in, events) if one is not None):
+    """Write each distinct line that tasks have printed to standard error."""
+    for line in dict.fromkeys(text for text in map(printed_in, events) if text is not None):
         sys.stderr.write(for_stream(line, sys.stderr) + "\n")
 
 
 def show_warnings(events: Iterable[EventView]) -> None:
-    """Write the warnings of tasks, but not those about failures that the job has overcome."""
+    """Write the tasks' warnings to standard error, omitting those about retried failures."""
     write_warnings(event.text for event in events if event.node and TASK_WARNING.match(event.text))
 
 
@@ -139,7 +143,7 @@ def show_forecasts(job: JobView, shown: Container[str]) -> None:
 
 
 def show_new(job: str, warnings: Iterable[str], shown: Container[str]) -> None:
-    """Write those of a job's warnings that were not shown yet."""
+    """Write a job's warnings to standard error, except those in `shown`."""
     for text in warnings:
         rows = differences_in(text)
         if text in shown or (rows and all(row in _shown_differences for row in rows)):
@@ -150,7 +154,7 @@ def show_new(job: str, warnings: Iterable[str], shown: Container[str]) -> None:
 
 
 class JsonLines(Display):
-    """One JSON object for each status, on standard output."""
+    """A display that writes each job status to standard output as one line of JSON."""
 
     def update(self, job: JobView) -> None:
         sys.stdout.write(msgspec.json.encode(job).decode() + "\n")
@@ -158,11 +162,11 @@ class JsonLines(Display):
 
 
 class Lines(Display):
-    """One line for each change of the job's state or of its task counts."""
+    """A display that writes a line whenever the job's state or task counts change."""
 
     def __init__(self) -> None:
         self._last = ""
-        self._hint = ""
+        self._failure_hint = ""
         self._pace = _Pace()
         self._items_due = -math.inf
 
@@ -171,8 +175,8 @@ class Lines(Display):
             sys.stderr.write(f"{job.name}\n")
         line = f"Status: {_items_status(job) if job.items else _tasks_status(job)}"
         line += f"; {escape_line(job.preparing)}" if job.preparing else ""
-        line += "".join(f"; {one}" for one in _calls_of(job))
-        pace = self._pace.of(job)
+        line += "".join(f"; {calls}" for calls in _describe_calls(job))
+        pace = self._pace.describe(job)
         if job.items or job.calls:
             if not job.state.is_final and time.monotonic() < self._items_due:
                 return
@@ -181,28 +185,28 @@ class Lines(Display):
             sys.stderr.write(", ".join([line, *pace]) + "\n")
             sys.stderr.flush()
         self._last = line
-        if not self._hint and (hint := _hint(job)):
+        if not self._failure_hint and (hint := _failure_hint(job)):
             sys.stderr.write(hint + "\n")
-            self._hint = hint
+            self._failure_hint = hint
 
 
 class Bars(Display):
-    """One bar for each stage."""
+    """A terminal display with one progress bar per stage."""
 
     def __init__(self) -> None:
         self._progress: Any = None
         self._bars: dict[str, TaskID] = {}
         self._printed: list[str] = []
-        """The lines above the bars: the job's name, and a hint."""
+        """The lines already printed above the bars: the job's name and a hint about failures."""
         self._pace = _Pace()
 
     def update(self, job: JobView) -> None:
         progress = self._progress = self._progress or _new_progress()
-        for line in (job.name, _hint(job)):
+        for line in (job.name, _failure_hint(job)):
             if line and line not in self._printed:
                 progress.console.print(line, highlight=False, markup=False, soft_wrap=True)
                 self._printed.append(line)
-        bars = _bars_of(job, self._pace)
+        bars = _build_bars(job, self._pace)
         for name in self._bars.keys() - {bar.name for bar in bars}:
             progress.remove_task(self._bars.pop(name))
         for bar in bars:
@@ -219,18 +223,20 @@ class Bars(Display):
                 completed=bar.done,
                 note=", ".join(notes),
             )
-        progress.notes = _calls_of(job)
+        progress.notes = _describe_calls(job)
         progress.start()
 
     def stop(self, *, erase: bool = False) -> None:
-        progress, self._progress, self._bars = self._progress, None, {}
+        progress = self._progress
+        self._progress = None
+        self._bars = {}
         if progress is not None:
             progress.live.transient = erase
             progress.stop()
 
 
 class Notebook(Display):
-    """One bar for each stage, below the cell of a notebook; `host` is what runs the job."""
+    """A notebook display with one progress bar per stage. `host` is the job's `JobHost`."""
 
     def __init__(self, host: object) -> None:
         from IPython.display import display  # every notebook has it
@@ -246,13 +252,15 @@ class Notebook(Display):
         from peerdisco_common.display import job_state, with_failures
 
         text = f"{job.name}: {with_failures(job.state.value, job)}"
-        title = linked(job.name, job.name, self._host)
+        title = link_to_job(job.name, job.name, self._host)
         title += escape(f": {with_failures(job_state(job), job)}")
-        rows = "".join(map(_row, _bars_of(job, self._pace)))
-        rows += "".join(f"<tr><td colspan=3>{escape(one)}</td></tr>" for one in _calls_of(job))
+        rows = "".join(map(_format_html_row, _build_bars(job, self._pace)))
+        rows += "".join(
+            f"<tr><td colspan=3>{escape(line)}</td></tr>" for line in _describe_calls(job)
+        )
         content = {
             "text/plain": text,
-            "text/html": f"<div>{title}<br>{escape(_hint(job))}<table>{rows}</table></div>",
+            "text/html": f"<div>{title}<br>{escape(_failure_hint(job))}<table>{rows}</table></div>",
         }
         if self._shown is None:
             self._shown = self._display(content, raw=True, display_id=True)
@@ -265,17 +273,18 @@ class Notebook(Display):
 
 
 class _Pace:
-    """The rate of a job's items since this program first saw it run, and the time that is left.
+    """Estimates a job's item rate and remaining time.
 
-    The rate is the mean over all that time, since slow items end in waves with gaps between them.
+    The rate is averaged over the whole time since this program first saw the job running, because
+    slow items finish in bursts.
     """
 
     def __init__(self) -> None:
         self._since = -math.inf
         self._done_then: int | None = None
 
-    def of(self, job: JobView) -> list[str]:
-        """Format the rate and the time left; empty while unknown, or for a job without items."""
+    def describe(self, job: JobView) -> list[str]:
+        """Return the formatted rate and remaining time, or [] if they are not available."""
         from peerdisco_common.display import rate
 
         if not job.items or (job.calls and not job.state.is_final):  # these have their own line
@@ -300,27 +309,30 @@ class _Bar(NamedTuple):
     notes: list[str]
 
 
-def _bars_of(job: JobView, pace: _Pace) -> list[_Bar]:
+def _build_bars(job: JobView, pace: _Pace) -> list[_Bar]:
     """Return a bar for each stage, or one for the job's items, plus one while nodes prepare."""
     step = escape_line(job.preparing.removeprefix(PREPARING))
     preparing = [_Bar("environment", 0, 0, [step])] if step else []
     if job.items:
-        notes = [*_nonzero(failed=job.items_failed + job.commands_failed), *pace.of(job)]
+        notes = [
+            *_format_nonzero(failed=job.items_failed + job.commands_failed),
+            *pace.describe(job),
+        ]
         return [_Bar("items", job.items_done, job.items, notes), *preparing]
     bars = [
         _Bar(
-            one.name,
-            one.done,
-            one.total,
-            [f"{one.reused} reused"] * may_reuse(job)
-            + _nonzero(running=one.running, failed=one.failed),
+            stage.name,
+            stage.done,
+            stage.total,
+            [f"{stage.reused} reused"] * may_reuse(job)
+            + _format_nonzero(running=stage.running, failed=stage.failed),
         )
-        for one in (*job.sampling, *job.stages)
+        for stage in (*job.sampling, *job.stages)
     ]
     return bars + preparing
 
 
-def _calls_of(job: JobView) -> list[str]:
+def _describe_calls(job: JobView) -> list[str]:
     from peerdisco_common.display import call_tally
 
     lines = []
@@ -331,45 +343,45 @@ def _calls_of(job: JobView) -> list[str]:
     return lines
 
 
-def _nonzero(**counts: int) -> list[str]:
+def _format_nonzero(**counts: int) -> list[str]:
     return [f"{count} {word}" for word, count in counts.items() if count]
 
 
 def _items_status(job: JobView) -> str:
     from peerdisco_common.display import item_tally
 
-    return f"{_state(job)}, {item_tally(job)}" if job.state.is_final else item_tally(job)
+    return f"{_format_state(job)}, {item_tally(job)}" if job.state.is_final else item_tally(job)
 
 
-def _state(job: JobView) -> str:
+def _format_state(job: JobView) -> str:
     from peerdisco_common.display import job_state
 
     return job_state(job, is_terminal=sys.stderr.isatty())
 
 
 def _tasks_status(job: JobView) -> str:
-    status = _state(job)
+    status = _format_state(job)
     stages = () if job.state.is_final else job.sampling or job.stages
     for number, stage in enumerate(stages):
         if stage.total and (stage.running or stage.done or stage.failed):
-            status = _counts(stage)
-            busy = [one for one in stages[:number] if one.running or one.waiting]
+            status = _format_counts(stage)
+            busy = [earlier for earlier in stages[:number] if earlier.running or earlier.waiting]
             if busy and stage.pending:  # as when lost outputs are made again
-                status += f"; waits for {_counts(busy[0])}"
+                status += f"; waits for {_format_counts(busy[0])}"
     if job.state.is_final and may_reuse(job):
         status += f", {reuse_tally(job)}"
     return status
 
 
 def may_reuse(job: JobView) -> bool:
-    """Whether a job has a cache, or resumes the tasks of another one."""
+    """Return True if a job can reuse tasks, because it has `cache` or resumes another job."""
     return not job.items and (bool(job.resumes) or job.cache_changes is not None)
 
 
 def why_nothing_resumed(job: JobView) -> str:
-    """A sentence for a job that has succeeded without any task of the one that it resumes."""
-    is_afresh = job.state.value == "ready" and not any(stage.reused for stage in job.stages)
-    if not job.resumes or job.items or not is_afresh:
+    """Return an explanation if a job with `resume` succeeded but reused no task, or else ''."""
+    reused_nothing = job.state.value == "ready" and not any(stage.reused for stage in job.stages)
+    if not job.resumes or job.items or not reused_nothing:
         return ""
     return (
         f"nothing was taken over from {job.resumes}: that needs inputs with the same content and "
@@ -378,19 +390,19 @@ def why_nothing_resumed(job: JobView) -> str:
 
 
 def reuse_tally(job: JobView) -> str:
-    """Say how many tasks of a job were reused, and how many have run."""
+    """Return a phrase with the numbers of tasks that a job reused and ran."""
     reused = sum(stage.reused for stage in job.stages)
     return f"{plural(reused, 'task')} reused, {job.tasks_done - reused} run"
 
 
-def _counts(stage: StageView) -> str:
+def _format_counts(stage: StageView) -> str:
     return (
         f"[{escape_line(stage.name)}] {stage.pending} pending, {stage.waiting} waiting, "
         f"{stage.running} running, {stage.done} done, {stage.failed} failed"
     ) + (f", {stage.reused} reused" if stage.reused else "")
 
 
-def _row(bar: _Bar) -> str:
+def _format_html_row(bar: _Bar) -> str:
     from html import escape
 
     counts = ", ".join([f"{bar.done}/{bar.total}", *map(escape, bar.notes)])
@@ -408,8 +420,8 @@ def _ipython_shell() -> object:
     return getattr(sys.modules.get("IPython"), "get_ipython", lambda: None)()
 
 
-def _hint(job: JobView) -> str:
-    """Say where to find the events of a running job with failed attempts; else return ''."""
+def _failure_hint(job: JobView) -> str:
+    """Return a hint about where to find a running job's failed attempts, or '' if it has none."""
     if job.state.is_final or not any(stage.failed for stage in job.stages):
         return ""
     return f"Some attempts failed and are being retried; see `peerdisco job events {job.name}`."
@@ -448,6 +460,6 @@ def _new_progress() -> Any:
 
         def get_renderables(self) -> Iterable[Any]:
             yield from super().get_renderables()
-            yield from (Text(one, style="dim") for one in self.notes)
+            yield from (Text(note, style="dim") for note in self.notes)
 
     return WithNotes(*columns, console=console, redirect_stdout=is_shared)

@@ -1,4 +1,4 @@
-"""What a user at a prompt or in a notebook sees while a dataset's action waits for its job."""
+"""The progress display of a dataset action at an interactive prompt or in a notebook."""
 
 from __future__ import annotations
 
@@ -22,11 +22,11 @@ from peerdisco_common.rest.jobs import JobView, Said
 from peerdisco_common.terminal import escape_line
 
 BRIEF_S = 1.0
-"""The progress of a job that succeeds this quickly is erased, so that the result stands alone."""
+"""If a job succeeds within this time, its progress is erased so that only the result remains."""
 QUEUED_S = 2.0
 """How long a job may wait for a slot before the user is told which jobs occupy the slots."""
 OTHER_JOBS_MAX = 10
-"""The number of other active jobs whose status is requested to find those that run tasks."""
+"""The maximum number of other active jobs to query when looking for those that occupy slots."""
 
 
 class PromptDisplay(Display):

@@ -1,8 +1,9 @@
-"""The recipes of a job with `cache`: for each stage, a hash of all that makes its outputs.
+"""Computes the cache key of each stage of a job with `cache`.
 
-An option counts unless `NOT_IN_KEY` names it, so forgetting a new one costs time, never a wrong
-result. Inputs are added by the coordinator (`coordination/state/task_keys.py`), and values are
-hashed by `program/fingerprint.py`.
+A stage's key, called its recipe, is a hash of everything that determines the stage's output. Every
+option is included unless `NOT_IN_KEY` lists it, so overlooking a new option can cause a cache miss
+but never a wrong result. The coordinator adds each task's inputs to the key
+(`node/coordination/state/task_keys.py`), and `program/fingerprint.py` hashes the values.
 """
 
 from __future__ import annotations
@@ -47,13 +48,13 @@ from peerdisco_common.codec import BadMessage
 CACHE_S = 7 * 86_400.0
 """The default of `cache_for`."""
 AUTO_LABELS = 256
-"""The fixed number of labels of a cached job with `partitions="auto"`.
+"""The fixed number of labels (hash buckets) of a cached job with `partitions="auto"`.
 
-A map's output must not depend on the number of inputs. A count with a combiner took 4 % more CPU
-than with 64 labels, and with 1024 a fifth more.
+The number is fixed because a map's output must not depend on the number of inputs. Compared with 64
+labels, a count with a combiner took 4% more CPU time with 256 labels, and 20% more with 1,024.
 """
 DETAILS_MAX = 100
-"""The maximum number of a stage's functions and globals that can be named as a miss's cause."""
+"""How many of a stage's functions and globals are hashed separately to explain cache misses."""
 
 NOT_IN_KEY = frozenset(
     {
@@ -66,12 +67,12 @@ NOT_IN_KEY = frozenset(
         *("cache", "cache_for", "resume", "recompute_from", "resumable_for"),
     }
 )
-"""The options that do not change what a task writes, if it succeeds."""
+"""The options that do not affect the output of a successful task."""
 OF_RESULTS = frozenset({"output", "output_format", "output_columns", "temporary"})
 """The options that affect only the last stage."""
-_TAKEN_APART = frozenset({"pipeline", STAGES, "by_input", DISCO_PACK})
-_READING = ("reader", "input_stream")
-"""What the first stage has for each named input, whichever stage reads it."""
+_HASHED_IN_PARTS = frozenset({"pipeline", STAGES, "by_input", DISCO_PACK})
+_READER_OPTIONS = ("reader", "input_stream")
+"""The options that the first stage stores for each named input, whichever stage reads the input."""
 
 _SPARE_ATTRIBUTES = frozenset(
     {name for name, option in OPTIONS.items() if Source.CLASS in option.sources}
@@ -83,13 +84,17 @@ _SPARE_ATTRIBUTES = frozenset(
 
 
 def with_recipes(spec: JobSpec, plan: JobPlan) -> JobSpec:
-    """Add the recipes to the spec of a job with `cache`. Needs `PICKLING` held; raises BadJob."""
+    """Return the spec with each stage's cache key added.
+
+    Hold `PICKLING` when calling. Raises BadJob.
+    """
     modules = find_own_modules()
     while True:
         with own_modules_by_value(modules):
             recipes = tuple(_Recipes(spec, plan))
         # Hashing loads what the functions import, which is sent too: repeat until nothing is new.
-        before, modules = modules, find_own_modules()
+        before = modules
+        modules = find_own_modules()
         if modules == before:
             break
     reuse = msgspec.structs.replace(
@@ -102,7 +107,11 @@ def with_recipes(spec: JobSpec, plan: JobPlan) -> JobSpec:
 
 
 def cut_as_cached(cluster: Cluster, spec: JobSpec) -> tuple[JobSpec, tuple[Cut, ...]]:
-    """Adopt the labels, and return the cuts, of the last resuming job that used this cache."""
+    """Reuse the partitioning of the last resuming job that wrote to this job's cache.
+
+    Return the spec with that job's number of labels, and the way in which that job split its
+    inputs.
+    """
     assert spec.reuse is not None
     with suppress(Refused, Unavailable, KeyError, ValueError, BadMessage):  # usually none is stored
         labels, cuts = labels_and_cuts(cluster.attributes(cache_tag(spec, 0))[CUTS])
@@ -112,83 +121,109 @@ def cut_as_cached(cluster: Cluster, spec: JobSpec) -> tuple[JobSpec, tuple[Cut, 
 
 
 class _Recipes:
-    """The recipes of a job's stages, except for the stage that commits an `output`."""
+    """Iterates over the cache keys of a job's stages, except the one that commits an `output`."""
 
     def __init__(self, spec: JobSpec, plan: JobPlan) -> None:
-        self._spec, self._plan = spec, plan
+        self._spec = spec
+        self._plan = plan
         self._stages = spec.stages[:-1] if spec.output else spec.stages
-        self._word = word if isinstance(word := plan.values["cache"], str) else ""
-        self._known: dict[tuple[int, bool], tuple[object, Fingerprint]] = {}
+        cache = plan.values["cache"]
+        self._version_label = cache if isinstance(cache, str) else ""
+        """The user's version string, as in `cache="v1"`, which replaces the hash of the code."""
+        self._fingerprints: dict[tuple[int, bool], tuple[object, Fingerprint]] = {}
         self._places = package_places()
 
     def __iter__(self) -> Iterator[Recipe]:
-        before = ""
+        digest = ""
         for number, stage in enumerate(self._stages):
-            parts = self._parts(number)
+            parts = self._hash_parts(number)
             # Records bring their classes along, so the same bytes do not mean the same behaviour.
-            parts |= {"the stage before": before} if before else {}
-            before = _hash((stage.name, sorted(parts.items())), size=32)
+            parts |= {"the stage before": digest} if digest else {}
+            digest = _hash((stage.name, sorted(parts.items())), size=32)
             parts.pop("sharing")
-            details = () if self._word else islice(self._details(number), DETAILS_MAX)
-            yield Recipe(before, (*parts.items(), *details))
-        _check_names(_sent_classes(one for _, one in self._known.values()))
+            details = () if self._version_label else islice(self._hash_details(number), DETAILS_MAX)
+            yield Recipe(digest, (*parts.items(), *details))
+        _check_names(_sent_classes(fingerprint for _, fingerprint in self._fingerprints.values()))
 
-    def _parts(self, number: int) -> dict[str, str]:
-        values = self._values(number)
-        if number == 0 and not self._word and (classes := self._later_classes()):
+    def _hash_parts(self, number: int) -> dict[str, str]:
+        """Return the hash of each component of a stage's key, by the name that users see."""
+        values = self._collect_values(number)
+        if number == 0 and not self._version_label and (classes := self._later_classes()):
             values["the classes of later stages"] = classes
-        whole = [self._fingerprint(*item) for item in values.items()]
-        if any(one.is_open for one in whole):  # a worker has all stages' functions loaded
+        with_code = [self._fingerprint(*item) for item in values.items()]
+        if any(
+            fingerprint.is_open for fingerprint in with_code
+        ):  # a worker has all stages' functions loaded
             for other in range(len(self._stages)):
-                values = self._values(other) | values
-            whole = [self._fingerprint(*item) for item in values.items()]
-        for name, one in zip(values, whole, strict=True):
-            if one.unloaded and not self._word:
+                values = self._collect_values(other) | values
+            with_code = [self._fingerprint(*item) for item in values.items()]
+        for name, fingerprint in zip(values, with_code, strict=True):
+            if fingerprint.unloaded and not self._version_label:
                 raise BadJob(
                     f"cannot make a cache key of the job's {name}: it imports your module "
-                    f"{one.unloaded[0]}, whose import fails on this machine. Fix that, or name "
-                    "the code's version yourself, as in cache='v1'"
+                    f"{fingerprint.unloaded[0]}, whose import fails on this machine. Fix the "
+                    "import, or give the code a version yourself, as in cache='v1'"
                 )
-        counted = [self._fingerprint(*one, with_code=not self._word) for one in values.items()]
-        parts = {name: one.digest.hex()[:32] for name, one in zip(values, counted, strict=True)}
-        further = {
-            "sharing": shared_objects(counted),
-            **self._place(number),
+        in_key = [
+            self._fingerprint(*item, with_code=not self._version_label) for item in values.items()
+        ]
+        parts = {
+            name: fingerprint.digest.hex()[:32]
+            for name, fingerprint in zip(values, in_key, strict=True)
+        }
+        context = {
+            "sharing": shared_objects(in_key),
+            **self._describe_context(number),
             **dict(self._worker_files()),
-            **dict(_package_files(whole, self._places, with_code=not self._word)),
-            **{f"the library {name}": one for name, one in _versions(whole, values).items()},
+            **dict(_package_files(with_code, self._places, with_code=not self._version_label)),
+            **{
+                f"the library {name}": version
+                for name, version in _library_versions(with_code, values).items()
+            },
             "Python": self._spec.python,
             "peerdisco": own_build(),  # the client's; nodes compare theirs in `restore_or_run.py`
         }
-        if self._word:  # other users and jobs may use the same word
-            further["cache"] = self._word, self._spec.owner, self._spec.name.partition("@")[0]
-        return parts | {name: _hash(value) for name, value in further.items()}
+        if self._version_label:  # other users and jobs may use the same version string
+            context["cache"] = (
+                self._version_label,
+                self._spec.owner,
+                self._spec.name.partition("@")[0],
+            )
+        return parts | {name: _hash(value) for name, value in context.items()}
 
-    def _details(self, number: int) -> Iterator[tuple[str, str]]:
+    def _hash_details(self, number: int) -> Iterator[tuple[str, str]]:
         """Yield a hash of each global and function, so that a cache miss can name its cause."""
-        found: dict[str, list[object]] = {}
-        for item in self._values(number).items():
-            one = self._fingerprint(*item)
-            for name, value in one.globals.items():
+        details: dict[str, list[object]] = {}
+        for item in self._collect_values(number).items():
+            fingerprint = self._fingerprint(*item)
+            for name, value in fingerprint.globals.items():
                 if not isinstance(value, FunctionType | type | ModuleType | Future):
-                    found[f"the global {name}"] = [value]
-            for function in one.contents.own_functions():
+                    details[f"the global {name}"] = [value]
+            for function in fingerprint.contents.own_functions():
                 name = f"the code of {function.__qualname__}"
-                found.setdefault(name, []).append(function.__code__)
-        for name, values in found.items():
+                details.setdefault(name, []).append(function.__code__)
+        for name, values in details.items():
             with suppress(Unkeyable):  # a value may hold the job, with unhashable attributes
                 yield name, Fingerprint(values, with_code=False).digest[:8].hex()
 
-    def _values(self, number: int) -> dict[str, Any]:
+    def _collect_values(self, number: int) -> dict[str, Any]:
         """Return the functions and options of a stage, by the names that users see."""
         plan = self._plan
         values = dict(self._options(plan, number))
-        reading = ["encoding", *(f"{one} of stage {self._stages[0].name!r}" for one in _READING)]
-        if is_spread := bool(read_later(self._stages)):  # the job's are those of its first input
-            values = {key: value for key, value in values.items() if key not in reading}
-        for name, one in plan.by_input.items():
-            for key, value in self._options(one, 0) if may_read(self._stages, number, name) else ():
-                if key in reading if is_spread else key not in ("params", "required_files"):
+        first_stage = self._stages[0].name
+        reader_keys = ["encoding", *(f"{key} of stage {first_stage!r}" for key in _READER_OPTIONS)]
+        later_stages_read = bool(read_later(self._stages))
+        if later_stages_read:  # The job's own reader options are those of its first input.
+            values = {key: value for key, value in values.items() if key not in reader_keys}
+        for name, input_plan in plan.by_input.items():
+            if not may_read(self._stages, number, name):
+                continue
+            for key, value in self._options(input_plan, 0):
+                if later_stages_read:
+                    is_included = key in reader_keys
+                else:
+                    is_included = key not in ("params", "required_files")
+                if is_included:
                     values[f"{key} of the input {name!r}"] = value
         if "required_files" in values:
             values["required_files"] = dict(sorted(values["required_files"].items()))
@@ -198,19 +233,20 @@ class _Recipes:
         return values
 
     def _later_classes(self) -> tuple[type, ...]:
-        """Return the classes that only later stages name; the first stage's input may hold them."""
+        """Return the classes used only by later stages, which may occur in the job's input."""
         first, *later = (
-            _sent_classes(self._fingerprint(*item) for item in self._values(number).items())
+            _sent_classes(self._fingerprint(*item) for item in self._collect_values(number).items())
             for number in range(len(self._stages))
         )
         known = set(map(id, first))
         return tuple(kind for kinds in later for kind in kinds if id(kind) not in known)
 
     def _options(self, plan: JobPlan, number: int) -> Iterator[tuple[str, Any]]:
-        stage, is_last = self._stages[number].name, number == len(self._stages) - 1
+        stage = self._stages[number].name
+        is_last = number == len(self._stages) - 1
         for name, value in (plan.values | plan.functions).items():
             option = OPTIONS.get(name)
-            if name in NOT_IN_KEY | _TAKEN_APART or (name in OF_RESULTS and not is_last):
+            if name in NOT_IN_KEY | _HASHED_IN_PARTS or (name in OF_RESULTS and not is_last):
                 continue
             if option is None or option.stage in ("", stage):
                 yield name, value
@@ -219,11 +255,14 @@ class _Recipes:
         for name, value in plan.functions.get(STAGES, {}).get(stage, {}).items():
             yield f"{name} of stage {stage!r}", value
 
-    def _place(self, number: int) -> dict[str, object]:
-        """Return what else in the job affects a stage's tasks; see `worker/tasks.py`."""
-        functions, stage = self._plan.functions, self._stages[number]
+    def _describe_context(self, number: int) -> dict[str, object]:
+        """Return the job-wide properties that affect a stage's output. See `worker/tasks.py`."""
+        functions = self._plan.functions
+        stage = self._stages[number]
         holders = [functions, *functions.get(STAGES, {}).values()]
-        has_own_format = any(name.endswith("output_stream") for one in holders for name in one)
+        has_own_format = any(
+            name.endswith("output_stream") for holder in holders for name in holder
+        )
         by_lines = isinstance(functions.get("reduce"), ReduceCommand)
         return {
             "the stages": (
@@ -234,7 +273,10 @@ class _Recipes:
         }
 
     def _worker_files(self) -> Iterator[tuple[str, object]]:
-        """Yield the parts of a foreign worker; a `cache` string stands in for its program."""
+        """Yield the key components of a non-Python worker.
+
+        A `cache` string replaces its program.
+        """
         if (data := self._plan.values.get(DISCO_PACK)) is None:
             return
         from zipfile import ZipFile
@@ -242,26 +284,28 @@ class _Recipes:
         from peerdisco.foreign.packs import parse_disco
 
         pack = parse_disco(data)
-        yield "the worker", (pack.worker, [one.name for one in pack.stages])
+        yield "the worker", (pack.worker, [stage.name for stage in pack.stages])
         yield "the worker's environment", sorted(pack.environment.items())
         with ZipFile(io.BytesIO(pack.home)) as home:
             files = {str(PurePosixPath(name)): home.read(name) for name in sorted(home.namelist())}
         program = files.pop(str(PurePosixPath(pack.worker)), None)
-        yield "the worker's program", None if self._word else program
+        yield "the worker's program", None if self._version_label else program
         yield "the worker's files", files
 
     def _fingerprint(self, name: str, value: object, *, with_code: bool = True) -> Fingerprint:
-        if (key := (id(value), with_code)) not in self._known:
+        if (key := (id(value), with_code)) not in self._fingerprints:
             spare = self._spare if with_code else self._fingerprint(name, value).unread()
             try:
-                made = Fingerprint(value, with_code=with_code, spare=spare, sought=self._places)
-                self._known[key] = value, made
+                fingerprint = Fingerprint(
+                    value, with_code=with_code, spare=spare, sought=self._places
+                )
+                self._fingerprints[key] = value, fingerprint
             except Unkeyable as error:
                 raise BadJob(
-                    f"cannot make a cache key of the job's {name}: {error}. Only what can be "
-                    "pickled has a key: create such an object inside the function"
+                    f"cannot make a cache key of the job's {name}: {error}. A cache key can only "
+                    "include values that can be pickled, so create this object inside the function"
                 ) from error.__cause__
-        return self._known[key][1]
+        return self._fingerprints[key][1]
 
     @cached_property
     def _spare(self) -> Spare:
@@ -269,60 +313,75 @@ class _Recipes:
 
 
 def find_spare_attributes(plan: JobPlan) -> Spare:
-    """Return the attributes to leave out of hashes if the job's functions are its own methods."""
+    """Return the job attributes to omit from hashes if a job's functions are its own methods."""
     functions = plan.functions
     for holder in (functions, *functions.get(STAGES, {}).values()):
-        for job in (getattr(one, "__self__", None) for one in holder.values() if callable(one)):
+        for job in (
+            getattr(value, "__self__", None) for value in holder.values() if callable(value)
+        ):
             if issubclass(job if isinstance(job, type) else type(job), Future):
                 return Spare(job, _SPARE_ATTRIBUTES)
     return Spare()
 
 
 def _sent_classes(fingerprints: Iterable[Fingerprint]) -> list[type]:
-    found = (one.contents.definitions.values() for one in fingerprints)
-    return list(filter(is_sent, chain.from_iterable(found)))
+    definitions = (fingerprint.contents.definitions.values() for fingerprint in fingerprints)
+    return list(filter(is_sent, chain.from_iterable(definitions)))
 
 
 def _check_names(classes: Iterable[type]) -> None:
-    """Raises BadJob if a cached record of one class could be taken for one of another."""
+    """Raise BadJob if two classes have the same name, so that cached records could confuse them."""
     seen: dict[str, type] = {}
     for kind in classes:
         if seen.setdefault(name_of(kind), kind) is not kind:
             raise BadJob(
-                f"cannot cache a job with two classes named {kind.__qualname__}, which could be "
-                "confused in its records. If you have defined it again, as in a notebook, make its "
-                "objects and subclasses again too; else give each a __qualname__ of its own"
+                f"cannot cache a job with two classes named {kind.__qualname__}, because their "
+                "instances could be confused in its records. If you have redefined the class, as "
+                "in a notebook, recreate its instances and subclasses too. Otherwise, give each "
+                "class a __qualname__ of its own"
             )
 
 
 def _package_files(
     fingerprints: Sequence[Fingerprint], places: Mapping[bytes, str], *, with_code: bool
 ) -> Iterator[tuple[str, Mapping[str, object]]]:
-    """Yield the files of the program's packages that these values need or name."""
-    functions = [function for one in fingerprints for function in one.contents.own_functions()]
-    is_open = any(one.is_open for one in fingerprints)  # then it may import any of the files
+    """Yield the files of the user's own packages that the hashed values import or refer to."""
+    functions = [
+        function
+        for fingerprint in fingerprints
+        for function in fingerprint.contents.own_functions()
+    ]
+    is_open = any(
+        fingerprint.is_open for fingerprint in fingerprints
+    )  # then it may import any of the files
     walked = {function.__globals__.get("__file__") for function in functions if not is_open}
     sent = {package.name: package for package in needed_packages(functions, lambda _: None)}
-    named = {places[place]: os.fsdecode(place) for one in fingerprints for place in one.found}
+    named = {
+        places[place]: os.fsdecode(place)
+        for fingerprint in fingerprints
+        for place in fingerprint.found
+    }
     for name in sorted(named.keys() - sent.keys()):
         if (data := package_files(Path(named[name]))) is None:
             warn(
                 f"the files of the package {name} are too large for the cache's key, so a change "
                 "to them goes unnoticed: pass those that the tasks read as required_files"
             )
-        read = {path: one for path, one in (data or {}).items() if not path.endswith(".py")}
-        yield f"the files of the package {name}", read
+        data_files = {
+            path: content for path, content in (data or {}).items() if not path.endswith(".py")
+        }
+        yield f"the files of the package {name}", data_files
     for package in sent.values():
         files: dict[str, object] = {}
         for path, content in package.files().items() if package.compressed else ():
             if not path.endswith(".py"):
                 files[path] = content
             elif with_code and f"{package.folder}/{path}" not in walked:  # a task may import it
-                files[path] = _syntax(content)
+                files[path] = _dump_syntax(content)
         yield f"the files of the package {package.name}", files
 
 
-def _syntax(source: bytes) -> str | bytes:
+def _dump_syntax(source: bytes) -> str | bytes:
     """Dump the syntax tree of a source file, which omits comments and line numbers."""
     import ast
 
@@ -331,11 +390,19 @@ def _syntax(source: bytes) -> str | bytes:
     return source
 
 
-def _versions(fingerprints: Sequence[Fingerprint], options: Mapping[str, Any]) -> dict[str, str]:
-    """The versions of the libraries that these values import, and of their requirements."""
-    own = {name.partition(".")[0] for name in own_names()}
-    names = {name for one in fingerprints for name in (*one.modules, *imports_of(one.contents))}
-    imports = {name: Need.RUN for name in sorted(names) if name.partition(".")[0] not in own}
+def _library_versions(
+    fingerprints: Sequence[Fingerprint], options: Mapping[str, Any]
+) -> dict[str, str]:
+    """Return the versions of the libraries that the values import, and of their dependencies."""
+    own_packages = {name.partition(".")[0] for name in own_names()}
+    names = {
+        name
+        for fingerprint in fingerprints
+        for name in (*fingerprint.modules, *imports_of(fingerprint.contents))
+    }
+    imports = {
+        name: Need.RUN for name in sorted(names) if name.partition(".")[0] not in own_packages
+    }
     versions = with_requirements(libraries_of(imports, options))
     return {name: f"{version} {local_build(name)}" for name, version in versions.items()}
 

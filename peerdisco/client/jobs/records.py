@@ -22,11 +22,11 @@ if TYPE_CHECKING:
     from peerdisco.client.jobs.first_rows import FirstRows, Preview
 
 FETCHED_RECORDS = 1024
-"""Batch size of `async for`, which reads in a thread."""
+"""The number of records that `async for` reads at a time, in a thread."""
 COLUMNS = ("key", "value")
 
 Parts = Callable[[Reader | None], Iterator[Iterator[Any]]]
-"""Starts reading; yields an iterator of records for each partition. See `result_iterator`."""
+"""A function that starts reading a job's results, and yields one iterator per partition."""
 
 
 class Records:
@@ -72,8 +72,8 @@ class Records:
 
         parts = self._parts(None)
         while (part := await asyncio.to_thread(next, parts, None)) is not None:
-            while some := await asyncio.to_thread(_take, part):
-                for record in some:
+            while batch := await asyncio.to_thread(_take_batch, part):
+                for record in batch:
                     yield record
 
     def __repr__(self) -> str:
@@ -100,9 +100,12 @@ class Records:
             return to_frame(with_exact_floats(table))
         rows = list(self.rows(columns))
         frame = pd.DataFrame(rows, columns=list(columns))
-        for place, dtype in enumerate(frame.dtypes):
-            if dtype.kind == "f" and (exact := _integers([row[place] for row in rows])) is not None:
-                frame.isetitem(place, exact)
+        for position, dtype in enumerate(frame.dtypes):
+            if (
+                dtype.kind == "f"
+                and (exact := _exact_integer_column([row[position] for row in rows])) is not None
+            ):
+                frame.isetitem(position, exact)
         return frame
 
     def to_arrow(self, columns: Sequence[str] = COLUMNS) -> pa.Table:
@@ -181,22 +184,23 @@ class Records:
             yield from map(row_of, self, repeat(columns))
 
     def _tables(self) -> Iterator[pa.Table]:
-        """Yield the tables that functions have yielded; nothing if they yielded pairs."""
+        """Yield the Arrow tables in the job's results, or nothing if the results are pairs."""
         from peerdisco.dataflow.records import result_tables
 
         stored = chain.from_iterable(self._parts(result_tables))
         if (first := next(stored, None)) is None:
             return
-        for one in chain([first], stored):
-            if one is None:
+        for batch in chain([first], stored):
+            if batch is None:
                 raise BadInput(
-                    "some tasks have yielded Columns and others pairs: iterate over them"
+                    "some tasks have yielded Columns and others pairs, so the results cannot form "
+                    "one table. Iterate over them instead"
                 )
-            yield one.table
+            yield batch.table
 
 
-def _integers(values: list[Any]) -> Any:
-    """Make a pandas column that keeps large integers exact; None if floats lose nothing."""
+def _exact_integer_column(values: list[Any]) -> Any:
+    """Return a pandas column that keeps large integers exact, or None if floats suffice."""
     import pandas as pd
 
     integers = [int(value) for value in values if isinstance(value, Integral)]
@@ -208,5 +212,5 @@ def _integers(values: list[Any]) -> Any:
     return pd.Series(values, dtype=object)
 
 
-def _take(records: Iterator[Any]) -> list[Any]:
+def _take_batch(records: Iterator[Any]) -> list[Any]:
     return list(islice(records, FETCHED_RECORDS))

@@ -1,7 +1,7 @@
-"""The files that a URL of fsspec names: expands patterns, and folders that are tables.
+"""Expands an fsspec URL that is a pattern or a table's folder into the URLs of its files.
 
-Other folders are refused. Nodes open the files (`worker/inputs/remote_inputs.py`). They refuse any
-folder, since the client may lack the library or the credentials.
+Other folders are rejected. Nodes open the files (`worker/inputs/remote_inputs.py`). They also
+reject folders, which this module misses if the client lacks the library or the credentials.
 """
 
 from __future__ import annotations
@@ -23,55 +23,55 @@ def remote_files(url: str, in_table: Callable[[str], object] = lambda _: None) -
     `in_table` is called with each URL that is found in the folder of a table.
     """
     if "*" in url:
-        return _matching(url, in_table)
+        return _expand_pattern(url, in_table)
     if url.endswith("/") and _is_folder(url):  # asking about every URL would be slow
-        return _table(url, in_table)
+        return _list_table(url, in_table)
     return [url]
 
 
-def _matching(pattern: str, in_table: Callable[[str], object]) -> list[str]:
+def _expand_pattern(pattern: str, in_table: Callable[[str], object]) -> list[str]:
     try:
         system, path = locate(pattern)
         system.invalidate_cache()  # fsspec reuses file systems, which keep their listings
-        found = system.glob(path, detail=True)
+        matches = system.glob(path, detail=True)
     except Exception as error:  # the errors of fsspec's file systems have no common base
         raise BadInput(f"cannot list {pattern}: {type(error).__name__}: {error}") from error
     urls = []
-    for name, info in sorted(found.items()):
+    for name, info in sorted(matches.items()):
         url = _url_of(name, pattern, path) or str(system.unstrip_protocol(name))
         if info.get("type") != "directory" and not name.endswith("/"):
             urls.append(url)
         elif name.rstrip("/").endswith(f"/{WRITES}"):
             continue
         elif not path.endswith(("**", "**/*")):  # these also match all that is in the folder
-            urls += _table(url, in_table)
+            urls += _list_table(url, in_table)
     if not urls:
         raise BadInput(f"no file matches {pattern}")
     return urls
 
 
-def _table(url: str, in_table: Callable[[str], object]) -> list[str]:
-    """List the files of a table's folder as Spark and pandas write it. Raises BadInput."""
+def _list_table(url: str, in_table: Callable[[str], object]) -> list[str]:
+    """List the data files in a table's folder, as written by Spark or pandas. Raises BadInput."""
     first, chain, archive = split_chain(url)
     folder = first.removesuffix("/")
     try:
         system, path = locate(url)
-        found = [name for name in system.find(path) if not name.endswith("/")]
+        paths = [name for name in system.find(path) if not name.endswith("/")]
     except Exception as error:  # the errors of fsspec have no common base
         raise BadInput(f"cannot list {url}: {type(error).__name__}: {error}") from error
-    names = [name.lstrip("/").removeprefix(path.strip("/")).lstrip("/") for name in found]
+    names = [name.lstrip("/").removeprefix(path.strip("/")).lstrip("/") for name in paths]
     if not (files := table_files(folder, names)):
-        raise _folder(url)
+        raise _folder_error(url)
     urls = [f"{folder}/{name}{chain}{archive}" for name in files]
-    for one in urls:
-        in_table(one)
+    for file_url in urls:
+        in_table(file_url)
     return urls
 
 
 def _url_of(match: str, pattern: str, path: str) -> str:
-    """Build the URL of a match, with the host, login and archive of the pattern.
+    """Build the URL of a matching file, keeping the pattern's host, login and archive.
 
-    Empty if the file system has rewritten the part of the path that has the wildcards.
+    Return '' if the file system has rewritten the part of the path that contains the wildcards.
     """
     parts = path.lstrip("/").split("/")
     fixed = next((number for number, part in enumerate(parts) if has_magic(part)), len(parts) - 1)
@@ -89,7 +89,7 @@ def _is_folder(url: str) -> bool:
     return False
 
 
-def _folder(url: str) -> BadInput:
+def _folder_error(url: str) -> BadInput:
     first, chain, archive = split_chain(url)
     return BadInput(
         f"{url} is a folder; pass the files in it, as in {first.removesuffix('/')}/*{chain}"

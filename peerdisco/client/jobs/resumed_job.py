@@ -1,7 +1,7 @@
-"""`resume=`: finds the job that is resumed, and refuses what would not fit beside its outputs.
+"""Implements `resume=`: finds the earlier job, and checks that its outputs fit the new job.
 
-The cluster matches the tasks by their inputs (`coordination/state/task_keys.py`). So the new job
-must cut its files, and label its keys, exactly as the old one did.
+The cluster matches tasks by their inputs (`node/coordination/state/task_keys.py`). The new job must
+therefore split its files and partition its keys exactly as the earlier job did.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from msgspec.structs import replace
 from peerdisco import jobpack
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import BadJob, NotFound, Refused, Unavailable
-from peerdisco.client.jobs.plain_names import ask_for_full_name, instead_of_shorthand
+from peerdisco.client.jobs.plain_names import ask_for_full_name, explain_shorthand
 from peerdisco.client.jobs.traits import OF_COLUMNS
 from peerdisco.client.storage.folders import TEXT
 from peerdisco.client.warnings import warn
@@ -37,7 +37,7 @@ SAME_OR_AFRESH = "Make them the same, or run it without resume"
 
 
 class ResumedJob:
-    """The job that `resume` names. Raises BadJob unless it can be resumed."""
+    """The earlier job that the `resume` option names. Raises BadJob if it cannot be resumed."""
 
     def __init__(self, cluster: Cluster, name: str) -> None:
         self._cluster = cluster
@@ -45,10 +45,10 @@ class ResumedJob:
             self._view = view = cluster.job(name)
             _check_ended(view)
             self.spec = jobpack.parse(cluster.job_pack(name), python=None).spec
-            _check_kept(view, self.spec)
+            _check_tasks_kept(view, self.spec)
             self._finished = cluster.resumable_stages(name) if view.resumable_until else ()
         except NotFound:
-            raise _refusal(name, _why_unknown(cluster, name)) from None
+            raise _refusal(name, _explain_unknown_job(cluster, name)) from None
         if not view.resumable_until:
             warn(f"job {name} has finished no task, so all of them run")
         elif not self._finished:
@@ -56,54 +56,67 @@ class ResumedJob:
             raise _refusal(name, f"{why}. {AFRESH}")
 
     def continued_by(self, spec: JobSpec, recompute_from: str | None) -> JobSpec:
-        """Return a new job's spec, set to take over from this one. Raises BadJob on a misfit."""
-        before_change, change = self.spec.output_change, spec.output_change
-        if before_change and change and self.spec.output.rstrip("/") == spec.output.rstrip("/"):
-            earlier = (*before_change.earlier, self.spec.name)  # one of them may have committed
+        """Return a new job's spec, set up to reuse this job's tasks.
+
+        Raises BadJob on a mismatch.
+        """
+        previous_change = self.spec.output_change
+        change = spec.output_change
+        if previous_change and change and self.spec.output.rstrip("/") == spec.output.rstrip("/"):
+            earlier = (*previous_change.earlier, self.spec.name)  # one of them may have committed
             spec = replace(spec, output_change=replace(change, earlier=earlier))
         names = [stage.name for stage in spec.stages]
         count = None if recompute_from is None else names.index(recompute_from)
-        taken = [n for n, one in enumerate(self.spec.stages[:count]) if one.name in self._finished]
-        if not taken:
+        reused_stages = [
+            number
+            for number, old_stage in enumerate(self.spec.stages[:count])
+            if old_stage.name in self._finished
+        ]
+        if not reused_stages:
             return spec
         if is_earlier_query(self.spec):
             warn(f"no task of job {self.spec.name} is kept, since {EARLIER_QUERY}")
             return spec
-        if misfit := next(_option_misfits(self.spec, spec), ""):
-            raise _refusal(self.spec.name, misfit)
-        if misfit := next(_stage_misfits(self.spec, spec, count, taken), ""):
+        if mismatch := next(_find_option_mismatches(self.spec, spec), ""):
+            raise _refusal(self.spec.name, mismatch)
+        if mismatch := next(_find_stage_mismatches(self.spec, spec, count, reused_stages), ""):
             if may_be_replanned(self.spec):  # The user cannot restore the earlier plan.
                 warn(f"no task of job {self.spec.name} is kept, since {REPLANNED_QUERY}")
                 return spec
-            raise _refusal(self.spec.name, misfit)
-        before = self.spec.reuse or Reuse()
+            raise _refusal(self.spec.name, mismatch)
+        previous_reuse = self.spec.reuse or Reuse()
         groups = self.spec.file_groups if supports(self._view.wire, Feature.FEWER_TASKS) else ()
-        labels = before.labels or label_count(self._view.inputs, groups)
+        labels = previous_reuse.labels or label_count(self._view.inputs, groups)
         reuse = replace(
             spec.reuse or Reuse(),
             resumes=self.spec.name,
-            resumed_stages=taken[-1] + 1,
+            resumed_stages=reused_stages[-1] + 1,
             labels=labels if spec.auto_partitions else 0,
             ranges=self._ranges() if spec.by_ranges else None,
-            earlier=(before.resumes, *before.earlier)[:EARLIER_MAX] if before.resumes else (),
+            earlier=(previous_reuse.resumes, *previous_reuse.earlier)[:EARLIER_MAX]
+            if previous_reuse.resumes
+            else (),
         )
         # Nodes of earlier releases would take over tasks with bad records, and not report these.
         wire = max(spec.wire, self.spec.wire) if self._view.bad_records else spec.wire
-        if obstacle := self._view.resume_obstacle or self._other_outputs(wire):
+        if obstacle := self._view.resume_obstacle or self._explain_version_mismatch(wire):
             warn(f"no task of job {self.spec.name} is kept, since {obstacle}")
         return replace(spec, reuse=reuse, wire=wire)
 
-    def _other_outputs(self, needed: int) -> str:
-        """Why a job that needs this version has other keys, though it runs on the same nodes."""
-        had = outputs_wire(self.spec.wire, self._view.wire)
-        if had >= outputs_wire(needed, self._view.wire):  # packing its functions may raise `needed`
+    def _explain_version_mismatch(self, needed: int) -> str:
+        """Return why a job with wire version `needed` cannot reuse this job's tasks, or ''."""
+        previous = outputs_wire(self.spec.wire, self._view.wire)
+        if previous >= outputs_wire(
+            needed, self._view.wire
+        ):  # packing its functions may raise `needed`
             return ""
-        return "only the new job uses what a newer release has brought"
+        return "the new job uses a feature of a newer release, which the earlier job did not use"
 
     @cached_property
     def uploaded(self) -> set[str]:
-        """The URLs of the blobs uploaded for the job; empty if one may have caused its failure."""
-        error, tag = self._view.error, self.spec.temporary_tag
+        """The URLs of the job's uploaded blobs, or none if a blob may have caused its failure."""
+        error = self._view.error
+        tag = self.spec.temporary_tag
         if tag and (error is None or error.kind == ErrorKind.USER):
             with suppress(Refused, Unavailable):
                 return {entry[0] for entry in self._cluster.tag(tag).urls}
@@ -122,16 +135,16 @@ class ResumedJob:
 
 
 def ended_job_spec(cluster: Cluster, name: str) -> JobSpec:
-    """Return the spec of a job that has failed or was killed. Raises BadJob for any other."""
+    """Return the spec of a failed or killed job. Raises BadJob if the job cannot be resumed."""
     try:
         _check_ended(cluster.job(name))
         return jobpack.parse(cluster.job_pack(name), python=None).spec
     except NotFound:
-        raise _refusal(name, _why_unknown(cluster, name)) from None
+        raise _refusal(name, _explain_unknown_job(cluster, name)) from None
 
 
-def obstacle_of(cluster: Cluster, view: JobView) -> str:
-    """Why this program could take over none of the tasks that a job has left; else empty."""
+def find_resume_obstacle(cluster: Cluster, view: JobView) -> str:
+    """Return the reason why this client cannot reuse any finished task of a job, or ''."""
     may_be_query = any(stage.description for stage in view.stages)  # a pack may be large
     if may_be_query and not view.resume_obstacle:
         with suppress(Refused):
@@ -140,7 +153,7 @@ def obstacle_of(cluster: Cluster, view: JobView) -> str:
     return view.resume_obstacle
 
 
-def _check_kept(view: JobView, spec: JobSpec) -> None:
+def _check_tasks_kept(view: JobView, spec: JobSpec) -> None:
     if spec.blocks is not None:
         why = "it is a job over items. Pass it as resume to peerdisco.map"
     elif not Feature.CURRENT_OUTPUTS.since <= view.wire <= WIRE:
@@ -169,80 +182,90 @@ def _check_ended(view: JobView) -> None:
     if view.state is JobState.READY and not view.items:
         raise _refusal(
             view.name,
-            "it has succeeded, and keeps only its results. Read these, or use cache=True to "
-            "reuse the work of jobs that succeed",
+            "it has succeeded, and keeps only its results. Read the results, or use cache=True to "
+            "reuse the work of successful jobs",
         )
 
 
-def _why_unknown(cluster: Cluster, name: str) -> str:
+def _explain_unknown_job(cluster: Cluster, name: str) -> str:
     if "@" not in name:
         with suppress(Refused, Unavailable):
             if jobs := cluster.jobs(prefix=f"{name}@").jobs:
                 return ask_for_full_name(name, jobs)
     unknown = f"this cluster has no such job, or it was purged. {AFRESH}"
-    return instead_of_shorthand(cluster, name) or unknown
+    return explain_shorthand(cluster, name) or unknown
 
 
-def _option_misfits(old: JobSpec, new: JobSpec) -> Iterator[str]:
-    """Yield reasons why no task of the old job fits the new job."""
+def _find_option_mismatches(old: JobSpec, new: JobSpec) -> Iterator[str]:
+    """Yield each difference in options that prevents reusing the old job's tasks."""
     remedy = SAME_OR_AFRESH
     if old.python != new.python:
         yield f"it ran with Python {old.python}, and this job has Python {new.python}. {remedy}"
-    if (theirs := _partitions(old)) != (ours := _partitions(new)):
+    if (theirs := _describe_partitions(old)) != (ours := _describe_partitions(new)):
         yield f"it had partitions={theirs}, and this job has partitions={ours}. {remedy}"
 
 
-def _stage_misfits(
-    old: JobSpec, new: JobSpec, count: int | None, taken: Sequence[int]
+def _find_stage_mismatches(
+    old: JobSpec, new: JobSpec, count: int | None, reused_stages: Sequence[int]
 ) -> Iterator[str]:
-    """Yield reasons why the `taken` stages do not fit a job that resumes `count` stages, or all."""
+    """Yield each difference that prevents the new job from reusing the old job's `reused_stages`.
+
+    `count` is the number of leading stages that are resumed, or None for all stages.
+    """
     remedy = SAME_OR_AFRESH
-    theirs, ours = _stages(old.stages, count), _stages(new.stages, count)
+    theirs = _describe_stages(old.stages, count)
+    ours = _describe_stages(new.stages, count)
     if theirs != ours:
         yield f"it had the stages {theirs}, and this job has {ours}. {remedy}"
-    if any(not number or old.stages[number].inputs for number in taken):
-        yield from _retyped(_traits(old, OF_COLUMNS), _traits(new, OF_COLUMNS))
-        earlier, current = _traits(old, OF_READ_OPTIONS), _traits(new, OF_READ_OPTIONS)
+    if any(not number or old.stages[number].inputs for number in reused_stages):
+        yield from _find_type_mismatches(_traits(old, OF_COLUMNS), _traits(new, OF_COLUMNS))
+        earlier = _traits(old, OF_READ_OPTIONS)
+        current = _traits(new, OF_READ_OPTIONS)
         if any(current.get(name, options) != options for name, options in earlier.items()):
             yield f"it passed other options to read, such as skip or null_values. {remedy}"
-    for number in taken:
-        had, has = _traits(old, number), _traits(new, number)
+    for number in reused_stages:
+        old_traits = _traits(old, number)
+        new_traits = _traits(new, number)
         stage = new.stages[number].name
         if number:
             remedy = f"Make them the same, or pass recompute_from={stage!r}"
-        for name in had | has:
-            if had.get(name) == has.get(name):
+        for name in old_traits | new_traits:
+            if old_traits.get(name) == new_traits.get(name):
                 continue
-            what = f"it had {name}, and this job has not"
-            if name in has:
-                what = f"this job has {name}, and it had not"
-            if name in has and name in had:
-                what = f"both jobs have {name}, but not the same"
-            yield f"{what}, so the outputs of stage {stage} would not fit. {remedy}"
+            difference = f"it had {name}, and this job has not"
+            if name in new_traits:
+                difference = f"this job has {name}, and it had not"
+            if name in new_traits and name in old_traits:
+                difference = f"both jobs have {name}, but not the same one"
+            yield f"{difference}, so the outputs of stage {stage} would not fit. {remedy}"
 
 
-def _retyped(had: Mapping[str, str], has: Mapping[str, str]) -> Iterator[str]:
-    """Yield a reason for each partition column whose type differs, as in 12 and "12"."""
-    for name in {**had, **has}:
+def _find_type_mismatches(
+    old_types: Mapping[str, str], new_types: Mapping[str, str]
+) -> Iterator[str]:
+    """Yield a message for each partition column whose type differs between the two jobs."""
+    for name in {**old_types, **new_types}:
         source, _, column = name.partition("=")
-        theirs, ours = (types.get(name, types.get(f"{source}=")) for types in (had, has))
+        theirs, ours = (
+            types.get(name, types.get(f"{source}=")) for types in (old_types, new_types)
+        )
         if theirs and ours and theirs != ours:
             remedy = f"Give parquet_reader text_partitions=[{column!r}], or run it without resume"
             yield (
                 f"it read the partition column {column!r} as {theirs}, and this job reads it as "
-                f"{ours}, so equal values would not meet. {remedy if theirs == TEXT else AFRESH}"
+                f"{ours}, so equal values would not match. {remedy if theirs == TEXT else AFRESH}"
             )
 
 
 def _traits(spec: JobSpec, stage: int) -> dict[str, str]:
-    return {name: one for number, name, one in spec.traits if number == stage}
+    return {name: value for number, name, value in spec.traits if number == stage}
 
 
-def _partitions(spec: JobSpec) -> str:
+def _describe_partitions(spec: JobSpec) -> str:
     return "'auto'" if spec.auto_partitions else str(spec.partitions or None)
 
 
-def _stages(stages: Sequence[StageSpec], count: int | None) -> str:
+def _describe_stages(stages: Sequence[StageSpec], count: int | None) -> str:
     """Describe the first `count` stages, and say whether others follow."""
     first = [f"{stage.name} ({stage.grouping})" for stage in stages[:count]]
     return ", ".join(first) + (" and later ones" if len(stages) > len(first) else "")

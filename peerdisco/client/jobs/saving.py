@@ -1,7 +1,7 @@
-"""Writes records as text, CSV, JSON or Parquet to one file: a path, a tag or a URL.
+"""Saves a job's records to a path, tag or URL as one text, CSV, JSON or Parquet file.
 
-The file is written to a temporary directory while the records are read, and replaces the target
-only when it is complete. Next: `dataflow/writing/`, whose writers tasks use too.
+The file is written to a temporary directory, and replaces the target only when it is complete. The
+writers are in `dataflow/writing/`, and tasks use them too.
 """
 
 from __future__ import annotations
@@ -15,7 +15,6 @@ import tempfile
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from functools import partial
-from importlib import import_module
 from importlib.util import find_spec
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, BinaryIO
@@ -42,11 +41,19 @@ if TYPE_CHECKING:
     from peerdisco.client.cluster import Cluster
 
 GZIP_LEVEL = 6
+
+
+def _open_zstandard(path: Path) -> Any:
+    import zstandard  # slow to import
+
+    return zstandard.open(path, "wb")
+
+
 COMPRESSIONS: dict[str, Callable[[Path], Any]] = {
     "gz": lambda path: gzip.open(path, "wb", GZIP_LEVEL),  # noqa: SIM115 - the caller closes it
     "bz2": lambda path: bz2.BZ2File(path, "wb"),
     "xz": lambda path: lzma.open(path, "wb"),  # noqa: SIM115 - likewise
-    "zst": lambda path: import_module("zstandard").open(path, "wb"),
+    "zst": _open_zstandard,
 }
 """The function that opens a file for writing, by the last extension of its name."""
 OTHER_COMPRESSIONS = ("7z", "br", "deflate", "gzip", "lz4", "lzma", "snappy", "zip", "zstd")
@@ -66,7 +73,7 @@ def save(
     name = with_slashes(target)
     if name.startswith(FILE):
         name = from_url_path(unquote(urlsplit(name).path))
-    extension, compression = _extension(name)
+    extension, compression = _split_extensions(name)
     form = form or (JSON if extension == JSON else EXTENSIONS.get(extension, ""))
     if form not in (*FORMATS, JSON):
         reason = f"unknown format {form!r}" if form else "its name does not end with a known format"
@@ -84,7 +91,7 @@ def save(
     if spreadsheet and form != "csv":
         raise BadInput(f"cannot save to {name}: spreadsheet=True is for CSV, not for {form}")
     formulas = Formulas(as_text=spreadsheet)
-    with _delivered(cluster, name, form) as path, as_bad_input():
+    with _stage_file(cluster, name, form) as path, as_bad_input():
         if form == PARQUET:
             _save_parquet(content, path)
         else:
@@ -121,8 +128,8 @@ def _save_parquet(content: Content, path: Path) -> None:
             rewrite([partial(piece.open, "rb") for piece in pieces], file, writer.shape)
 
 
-def _extension(name: str) -> tuple[str, str]:
-    """The extension of a name's format, and that of its compression if it has one."""
+def _split_extensions(name: str) -> tuple[str, str]:
+    """Return a file name's format extension and its compression extension, which may be empty."""
     parts = re.split(r"[.@]", name.rpartition("/")[2].lower())
     if len(parts) > 1 and parts[-1] in (*COMPRESSIONS, *OTHER_COMPRESSIONS):
         return parts[-2], parts[-1]
@@ -130,8 +137,8 @@ def _extension(name: str) -> tuple[str, str]:
 
 
 @contextmanager
-def _delivered(cluster: Cluster, name: str, form: str) -> Iterator[Path]:
-    """A path to write to. The file is moved or uploaded to its target if the block succeeds."""
+def _stage_file(cluster: Cluster, name: str, form: str) -> Iterator[Path]:
+    """Provide a temporary path, and move or upload the file to the target if the block succeeds."""
     if not has_scheme(name):
         target = Path(name)
         if target.exists() and not target.is_file():  # a pipe, or the terminal
@@ -151,15 +158,15 @@ def _delivered(cluster: Cluster, name: str, form: str) -> Iterator[Path]:
         path = Path(folder) / f"{re.sub('[^A-Za-z0-9_-]+', '_', stem)}.{form}"
         yield path
         if istag(name):
-            _store(cluster, name, path)
+            _store_in_tag(cluster, name, path)
             return
         if not find_spec("fsspec"):
             raise BadInput(f"{name} needs fsspec: pip install fsspec")
         open_store(name).put(str(path))
 
 
-def _store(cluster: Cluster, tag: str, path: Path) -> None:
-    """Make a file the only content of a tag. Lines are chunked, for the tasks of later jobs."""
+def _store_in_tag(cluster: Cluster, tag: str, path: Path) -> None:
+    """Replace a tag's contents with a file. Line-based formats are chunked for later jobs."""
     from peerdisco.client.ddfs import DDFS  # these load zstandard
     from peerdisco.client.storage.chunk_contents import Chunking
     from peerdisco.client.storage.chunking import store

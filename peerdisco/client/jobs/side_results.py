@@ -1,4 +1,4 @@
-"""Reads what a job's tasks have `put`, at a cost that does not grow with the number of keys."""
+"""Reads the side results that a job's tasks stored with `put`, with few requests for many keys."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from peerdisco_common.rest.jobs import JobView
 
 
 class KnownJob(Protocol):
-    """Stands for `Job`, which cannot be imported here because it imports this module."""
+    """The part of `Job` that this module needs. Importing `Job` would create an import cycle."""
 
     @property
     def cluster(self) -> Cluster: ...
@@ -22,8 +22,9 @@ class KnownJob(Protocol):
 
 
 def values_of_job(job: KnownJob, prefix: str) -> tuple[bytes, ...]:
-    """The sorted, distinct side results whose keys have a prefix. Each blob is read once."""
+    """Return the sorted, distinct side results whose keys start with `prefix`."""
     reader = SideResultReader(job.status())
+    # Sorting the keys by blob means that each blob is read only once.
     keys = sorted(
         (key for key in reader.urls if key.startswith(prefix)), key=reader.urls.__getitem__
     )
@@ -31,7 +32,10 @@ def values_of_job(job: KnownJob, prefix: str) -> tuple[bytes, ...]:
 
 
 def findings_of(job: KnownJob, key: str) -> tuple[bytes, ...] | None:
-    """The data that any stage has found under a key; None unless one was repeated."""
+    """Return the schema updates that a job's tasks reported under `key`.
+
+    Return None if no stage of the job had to be repeated because of such updates.
+    """
     status = job.status()
     if status.findings is None and supports(status.wire, Feature.FINDINGS):
         raise CommError(

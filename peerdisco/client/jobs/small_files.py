@@ -23,7 +23,7 @@ FILES_MIN = 32
 FILES_MAX = 100_000
 """Files are grouped only if their number is within these limits."""
 LARGE_FILES_MAX = 2_000
-"""The job lists the files that stay alone, so an input with more of them is not grouped."""
+"""An input with more large files is not grouped, because the job's spec must list each of them."""
 GROUP_BYTES = 32 << 20
 LENGTH_MAX = 256
 """The limits on the average size of a group, in bytes and in files.
@@ -31,7 +31,7 @@ LENGTH_MAX = 256
 A task opens all files of its group, which may be twice as long. Most systems allow 1,024 files.
 """
 CACHED_LENGTH = 16
-"""The average length of a group with `cache`, where it must not change from one day to the next."""
+"""The average number of files per group with `cache`, which needs the same groups in every run."""
 TASKS_PER_SLOT = 2
 """Groups differ in length, so each slot gets several of them."""
 

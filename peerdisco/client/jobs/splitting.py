@@ -1,4 +1,4 @@
-"""Chooses the Parquet files of a job that become several tasks; see `peerdisco/spec/splits.py`.
+"""Chooses which Parquet input files to split among several tasks. See `spec/splits.py`.
 
 A file that this machine cannot read in ranges stays one task, which reports what is wrong with it.
 """
@@ -28,11 +28,11 @@ from peerdisco_common.rest.file_names import readable
 from peerdisco_common.urls import BLOB, FILE, WEB, blob_id, file_path, is_foreign
 
 SPLIT_BYTES_MIN, SPLIT_BYTES_MAX = 16 << 20, 128 << 20
-"""The bounds of a split's default size, which aims at one split for each slot."""
+"""The bounds of the default split size, which aims for one split per slot."""
 FRACTION_MIN = 1 / 4
-"""Splits grow no further if tasks read a smaller fraction of their bytes than this."""
+"""Splits are enlarged when tasks read only a fraction of each file, down to this fraction."""
 FILES_MAX = 10_000
-"""The maximum number of a job's files to examine: with more, it has enough tasks."""
+"""The maximum number of input files to examine. A job with more files has enough tasks."""
 FILES_AT_ONCE = 16
 TIMEOUT_S = 10.0
 PARTIAL_CONTENT = 206
@@ -62,31 +62,33 @@ def choose_splits(
     with suppress(PeerdiscoError):  # the coordinator reports a tag that cannot be read
         for entry in map(readable, islice(expand(cluster, inputs, ignore_missing=True), FILES_MAX)):
             # Replicas outside DDFS have different validators, so such inputs are not split.
-            is_one = len(entry) == 1 or (entry and entry[0].startswith(BLOB))
+            is_single_file = len(entry) == 1 or (entry and entry[0].startswith(BLOB))
             # A signed URL may expire before the last split is read; a whole file is copied at once.
-            may_expire = is_one and not size and entry[0].startswith(WEB) and "?" in entry[0]
-            if is_one and not may_expire and entry[0].partition(":")[0] not in schemes:
+            may_expire = (
+                is_single_file and not size and entry[0].startswith(WEB) and "?" in entry[0]
+            )
+            if is_single_file and not may_expire and entry[0].partition(":")[0] not in schemes:
                 urls[entry[0]] = None
     size = size or default
     scale = 1 / max(FRACTION_MIN, fraction)
     size_min = int(scale * SPLIT_BYTES_MIN)
     size_max = int(scale * SPLIT_BYTES_MAX)
-    survey = _Survey(cluster, size or size_min)
+    inspector = _FileInspector(cluster, size or size_min)
     with ThreadPoolExecutor(FILES_AT_ONCE) as pool:
-        found = dict(zip(urls, pool.map(survey.look_at, urls), strict=True))
-    if not any(version for _, version in found.values()):
+        files = dict(zip(urls, pool.map(inspector.inspect, urls), strict=True))
+    if not any(version for _, version in files.values()):
         return {}, size
-    share = sum(length for length, _ in found.values()) // max(1, cluster.slots())
-    size = size or max(size_min, min(size_max, share + 1))
+    bytes_per_slot = sum(length for length, _ in files.values()) // max(1, cluster.slots())
+    size = size or max(size_min, min(size_max, bytes_per_slot + 1))
     chosen = {
         url: Split(-(-length // size), *version)
-        for url, (length, version) in found.items()
+        for url, (length, version) in files.items()
         if version and length > size
     }
     return chosen, size
 
 
-class _Survey:
+class _FileInspector:
     """Finds the sizes of files, and the versions of Parquet files above `small_bytes`."""
 
     def __init__(self, cluster: Cluster, small_bytes: int) -> None:
@@ -95,13 +97,13 @@ class _Survey:
         self._unreachable: set[str] = set()
         """Servers to skip: only the nodes may reach them, and each file could cost a timeout."""
 
-    def look_at(self, url: str) -> tuple[int, tuple[str, str] | None]:
+    def inspect(self, url: str) -> tuple[int, tuple[str, str] | None]:
         """Return the size (0 if unknown), and for a splittable file its checksum and validator."""
         server = "/".join(url.split("/")[:3])
         if server in self._unreachable:
             return 0, None
         try:
-            with self._opened(url) as (size, validator, read_at):
+            with self._open(url) as (size, validator, read_at):
                 if size <= self._small_bytes or not footer_size(read_at, size):
                     return size, None
                 is_blob = url.startswith(BLOB)  # a blob never changes, so it needs no checksum
@@ -113,9 +115,9 @@ class _Survey:
             return 0, None
 
     @contextmanager
-    def _opened(self, url: str) -> Iterator[_File]:
+    def _open(self, url: str) -> Iterator[_File]:
         if url.startswith((BLOB, *WEB)):
-            yield opened_in_ranges(self._cluster, url)
+            yield open_for_ranges(self._cluster, url)
         elif url.startswith(FILE) and (path := Path(file_path(url))).is_file():
             with path.open("rb") as file:
                 yield _File(path.stat().st_size, "", reading_at(file))
@@ -123,24 +125,24 @@ class _Survey:
             system, name = locate(url)
             # The size may be cached from a pattern's listing.
             if (size := system.size(name) or 0) <= self._small_bytes:
-                yield _File(size, "", _nothing)
+                yield _File(size, "", _read_nothing)
                 return
             # An encoded object cannot be read in ranges.
             if is_encoded(info := current_info(system, name)):
-                yield _File(0, "", _nothing)
+                yield _File(0, "", _read_nothing)
                 return
             with open_exact(system, name) as file:
                 yield _File(info["size"], validator_of_info(info), reading_at(file))
         else:
-            yield _File(0, "", _nothing)
+            yield _File(0, "", _read_nothing)
 
 
-def opened_in_ranges(cluster: Cluster, url: str) -> _File:
-    """Open a blob or a web document; its size is 0 if it cannot be read in ranges."""
-    return _blob(cluster, blob_id(url)) if url.startswith(BLOB) else _document(url)
+def open_for_ranges(cluster: Cluster, url: str) -> _File:
+    """Open a blob or a web file for range reads. The size is 0 if ranges are not supported."""
+    return _open_blob(cluster, blob_id(url)) if url.startswith(BLOB) else _open_web_file(url)
 
 
-def _blob(cluster: Cluster, blob: str) -> _File:
+def _open_blob(cluster: Cluster, blob: str) -> _File:
     def download(offset: int, size: int) -> bytes:
         with cluster.open_blob(blob, start=offset, stop=offset + size) as file:
             return file.read()
@@ -153,8 +155,8 @@ def _blob(cluster: Cluster, blob: str) -> _File:
     return _File(size, "", read_at)
 
 
-def _document(url: str) -> _File:
-    """Open a web file; report size 0, so that it stays whole, without ranges or a validator."""
+def _open_web_file(url: str) -> _File:
+    """Open a web file. The size is 0 if the server supports no ranges or sends no validator."""
     from peerdisco.client.transport import web  # a job's environment may lack yarl
 
     def read_at(offset: int, size: int) -> bytes:
@@ -168,5 +170,5 @@ def _document(url: str) -> _File:
     return _File(int(size) if has_ranges and validator else 0, validator, read_at)
 
 
-def _nothing(_offset: int, _size: int) -> bytes:
+def _read_nothing(_offset: int, _size: int) -> bytes:
     return b""

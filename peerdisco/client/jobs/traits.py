@@ -1,8 +1,9 @@
-"""The *traits* of a job's stages: what must stay the same if tasks of two jobs are to be mixed.
+"""Computes the traits of a job's stages, which must match for one job to resume another.
 
-Whoever resumes a job accepts what its functions have computed, but cannot see how that was
-partitioned or stored. Every job notes its traits in its spec, since any job may fail and be
-resumed. Next: `resumed_job.py`, which compares them.
+A user who resumes a job accepts the results of its functions, but cannot see how those results were
+partitioned or stored. Traits record such properties, for example whether a stage had a combiner.
+Every job stores its traits in its spec, since any job may fail and be resumed. `resumed_job.py`
+compares them.
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ from peerdisco.spec.stage_inputs import may_read, read_later
 from peerdisco.spec.written_output import is_tag
 
 HELPERS_MAX = 50
-"""How many of a map's functions are searched for `Columns`, which must not be mixed with pairs."""
+"""How many of a map's functions to search for `Columns`, which cannot be mixed with pairs."""
 HASH_BYTES = 8
 OF_COLUMNS = -1
 """The stage number of the traits, named `INPUT=COLUMN`, that give a partition column's type.
@@ -31,7 +32,7 @@ OF_COLUMNS = -1
 Jobs before 0.4.0 have none, and their clients ignore them.
 """
 OF_QUERY_TIMES = -2
-"""The stage number of the traits that are named after the `query_times` of a job."""
+"""The stage number of the traits whose names are the values of a job's `query_times` option."""
 
 
 def recorded_query_times(spec: JobSpec) -> tuple[str, ...]:
@@ -39,12 +40,12 @@ def recorded_query_times(spec: JobSpec) -> tuple[str, ...]:
     return tuple(name for stage, name, _ in spec.traits if stage == OF_QUERY_TIMES)
 
 
-def traits_of(
+def compute_traits(
     spec: JobSpec, plan: JobPlan, types: Mapping[str, Mapping[str, str]]
 ) -> tuple[tuple[int, str, str], ...]:
-    """Compute `JobSpec.traits` for a job. Call it with `PICKLING` held.
+    """Compute `JobSpec.traits` for a job. Call this with `PICKLING` held.
 
-    `types` has the types of each input's partition columns.
+    `types` maps each input's name to the types of its partition columns.
     """
     last = len(spec.stages) - 1 - bool(spec.output)
     traits = [
@@ -56,44 +57,58 @@ def traits_of(
     own_modules = cache(find_own_modules)
     for number, stage in enumerate(spec.stages[: last + 1]):
         if (stages := plan.functions.get(STAGES)) is not None:
-            found = _of_pipeline(stages[stage.name])
-            if hasattr(type(process := stages[stage.name]["process"]), "peerdisco_trait"):
-                found[DATASET] = _hash(process.peerdisco_trait, own_modules()) or spec.name
+            stage_traits = _pipeline_traits(stages[stage.name])
+            process = stages[stage.name]["process"]
+            if hasattr(type(process), "peerdisco_trait"):
+                stage_traits[DATASET] = _hash(process.peerdisco_trait, own_modules()) or spec.name
                 options = process.read_options if not number else ()
                 traits += [(OF_READ_OPTIONS, name, _hash(text, [])) for name, text in options]
         else:
-            found = _of_map(spec, plan) if stage.name == "map" else _of_reduce(plan.functions)
-        found["encoding='bytes'"] = _raw_inputs(spec, plan, number)
-        found |= _of_results(spec, plan.values) if number == last else {}
-        traits += [(number, name, "" if one is True else one) for name, one in found.items() if one]
+            stage_traits = (
+                _map_traits(spec, plan) if stage.name == "map" else _reduce_traits(plan.functions)
+            )
+        stage_traits["encoding='bytes'"] = _raw_inputs(spec, plan, number)
+        stage_traits |= _result_traits(spec, plan.values) if number == last else {}
+        traits += [
+            (number, name, "" if value is True else value)
+            for name, value in stage_traits.items()
+            if value
+        ]
     return tuple(traits)
 
 
 def _raw_inputs(spec: JobSpec, plan: JobPlan, stage: int) -> bool | str:
-    """Whether a stage reads the job's inputs as bytes; their names if that differs among them."""
+    """Return whether a stage reads the job's inputs as bytes.
+
+    If that can differ between inputs, return the comma-separated names of those read as bytes.
+    """
     if not (plan.mixes_encodings or read_later(spec.stages)):
         return not stage and plan.values.get("encoding") == BYTES
-    raw = (name for name, one in plan.by_input.items() if one.values.get("encoding") == BYTES)
+    raw = (
+        name
+        for name, input_plan in plan.by_input.items()
+        if input_plan.values.get("encoding") == BYTES
+    )
     return ",".join(name for name in raw if may_read(spec.stages, stage, name))
 
 
-def _of_pipeline(stage: Mapping[str, Any]) -> dict[str, Any]:
+def _pipeline_traits(stage: Mapping[str, Any]) -> dict[str, Any]:
     return {
         "a pipeline": True,
         "sort=True": "sort" in stage,
         "combine=True": "combine" in stage,
-        "an output_chain": _names(stage.get("output_stream", ())),
+        "an output_chain": _join_names(stage.get("output_stream", ())),
     }
 
 
-def _of_map(spec: JobSpec, plan: JobPlan) -> dict[str, Any]:
+def _map_traits(spec: JobSpec, plan: JobPlan) -> dict[str, Any]:
     from peerdisco.functions.commands import ReduceCommand  # planning has loaded it
 
     functions = plan.functions
     traits = {
         "sort='total'": is_total(functions.get("sort")),
         "a combiner": "combiner" in functions,
-        "a map_output_stream": _names(functions.get("map_output_stream", ())),
+        "a map_output_stream": _join_names(functions.get("map_output_stream", ())),
     }
     if spec.partitions < 2:
         return traits
@@ -104,21 +119,21 @@ def _of_map(spec: JobSpec, plan: JobPlan) -> dict[str, Any]:
             traits["params for its partition function"] = (
                 _hash(functions.get("params")) or spec.name
             )
-    maps = (one.functions.get("map") for one in plan.by_input.values() or [plan])
+    maps = (input_plan.functions.get("map") for input_plan in plan.by_input.values() or [plan])
     return traits | {
         "a Command as its reduce": isinstance(functions.get("reduce"), ReduceCommand),
-        "a map that yields Columns": any(map(_names_columns, maps)),
+        "a map that yields Columns": any(map(_mentions_columns, maps)),
     }
 
 
-def _of_reduce(functions: Mapping[str, Any]) -> dict[str, Any]:
+def _reduce_traits(functions: Mapping[str, Any]) -> dict[str, Any]:
     return {
         "sort=True": bool(functions.get("sort")),
-        "a reduce_output_stream": _names(functions.get("reduce_output_stream", ())),
+        "a reduce_output_stream": _join_names(functions.get("reduce_output_stream", ())),
     }
 
 
-def _of_results(spec: JobSpec, values: Mapping[str, Any]) -> dict[str, Any]:
+def _result_traits(spec: JobSpec, values: Mapping[str, Any]) -> dict[str, Any]:
     return {
         "temporary=True": spec.temporary,
         "an output": is_tag(spec.output) or spec.output,
@@ -128,13 +143,15 @@ def _of_results(spec: JobSpec, values: Mapping[str, Any]) -> dict[str, Any]:
     }
 
 
-def _names(streams: Any) -> str:
-    functions = (getattr(one, "func", one) for one in streams)
-    return ",".join(str(getattr(one, "__name__", type(one).__name__)) for one in functions)
+def _join_names(streams: Any) -> str:
+    functions = (getattr(stream, "func", stream) for stream in streams)
+    return ",".join(
+        str(getattr(function, "__name__", type(function).__name__)) for function in functions
+    )
 
 
 def _hash(value: object, own_modules: list[ModuleType] | None = None) -> str:
-    """Hash a value; return '' if it has no hash, so that callers use the job's unique name."""
+    """Hash a value, or return '' if that fails. Callers then use the job's unique name instead."""
     from peerdisco.program.fingerprint import Fingerprint  # few jobs need it
 
     try:
@@ -145,30 +162,32 @@ def _hash(value: object, own_modules: list[ModuleType] | None = None) -> str:
 
 
 def _with_attributes(method: MethodType) -> dict[str, object]:
-    """Collect a method and the attributes that it reads; the rest of its job may change."""
+    """Return a method's function and the attributes of `self` that it reads, directly or not."""
     from inspect import getattr_static
 
-    found: dict[str, object] = {"": method.__func__}
-    waiting = [*found.values()]
+    attributes: dict[str, object] = {"": method.__func__}
+    waiting = [*attributes.values()]
     for value in waiting:  # the list grows during the loop
         if isinstance(value, FunctionType) and value.__code__.co_argcount:
             for name in attributes_read(value.__code__, value.__code__.co_varnames[0]):
-                if name not in found:
-                    one = getattr_static(method.__self__, name, None)
-                    found[name] = getattr(one, "__func__", None) or getattr(one, "fget", one)
-                    waiting.append(found[name])
-    return found
+                if name not in attributes:
+                    attribute = getattr_static(method.__self__, name, None)
+                    attributes[name] = getattr(attribute, "__func__", None) or getattr(
+                        attribute, "fget", attribute
+                    )
+                    waiting.append(attributes[name])
+    return attributes
 
 
 def _reads_params(partition: Any) -> bool:
-    """Whether a partition function may use its last argument."""
+    """Return True if a partition function may use its `params` argument."""
     function = getattr(partition, "__func__", partition)
     # Keep `any_mention`: jobs of earlier releases stored this result, and resuming compares it.
     return may_use_argument(function, 2 if function is partition else 3, any_mention=True)
 
 
-def _names_columns(mapper: Any) -> bool:
-    """Whether a map names `Columns`, or a function of its module that it calls does."""
+def _mentions_columns(mapper: Any) -> bool:
+    """Return True if a map function mentions `Columns`, directly or in a helper from its module."""
     mapper = mapper.func if isinstance(mapper, partial) else mapper
     mapper = mapper.__func__ if isinstance(mapper, MethodType) else mapper
     functions = [mapper] if isinstance(mapper, FunctionType) else []

@@ -1,5 +1,5 @@
-"""`packages=`: from what a job asks for to the `Environment` in its pack.
+"""Implements `packages=`: resolves a job's requirements to the `Environment` in its job pack.
 
-Start reading in `submitting.py`, which all jobs pass. The other files are imported only by jobs
-that have an environment, and `resolving.py` with its helpers only if no resolution is remembered.
+Start reading at `submitting.py`, which every job uses. The other modules are imported only for jobs
+that have an environment, and `resolving.py` and its helpers only if no resolution is cached.
 """

@@ -13,11 +13,12 @@ VARIABLE = "PEERDISCO_PACKAGES"
 
 
 def read_default_packages() -> tuple[str, str]:
-    """Return `same` or "", and the origin of that value. Raises ConfigurationError for others."""
+    """Return the default `packages`, "same" or "", and its origin. Raises ConfigurationError."""
     value: object = ""
     origin = "default"
     if VARIABLE in os.environ:
-        value, origin = os.environ[VARIABLE], VARIABLE
+        value = os.environ[VARIABLE]
+        origin = VARIABLE
     else:
         # A program that names its cluster does not depend on valid files.
         with suppress(ConfigurationError, OSError):

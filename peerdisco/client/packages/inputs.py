@@ -1,6 +1,7 @@
-"""`Inputs`: a request converted for `uv pip compile`, with the checks that uv leaves out.
+"""Converts a job's package request to the input of `uv pip compile`.
 
-That command reads no lock files, and ignores hashes, and a script's indexes and required Python.
+That command does not read lock files, and it ignores hashes, a script's indexes and the required
+Python version. This module makes up for those gaps.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ from urllib.parse import unquote, urlsplit
 import cloudpickle
 
 from peerdisco.client.errors import BadJob
-from peerdisco.client.packages.requests import Request, expanded
+from peerdisco.client.packages.requests import Request, expand_variables
 from peerdisco.client.packages.tools import Tools
 from peerdisco.host import uv
 from peerdisco.messages import Library
@@ -32,7 +33,7 @@ from peerdisco.program.minimum_versions import WORKERS_NEED
 from peerdisco_common.local_paths import from_url_path
 
 OURS = "peerdisco"
-"""Never installed: public indexes have another project of this name; workers use the node's."""
+"""Our own package, which is never installed. Public indexes have another project of this name."""
 
 _COMMENT = re.compile(r"(^|\s)#.*")
 _OUR_EXTRAS = re.compile(r"(?<![\w.-])peerdisco\s*\[([\w\s,-]*)\]", re.IGNORECASE)
@@ -65,77 +66,92 @@ class Inputs:
 
     def without_workers(self) -> Inputs:
         """Return a copy in which the workers' requirements are only constraints."""
-        theirs = list(_of_workers())  # the lines of each try end with these
-        tries = [(lines[: -len(theirs)], [*other, *theirs]) for lines, other in self.tries]
+        worker_lines = list(_worker_requirements())  # the lines of each try end with these
+        tries = [
+            (lines[: -len(worker_lines)], [*constraints, *worker_lines])
+            for lines, constraints in self.tries
+        ]
         return replace(self, tries=tries)
 
 
-def inputs_of(request: Request, tools: Tools, scratch: Path) -> Inputs:
+def build_inputs(request: Request, tools: Tools, scratch: Path) -> Inputs:
     """Convert a request to the input of uv. Raises BadJob and ToolError."""
     if request.libraries:
-        return Inputs([([*one, *_of_workers()], other) for one, other in _same(request.libraries)])
-    name, text, lines, files = os.path.basename(request.file), request.text, [*request.lines], []
-    if is_script := _is_script(request.file):
-        _check_python(request.file, _toml(request.file, text))
+        tries = _pin_installed_versions(request.libraries)
+        return Inputs(
+            [([*pins, *_worker_requirements()], constraints) for pins, constraints in tries]
+        )
+    name = os.path.basename(request.file)
+    text = request.text
+    lines = list(request.lines)
+    files: list[str] = []
+    is_script = _is_script(request.file)
+    if is_script:
+        _check_python(request.file, _parse_toml(request.file, text))
     if is_script or name == "pyproject.toml":
-        lines = list(_indexes_in(_toml(request.file, text)))
-    if locked := _lock_of(request, tools):
-        _check_python(request.file, lock := _toml(name, locked))
-        lines += _of_lock(lock, os.path.dirname(request.file))
+        lines = list(_indexes_in(_parse_toml(request.file, text)))
+    if locked := _export_lock(request, tools):
+        lock = _parse_toml(name, locked)
+        _check_python(request.file, lock)
+        lines += _lock_to_requirements(lock, os.path.dirname(request.file))
         text = "\n".join(lines)
     elif is_script and not name.endswith(".py"):  # uv recognizes a script by its suffix
         files = [shutil.copy(request.file, os.fspath(scratch / "script.py"))]
     elif request.file:
         files = [request.file]
-    text = _COMMENT.sub("", expanded(text)).replace("\\\n", " ")
-    extras = [one.strip() for some in _OUR_EXTRAS.findall(text) for one in some.split(",")]
-    inputs = Inputs([([*lines, *_of_extras(extras), *_of_workers()], [])], files)
+    text = _COMMENT.sub("", expand_variables(text)).replace("\\\n", " ")
+    extras = [extra.strip() for listed in _OUR_EXTRAS.findall(text) for extra in listed.split(",")]
+    inputs = Inputs([([*lines, *_extra_requirements(extras), *_worker_requirements()], [])], files)
     for package, rest in _HASHED.findall(text):
         digests = re.findall(r"sha256:([0-9a-f]{64})", rest.lower())
         inputs.hashes.setdefault(normalised(package), set()).update(digests)
-    inputs.indexes = [one for one in _INDEX.findall(text) if not _PYPI.fullmatch(one)]
+    inputs.indexes = [index for index in _INDEX.findall(text) if not _PYPI.fullmatch(index)]
     if name.endswith(".py"):
         inputs.sources.append(f"{request.file}.lock")
-    elif name == "pyproject.toml" and _has_dynamic_dependencies(_toml(name, request.text)):
+    elif name == "pyproject.toml" and _has_dynamic_dependencies(_parse_toml(name, request.text)):
         inputs.sources.append(os.path.dirname(request.file))
     elif name == "uv.lock":
-        inputs.sources.append(project := str(Path(request.file).with_name("pyproject.toml")))
-        inputs.warnings += _outdated(request, Path(project))
+        project = str(Path(request.file).with_name("pyproject.toml"))
+        inputs.sources.append(project)
+        inputs.warnings += _find_outdated(request, Path(project))
     return inputs
 
 
 def without_ours_in_builds(scratch: Path) -> tuple[str, str]:
-    """Return a uv option that fails builds which require peerdisco, so no index is asked."""
-    (file := scratch / "build.txt").write_text(
-        f"{OURS} @ {scratch.as_uri()}/{OURS}-0-py3-none-any.whl", "utf-8"
-    )
+    """Return a uv option that makes builds that require peerdisco fail without asking an index."""
+    file = scratch / "build.txt"
+    file.write_text(f"{OURS} @ {scratch.as_uri()}/{OURS}-0-py3-none-any.whl", "utf-8")
     return "--build-constraints", str(file)
 
 
 def local_path(source: Mapping[str, Any], folder: str = "") -> str:
-    """The absolute path of a file or a directory in a pylock.toml; empty if it is remote."""
+    """Return the absolute path of a source in a pylock.toml, or '' if the source is remote."""
     if "path" in source:
         return os.path.abspath(os.path.join(folder, source["path"]))
     url = urlsplit(source.get("url", ""))
     return from_url_path(unquote(url.path)) if url.scheme == "file" else ""
 
 
-def _of_workers() -> Iterator[str]:
-    """Yield those requirements of peerdisco that workers need."""
+def _worker_requirements() -> Iterator[str]:
+    """Yield the requirements of peerdisco that worker processes need."""
     yield f"cloudpickle=={'.'.join(cloudpickle.__version__.split('.')[:2])}.*"
     yield from (name for name in WORKERS_NEED if name != "lz4")
     yield "lz4; python_version < '3.15'"
-    yield from (one for one in _ours() if one.startswith(WORKERS_NEED) and "; extra" not in one)
+    yield from (
+        line
+        for line in _own_requirements()
+        if line.startswith(WORKERS_NEED) and "; extra" not in line
+    )
 
 
-def _of_extras(extras: Sequence[str]) -> Iterator[str]:
-    for line in _ours():
+def _extra_requirements(extras: Sequence[str]) -> Iterator[str]:
+    for line in _own_requirements():
         extra = re.search(r"; extra == .(\w+).$", line)
         if extra and extra[1] in extras and extra[1] != "packages":
             yield line[: extra.start()]
 
 
-def _ours() -> list[str]:
+def _own_requirements() -> list[str]:
     with suppress(metadata.PackageNotFoundError):  # as in the environment of another job
         return metadata.requires(OURS) or []
     return []
@@ -147,7 +163,7 @@ def _is_script(file: str) -> bool:
     return False
 
 
-def _toml(file: str, text: str) -> dict[str, Any]:
+def _parse_toml(file: str, text: str) -> dict[str, Any]:
     try:
         return tomllib.loads(text)
     except tomllib.TOMLDecodeError as error:
@@ -155,31 +171,32 @@ def _toml(file: str, text: str) -> dict[str, Any]:
 
 
 def _has_dynamic_dependencies(table: Mapping[str, Any]) -> bool:
-    """Whether a pyproject.toml leaves the dependencies to other files of its project."""
+    """Return True if a pyproject.toml may take its dependencies from other files in the project."""
     project = table.get("project")
     return not isinstance(project, dict) or "dependencies" in str(project.get("dynamic"))
 
 
 def _check_python(file: str, table: Mapping[str, Any]) -> None:
-    """Refuse a file that excludes this Python: functions run only on the one that pickled them."""
+    """Raise BadJob if a file excludes this Python version, on which the job has to run."""
     try:
         from packaging.specifiers import InvalidSpecifier, SpecifierSet
     except ImportError:
         raise BadJob(uv.MISSING.replace("uv", "packaging", 1)) from None
-    wanted, own = str(table.get("requires-python", "")), platform.python_version().rstrip("+")
+    wanted = str(table.get("requires-python", ""))
+    own = platform.python_version().rstrip("+")
     try:
         is_met = SpecifierSet(wanted).contains(own, prereleases=True)
     except InvalidSpecifier:
         raise BadJob(f"invalid requires-python in {file}: {wanted!r:.100}") from None
     if not is_met:
         raise BadJob(
-            f"{file} requires Python {wanted}, but this is {own}, and a job runs on the version "
-            "that submits it: submit it with such a Python, as `uv run` does"
+            f"{file} requires Python {wanted}, but this is {own}. A job runs on the Python version "
+            "that submits it, so submit it with a matching version, as `uv run` does"
         )
 
 
 def _indexes_in(table: Mapping[str, Any]) -> Iterator[str]:
-    """The indexes in `[[tool.uv.index]]`, as options for uv."""
+    """Yield a command-line option of uv for each index in `[[tool.uv.index]]`."""
     with suppress(KeyError, TypeError, AttributeError):  # uv reports what is malformed
         for index in table["tool"]["uv"]["index"]:
             if not index.get("explicit"):
@@ -188,8 +205,8 @@ def _indexes_in(table: Mapping[str, Any]) -> Iterator[str]:
                 yield f"{'--find-links' if is_flat else option} {index['url']}"
 
 
-def _lock_of(request: Request, tools: Tools) -> str:
-    """Return a request's lock as a pylock.toml; '' unless it names a lock or a locked script."""
+def _export_lock(request: Request, tools: Tools) -> str:
+    """Return the request's lock in pylock.toml format, or '' if the request has no lock."""
     folder, name = os.path.split(request.file)
     export = ("export", "--frozen", "--format", "pylock.toml")
     if name == "uv.lock":  # the project's own modules are sent with the job
@@ -197,13 +214,13 @@ def _lock_of(request: Request, tools: Tools) -> str:
     if name.endswith(".py") and os.path.isfile(f"{request.file}.lock"):
         return tools.uv(*export, "--script", request.file, "--directory", folder)
     if name.endswith(".toml") and name != "pyproject.toml":
-        if "lock-version" not in _toml(name, request.text):
+        if "lock-version" not in _parse_toml(name, request.text):
             raise BadJob(f"{request.file} is neither a pylock.toml nor a pyproject.toml")
         return request.text
     return ""
 
 
-def _outdated(request: Request, project: Path) -> Iterator[str]:
+def _find_outdated(request: Request, project: Path) -> Iterator[str]:
     """Yield a warning for each dependency of a project that its uv.lock does not meet."""
     from packaging.requirements import Requirement
 
@@ -212,8 +229,12 @@ def _outdated(request: Request, project: Path) -> Iterator[str]:
         for wanted in map(
             Requirement, tomllib.loads(project.read_text("utf-8"))["project"]["dependencies"]
         ):
-            found = [one.get("version") for one in locked if one["name"] == normalised(wanted.name)]
-            is_met = any(not one or wanted.specifier.contains(one, True) for one in found)
+            name = normalised(wanted.name)
+            versions = [package.get("version") for package in locked if package["name"] == name]
+            is_met = any(
+                not version or wanted.specifier.contains(version, prereleases=True)
+                for version in versions
+            )
             if not is_met and (wanted.marker is None or wanted.marker.evaluate()):
                 yield (
                     f"{request.file} is out of date, so the job does not get "
@@ -221,34 +242,37 @@ def _outdated(request: Request, project: Path) -> Iterator[str]:
                 )
 
 
-def _of_lock(lock: Mapping[str, Any], folder: str) -> Iterator[str]:
+def _lock_to_requirements(lock: Mapping[str, Any], folder: str) -> Iterator[str]:
     """Convert a lock file to the lines of an equivalent requirements file."""
     groups = lock.get("default-groups", ())
 
-    def selected(found: re.Match[str]) -> str:
-        is_in = found[3] != "extras" and found[1] in groups
-        return f"python_version {'>' if is_in != bool(found[2]) else '<'} '3.0'"
+    def evaluate_selection(match: re.Match[str]) -> str:
+        """Replace a marker about extras or groups with one that is always true or false."""
+        is_in = match[3] != "extras" and match[1] in groups
+        return f"python_version {'>' if is_in != bool(match[2]) else '<'} '3.0'"
 
     sources: dict[str, None] = {}
     try:
         for package in lock.get("packages", ()):
             files = [*package.get("wheels", ()), package.get("sdist", {})]
             digests = [
-                one.get("hashes", {}).get("sha256") for one in [*files, package.get("archive", {})]
+                file.get("hashes", {}).get("sha256")
+                for file in [*files, package.get("archive", {})]
             ]
-            marker = _SELECTION.sub(selected, package.get("marker", ""))
-            words = [_requirement(package, folder), f"; {marker}" if marker else ""]
-            yield " ".join([*words, *(f"--hash=sha256:{one}" for one in digests if one)])
-            for path in filter(None, (local_path(one, folder) for one in files)):
+            marker = _SELECTION.sub(evaluate_selection, package.get("marker", ""))
+            words = [_format_requirement(package, folder), f"; {marker}" if marker else ""]
+            yield " ".join([*words, *(f"--hash=sha256:{digest}" for digest in digests if digest)])
+            for path in filter(None, (local_path(file, folder) for file in files)):
                 sources[f"--find-links {Path(path).parent.as_uri()}"] = None
-            if not _PYPI.fullmatch(index := package.get("index", "https://pypi.org/simple")):
+            index = package.get("index", "https://pypi.org/simple")
+            if not _PYPI.fullmatch(index):
                 sources[f"--extra-index-url {index}"] = None
     except (KeyError, AttributeError, TypeError) as error:
         raise BadJob(f"the lock file has an invalid package: {error!r:.100}") from None
     yield from sources
 
 
-def _requirement(package: Mapping[str, Any], folder: str) -> str:
+def _format_requirement(package: Mapping[str, Any], folder: str) -> str:
     source = package.get("vcs") or package.get("directory") or package.get("archive")
     if source is None:
         return f"{package['name']}=={package['version']}"
@@ -259,16 +283,26 @@ def _requirement(package: Mapping[str, Any], folder: str) -> str:
     return f"{package['name']} @ {url}{inner}"
 
 
-def _same(libraries: Sequence[Library]) -> Iterator[tuple[list[str], list[str]]]:
-    """Yield ever looser pins of this program's versions: indexes lack builds such as `+cpu`."""
-    versions = {name: one for name, one in with_requirements(libraries).items() if ":" not in one}
+def _pin_installed_versions(libraries: Sequence[Library]) -> Iterator[tuple[list[str], list[str]]]:
+    """Yield requirements and constraints that pin this program's versions, strictest first.
+
+    Looser pins are needed because indexes lack local builds such as `+cpu`.
+    """
+    versions = {
+        name: version
+        for name, version in with_requirements(libraries).items()
+        if ":" not in version
+    }
     versions.pop(OURS, None)
     sources = {name: line for name in versions if (line := _installed_from(name))}
-    imported = {one.name for one in libraries} & versions.keys()
+    imported = {library.name for library in libraries} & versions.keys()
 
     def pins(names: Iterable[str], *, is_exact: bool) -> list[str]:
-        chosen = {n: versions[n] if is_exact else versions[n].partition("+")[0] for n in names}
-        return [sources.get(name, f"{name}=={one}") for name, one in sorted(chosen.items())]
+        chosen = {
+            package: versions[package] if is_exact else versions[package].partition("+")[0]
+            for package in names
+        }
+        return [sources.get(name, f"{name}=={version}") for name, version in sorted(chosen.items())]
 
     yield pins(imported, is_exact=True), pins(versions, is_exact=True)
     yield pins(imported, is_exact=False), pins(versions, is_exact=False)
@@ -287,6 +321,6 @@ def _installed_from(name: str) -> str:
             return ""
         if vcs := origin.get("vcs_info"):
             origin |= {"type": vcs["vcs"], "commit-id": vcs["commit_id"]}
-        return _requirement({"name": name, "vcs" if vcs else "archive": origin}, "")
+        return _format_requirement({"name": name, "vcs" if vcs else "archive": origin}, "")
     except (metadata.PackageNotFoundError, ValueError, KeyError):
         return ""

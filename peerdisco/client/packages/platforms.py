@@ -1,4 +1,4 @@
-"""The platforms that nodes announce, converted to uv's options and to PEP 508 markers."""
+"""Converts the platforms that nodes announce to uv options and PEP 508 markers."""
 
 from __future__ import annotations
 
@@ -28,14 +28,14 @@ class Platform(NamedTuple):
 
     @property
     def marker(self) -> str:
-        """A marker that holds on this platform, and on those that differ only in the C library."""
+        """A PEP 508 marker for this platform, which does not distinguish C libraries."""
         return f"sys_platform == '{self.system}' and platform_machine == '{self.machine}'"
 
     @property
     def options(self) -> list[str] | None:
-        """The options with which uv resolves for this platform; None if it cannot."""
+        """The options that make uv resolve for this platform, or None if uv cannot."""
         machine = {"arm64": "aarch64"}.get(self.machine, self.machine)
-        fitting = [one for one in MANYLINUX if (2, one) <= self.version]
+        fitting = [minor for minor in MANYLINUX if (2, minor) <= self.version]
         if machine in ("x86_64", "aarch64"):
             if self.system == "darwin":
                 return ["--python-platform", f"{machine}-apple-darwin"]
@@ -54,21 +54,21 @@ class Platform(NamedTuple):
 
 def parse_platform(announced: str) -> Platform | None:
     """Parse the platform that a node announces; return None if the text is invalid."""
-    if (found := _PLATFORM.fullmatch(announced)) is None:
+    if (match := _PLATFORM.fullmatch(announced)) is None:
         return None
-    version = tuple(int(part) for part in found[4].split(".") if part)
-    return Platform(found[1], found[2], found[3], version)
+    version = tuple(int(part) for part in match[4].split(".") if part)
+    return Platform(match[1], match[2], match[3], version)
 
 
 def platforms_to_serve(announced: Iterable[str]) -> list[Platform]:
     """Choose the oldest platform of each kind, as its wheels run on newer ones. Raises BadJob."""
     oldest: dict[tuple[object, ...], Platform] = {}
-    for one in filter(None, map(parse_platform, announced)):
-        if one.options is not None:  # nodes of other platforms check the lock themselves
-            oldest[one[:3]] = min(one, oldest.get(one[:3], one))
+    for platform in filter(None, map(parse_platform, announced)):
+        if platform.options is not None:  # nodes of other platforms check the lock themselves
+            oldest[platform[:3]] = min(platform, oldest.get(platform[:3], platform))
     if not oldest:
         raise BadJob(
-            f"uv cannot resolve packages for the nodes ({', '.join(announced)}) on this machine: "
-            "submit the job from one like them"
+            f"uv cannot resolve packages for the nodes ({', '.join(announced)}) on this machine. "
+            "Submit the job from a machine with the same platform"
         )
     return sorted(oldest.values())

@@ -1,6 +1,7 @@
-"""The modules that a job's packages provide, although this program has them outside of libraries.
+"""Finds the modules that look like the user's own code but are provided by the job's packages.
 
-Sent as the program's own code, a working copy or a mere folder of that name would hide the package.
+Such modules must not be sent with the job. Otherwise, a working copy, or just a folder with the
+same name, would hide the package.
 """
 
 from __future__ import annotations
@@ -17,27 +18,34 @@ from peerdisco.program.modules import installed_among
 
 
 def provided_among(modules: Sequence[Provided]) -> frozenset[str]:
-    """Return the modules not to send. A namesake with other code is sent, with a warning."""
-    installed = installed_among({one.module for one in modules})
+    """Return the modules that must not be sent.
+
+    Warn if the user has a different module of that name.
+    """
+    installed = installed_among({entry.module for entry in modules})
     provided = set()
-    for one in (one for one in modules if one.module not in installed):
+    for entry in modules:
+        if entry.module in installed:
+            continue
         from peerdisco.client.packages.installed import places_of  # slow to import
 
-        folders = filter(None, [one.project, *places_of(one.package, one.module)])
+        folders = filter(None, [entry.project, *places_of(entry.package, entry.module)])
         projects = list(map(os.path.realpath, folders))
-        files = (Path(file).resolve() for file in _files_of(one.module))
-        if other := next((f for f in files if not any(map(f.is_relative_to, projects))), None):
+        files = (Path(file).resolve() for file in _files_of(entry.module))
+        if other := next(
+            (path for path in files if not any(map(path.is_relative_to, projects))), None
+        ):
             warn(
-                f"your module {one.module} ({other}) is sent with the job, and hides that of the "
-                f"package {one.package}: to use the package, rename or move yours"
+                f"your module {entry.module} ({other}) is sent with the job, and hides that of the "
+                f"package {entry.package}: to use the package, rename or move yours"
             )
         else:
-            provided.add(one.module)
+            provided.add(entry.module)
     return frozenset(provided)
 
 
 def _files_of(top: str) -> Iterator[str]:
-    """The source files of a module of this program; none for a folder with data."""
+    """Yield the source files of a module in this program. A folder of data files has none."""
     try:
         spec = find_spec(top)
     except ValueError:  # a module without a spec

@@ -1,4 +1,4 @@
-"""`Request`: what the option `packages` asks for. It runs no tool, since every job makes one."""
+"""Parses the `packages` option into a `Request`, without running any external tool."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ _VARIABLE = re.compile(r"\$\{(\w+)\}")
 
 
 class Request(NamedTuple):
-    """Requirements as lines, in a file, or as the libraries of this program.
+    """A job's package requirements, given as lines, as a file, or as this program's libraries.
 
     Attributes:
         text: The whole request, with included files; of a script only its header. It may contain
@@ -43,33 +43,33 @@ class Request(NamedTuple):
         return "<Request>"  # hides credentials from debuggers and error reporters
 
 
-def request_for(
+def build_request(
     wanted: str | Sequence[str], wheels: bool | str | None, libraries: Sequence[Library]
 ) -> Request:
-    """Make the request for the checked options `packages` and `wheels`. Raises BadJob."""
+    """Build the request for the validated options `packages` and `wheels`. Raises BadJob."""
     if not isinstance(wanted, str):
         return Request(_with_included("\n".join(wanted), os.curdir), wheels, tuple(wanted))
     if wanted == SAME:
-        named = tuple(one for one in libraries if one.name)
+        named = tuple(library for library in libraries if library.name)
         # The folders' stamps replace the versions of indirect requirements, which are slow to find.
-        folders = {one: stamp_of(one) for one in sys.path if str(one).endswith("-packages")}
-        text = repr((sorted({(one.name, one.version) for one in named}), folders))
+        folders = {path: stamp_of(path) for path in sys.path if str(path).endswith("-packages")}
+        text = repr((sorted({(library.name, library.version) for library in named}), folders))
         return Request(text, wheels, libraries=named)
     file = _own_script() if wanted == SCRIPT else wanted
     text = _read(file)
     if file.endswith(".py") or wanted == SCRIPT:
-        return Request(_header(file, text), wheels, file=file)
+        return Request(_read_script_header(file, text), wheels, file=file)
     return Request(_with_included(text, os.path.dirname(file)), wheels, file=file)
 
 
 def variables_in(text: str) -> list[str]:
-    """The values of the environment variables that a requirements file names."""
+    """Return the values of the environment variables that a requirements file refers to."""
     return [os.environ.get(name, "") for name in _VARIABLE.findall(text)]
 
 
-def expanded(text: str) -> str:
+def expand_variables(text: str) -> str:
     """Replace each `${NAME}` in a text by the value of that environment variable, if set."""
-    return _VARIABLE.sub(lambda found: os.environ.get(found[1], found[0]), text)
+    return _VARIABLE.sub(lambda match: os.environ.get(match[1], match[0]), text)
 
 
 def _own_script() -> str:
@@ -82,30 +82,31 @@ def _own_script() -> str:
     return os.path.abspath(str(file))
 
 
-def _header(file: str, text: str) -> str:
+def _read_script_header(file: str, text: str) -> str:
     """Extract the TOML from a script's PEP 723 header."""
-    if (found := _HEADER.search(text)) is None:
+    if (match := _HEADER.search(text)) is None:
         raise BadJob(
             f"{file} has no header with its dependencies (PEP 723): add one, as with `uv add "
             f"--script {os.path.basename(file)} numpy`, or pass a list of requirements"
         )
-    return "".join(f"{line[2:]}\n" for line in found[1].splitlines())
+    return "".join(f"{line[2:]}\n" for line in match[1].splitlines())
 
 
 def _with_included(text: str, folder: str) -> str:
-    return "\n".join([text, *_included(text, folder, set())])
+    return "\n".join([text, *_iter_included(text, folder, set())])
 
 
-def _included(text: str, folder: str, seen: set[str]) -> Iterator[str]:
-    for name in _INCLUDE.findall(expanded(text)):
+def _iter_included(text: str, folder: str, seen: set[str]) -> Iterator[str]:
+    for name in _INCLUDE.findall(expand_variables(text)):
         file = os.path.abspath(os.path.join(folder, name))
         if "://" in name or file in seen:
             continue
         seen.add(file)
         if len(seen) > INCLUDED_FILES_MAX:
             raise BadJob(f"the job's requirements include more than {INCLUDED_FILES_MAX} files")
-        yield (inner := _read(file))
-        yield from _included(inner, os.path.dirname(file), seen)
+        inner = _read(file)
+        yield inner
+        yield from _iter_included(inner, os.path.dirname(file), seen)
 
 
 def _read(file: str) -> str:

@@ -1,6 +1,6 @@
-"""Resolves a request with uv, once for each platform of the nodes, and makes one lock of that.
+"""Resolves a package request with uv for each node platform, and merges the results into one lock.
 
-The lock has the hashes of the files for these platforms only, which keeps a job's pack small.
+The lock contains only the hashes of files for those platforms, which keeps the job pack small.
 """
 
 from __future__ import annotations
@@ -18,14 +18,14 @@ from peerdisco.client.packages.cache import Provided, Resolution
 from peerdisco.client.packages.inputs import (
     OURS,
     Inputs,
-    inputs_of,
+    build_inputs,
     without_ours_in_builds,
 )
 from peerdisco.client.packages.installed import changed_since_installed, modules_of
 from peerdisco.client.packages.platforms import Platform, platforms_to_serve
 from peerdisco.client.packages.requests import Request
 from peerdisco.client.packages.tools import ToolError, Tools
-from peerdisco.client.packages.wheels import Pin, Wheels, described
+from peerdisco.client.packages.wheels import Pin, Wheels, describe_wheel
 from peerdisco.jobpack import PYTHON
 from peerdisco.messages import Environment
 from peerdisco.program.minimum_versions import WORKERS_NEED
@@ -33,7 +33,7 @@ from peerdisco.program.minimum_versions import WORKERS_NEED
 _Packages = list[dict[str, Any]]
 
 
-def resolved(request: Request, announced: Sequence[str]) -> Resolution:
+def resolve_request(request: Request, announced: Sequence[str]) -> Resolution:
     """Resolve a request for nodes of these platforms. Raises BadJob."""
     platforms = platforms_to_serve(announced)
     pins: dict[Platform, list[Pin]] = {}
@@ -41,70 +41,84 @@ def resolved(request: Request, announced: Sequence[str]) -> Resolution:
     with tempfile.TemporaryDirectory(prefix="peerdisco-") as scratch:
         tools = Tools(request, Path(scratch))
         try:
-            inputs = inputs_of(request, tools, Path(scratch))
+            inputs = build_inputs(request, tools, Path(scratch))
             wheels = Wheels(request, inputs, tools, Path(scratch))
             for platform in platforms:
-                before = [f"{one.name}=={one.version}" for one in next(iter(pins.values()), ())]
-                run = partial(_compiled, request, tools, platform, Path(scratch))
-                packages, own = _with_workers(request, inputs, before, run)
-                asked.update(one["name"] for one in own)
+                preferred = [f"{pin.name}=={pin.version}" for pin in next(iter(pins.values()), ())]
+                run = partial(_run_compile, request, tools, platform, Path(scratch))
+                packages, required = _resolve_with_workers(request, inputs, preferred, run)
+                asked.update(package["name"] for package in required)
                 pins[platform] = [wheels.pin(package, platform) for package in packages]
         except (ToolError, OSError) as error:
             problem = f"cannot get the job's packages: {error}"
         else:
-            files = sorted({pin.file for some in pins.values() for pin in some if pin.file})
-            sent = tuple(map(described, files))
-            chosen = {pin.name: pin.file for some in pins.values() for pin in some}
+            files = sorted(
+                {pin.file for platform_pins in pins.values() for pin in platform_pins if pin.file}
+            )
+            sent = tuple(map(describe_wheel, files))
+            chosen = {
+                pin.name: pin.file for platform_pins in pins.values() for pin in platform_pins
+            }
             unasked = tuple(sorted(chosen.keys() - asked))
-            environment = Environment(PYTHON, _lock(pins), sent, wheels.is_complete, "", unasked)
+            environment = Environment(
+                PYTHON, _format_lock(pins), sent, wheels.is_complete, "", unasked
+            )
             modules = tuple(
                 Provided(module, name, wheels.projects.get(name, ""))
                 for name, file in chosen.items()
                 for module in modules_of(name, file)
             )
-            warnings = (*inputs.warnings, *(_not_the_same(chosen) if request.libraries else ()))
+            warnings = (
+                *inputs.warnings,
+                *(_warn_of_changed_sources(chosen) if request.libraries else ()),
+            )
             warnings += tuple(tools.warnings)
             stamps = tuple(wheels.stamps.items())
             return Resolution(environment, tuple(files), stamps, modules, warnings)
-    raise BadJob(tools.cleaned(problem))
+    raise BadJob(tools.redact(problem))
 
 
-def _not_the_same(wheels: Mapping[str, str]) -> Iterator[str]:
+def _warn_of_changed_sources(wheels: Mapping[str, str]) -> Iterator[str]:
     for name, wheel in wheels.items():
         if wheel and (file := changed_since_installed(name, wheel)):
             yield (
-                f'with packages="same" the job runs other code of {name} than this program: {file} '
-                "has changed at its source since it was installed. Install it again"
+                f'with packages="same", the job runs a different version of {name} than this '
+                f"program, because {file} has changed at its source since it was installed. "
+                "Install it again"
             )
 
 
-def _with_workers(
+def _resolve_with_workers(
     request: Request,
     inputs: Inputs,
     preferred: Sequence[str],
-    compiled: Callable[[Inputs, Sequence[str]], _Packages],
+    run_compile: Callable[[Inputs, Sequence[str]], _Packages],
 ) -> tuple[_Packages, _Packages]:
-    """Resolve all packages, and the subset that nodes must not replace by their own copies.
+    """Resolve all packages, and the subset that nodes must not replace with their own copies.
 
-    What only workers need is locked if possible, for nodes of another Python or an older release.
+    Packages that only the workers need are also locked if possible, for nodes with another Python
+    version or an older release.
     """
-    own = inputs.without_workers() if request.nodes_have_python else None
+    job_only = inputs.without_workers() if request.nodes_have_python else None
     try:
-        packages = compiled(inputs, preferred)
+        packages = run_compile(inputs, preferred)
     except BadJob:
-        if own is None:
+        if job_only is None:
             raise
-        return (packages := compiled(own, preferred)), packages
-    if own is None:
+        packages = run_compile(job_only, preferred)
         return packages, packages
-    return packages, compiled(own, [_pinned(one) for one in packages if "version" in one])
+    if job_only is None:
+        return packages, packages
+    return packages, run_compile(
+        job_only, [_format_pin(package) for package in packages if "version" in package]
+    )
 
 
-def _pinned(package: Mapping[str, Any]) -> str:
+def _format_pin(package: Mapping[str, Any]) -> str:
     return f"{package['name']}=={package['version']}"
 
 
-def _compiled(
+def _run_compile(
     request: Request,
     tools: Tools,
     platform: Platform,
@@ -126,7 +140,9 @@ def _compiled(
         words += ["--index-strategy", "unsafe-best-match"]
     tries = [(lines, [*versions, *preferred]) for lines, versions in inputs.tries if preferred]
     for lines, versions in (*tries, *inputs.tries):
-        (scratch / "versions.txt").write_text("".join(f"{one}\n" for one in versions), "utf-8")
+        (scratch / "versions.txt").write_text(
+            "".join(f"{version}\n" for version in versions), "utf-8"
+        )
         constraints = ["--constraints", f"{scratch}/versions.txt"] if versions else []
         try:
             text = tools.uv(
@@ -135,7 +151,11 @@ def _compiled(
         except ToolError as error:
             reason = str(error)
         else:
-            return [one for one in tomllib.loads(text).get("packages", ()) if one["name"] != OURS]
+            return [
+                package
+                for package in tomllib.loads(text).get("packages", ())
+                if package["name"] != OURS
+            ]
     raise BadJob(
         f"cannot resolve the job's packages for Python {PYTHON} on {platform}. Nothing was "
         f"submitted. uv says:\n{reason}{_advice(request, reason)}"
@@ -157,18 +177,17 @@ def _advice(request: Request, reason: str) -> str:
     return ""
 
 
-def _lock(pins: Mapping[Platform, Sequence[Pin]]) -> str:
-    """Write a line for each version of a package, with a marker unless all platforms have it."""
+def _format_lock(pins: Mapping[Platform, Sequence[Pin]]) -> str:
+    """Return a requirements file with hashes, and markers for platform-specific versions."""
     hashes: dict[tuple[str, str], set[str]] = {}
     markers: dict[tuple[str, str], set[str]] = {}
     versions: dict[tuple[str, str], str] = {}
-    for platform, some in pins.items():
-        for pin in some:
+    for platform, platform_pins in pins.items():
+        for pin in platform_pins:
             hashes.setdefault(pin[:2], set()).update(pin.hashes)
             markers.setdefault(pin[:2], set()).add(platform.marker)
-            if (
-                other := versions.setdefault((pin.name, platform.marker), pin.version)
-            ) != pin.version:
+            other = versions.setdefault((pin.name, platform.marker), pin.version)
+            if other != pin.version:
                 raise BadJob(
                     f"nodes with glibc would get {pin.name} {other}, and those with musl "
                     f"{pin.version}: ask for a version that exists for both"
@@ -177,6 +196,6 @@ def _lock(pins: Mapping[Platform, Sequence[Pin]]) -> str:
     lines = []
     for (name, version), where in markers.items():
         marker = "" if where == everywhere else " ; " + " or ".join(sorted(where))
-        listed = "".join(f" --hash=sha256:{one}" for one in sorted(hashes[name, version]))
+        listed = "".join(f" --hash=sha256:{digest}" for digest in sorted(hashes[name, version]))
         lines.append(f"{name}=={version}{marker}{listed}\n")
     return "".join(sorted(lines))

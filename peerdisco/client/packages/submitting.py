@@ -1,7 +1,7 @@
-"""`Packages`: gives a job's pack its environment, stores the wheels for it, and submits it.
+"""`Packages`, which adds an environment to a job pack, uploads its wheels, and submits the job.
 
-Wheels belong to no job: a job that needs them lists them in its input tag. So they outlive the job
-until garbage is collected, and the next job need not upload them.
+Wheels are not owned by any job. A job that needs them lists them in its input tag. They therefore
+outlive the job until garbage collection, and the next job does not need to upload them again.
 """
 
 from __future__ import annotations
@@ -55,12 +55,12 @@ _nodes: weakref.WeakKeyDictionary[Cluster, _Nodes] = weakref.WeakKeyDictionary()
 
 
 class Packages:
-    """The packages of one job, given its checked options. Methods raise BadJob.
+    """Resolves and submits the packages of one job, given its validated options. Raises BadJob.
 
-    A job without `packages` gets an environment with what workers need if no node has this
-    program's Python. That is found out only when a node refuses the job, so other jobs pay no extra
-    request. A job that a task submits inherits the task's environment, since its functions come
-    from there. A query without Python functions runs with the nodes' own Python and libraries.
+    A job without `packages` gets a minimal environment if no node has this program's Python
+    version. This is detected only when a node rejects the job, so other jobs need no extra request.
+    A job that a task submits inherits the task's environment, because its functions come from
+    there. A query without Python functions runs with the nodes' own Python and libraries.
 
     Args:
         values: The options. The configured default of `packages` is added to them.
@@ -86,20 +86,22 @@ class Packages:
         self._wheels = values.get("wheels")
         self._resolution: Resolution | None = None
         self._libraries: Sequence[Library] = ()
-        self._of_urls: Sequence[Library] = ()
+        self._url_libraries: Sequence[Library] = ()
         self.provided: frozenset[str] = frozenset()
         if self._wanted is None and self._wheels is not None:
-            raise BadJob("wheels needs packages; with packages=[] only what workers need is sent")
+            raise BadJob(
+                "wheels needs packages. To send only the packages that workers need, pass "
+                "packages=[]"
+            )
         if self._wanted is not None and not self.follows_imports:
             from peerdisco.client.packages.provided import provided_among
 
             self.provided = provided_among(self._resolve(self._wanted).modules)
-        elif (
-            self._wanted is None
-            and (is_in_task() or current_attempt())
-            and (inherited := _of_this_task())
-        ):
-            self._wanted, self._resolution = (), inherited
+        elif self._wanted is None and (is_in_task() or current_attempt()):
+            inherited = _read_task_environment()
+            if inherited:
+                self._wanted = ()
+                self._resolution = inherited
 
     def _apply_defaults(self, values: dict[str, Any], plan: JobPlan | None) -> None:
         if is_in_task() or current_attempt():  # Such a job runs with what its parent runs with.
@@ -116,7 +118,7 @@ class Packages:
 
     @property
     def are_asked_for(self) -> bool:
-        """Whether the job has an environment whatever the nodes' Python is."""
+        """Whether the job has an environment regardless of the nodes' Python version."""
         return self._wanted is not None
 
     @property
@@ -135,14 +137,14 @@ class Packages:
         return as_libraries(self.provided)
 
     def note_urls(self, urls: Iterable[str]) -> None:
-        """Note URLs that workers open with fsspec, so that "same" includes their libraries."""
+        """Record the URLs that workers open with fsspec, so that "same" adds their libraries."""
         if self.follows_imports:
             from peerdisco.program.libraries import libraries_of_schemes  # slow to import
 
             parts = (
                 part for url in urls for part in (url.split("::") if split_chain(url)[1] else [url])
             )
-            self._of_urls = libraries_of_schemes({part.partition(":")[0] for part in parts})
+            self._url_libraries = libraries_of_schemes({part.partition(":")[0] for part in parts})
 
     def check(self, spec: JobSpec) -> None:
         """Before any upload, raise BadJob or PythonMismatch if the nodes could not run the job."""
@@ -154,12 +156,15 @@ class Packages:
             check_python(spec, nodes.pythons[0] if nodes.pythons else "")
 
     def prepare(self, libraries: Sequence[Library]) -> None:
-        """Resolve an environment that follows the imports, and refuse one that lacks a library."""
-        libraries = (*libraries, *self._of_urls)
+        """Resolve the environment for the job's imports if needed.
+
+        Raise BadJob if one is missing.
+        """
+        libraries = (*libraries, *self._url_libraries)
         if self.follows_imports and (self._resolution is None or libraries != self._libraries):
             self._resolve(SAME, libraries)
         elif self._wanted is None and self._lacks_python(asks=False):
-            self._resolve_bare(libraries)
+            self._resolve_minimal(libraries)
         elif self._resolution is not None and libraries:
             self._check_complete(libraries)
 
@@ -182,7 +187,8 @@ class Packages:
         pack = jobpack.parse(data, python=None)
         self.prepare(pack.spec.libraries)
         assert self._resolution is not None
-        environment, name = self._resolution.environment, pack.spec.name
+        environment = self._resolution.environment
+        name = pack.spec.name
         spec = msgspec.structs.replace(
             pack.spec,
             environment=environment,
@@ -190,9 +196,9 @@ class Packages:
             temporary_tag=input_tag(name) if environment.wheels else pack.spec.temporary_tag,
         )
         if environment.wheels:
-            self._store(name, self._resolution)
+            self._upload_wheels(name, self._resolution)
         try:
-            send(jobpack.repacked(data, pack, spec))
+            send(jobpack.replace_spec(data, pack, spec))
         except (Refused, BadJob) as error:
             is_refused = getattr(error, "status", 0) < HTTPStatus.INTERNAL_SERVER_ERROR
             if environment.wheels and is_refused:  # no purge would delete the tag
@@ -204,19 +210,22 @@ class Packages:
         from peerdisco.program.libraries import lacking_in
         from peerdisco.program.minimum_versions import WORKERS_NEED
 
-        libraries = [one for one in libraries if one.name not in WORKERS_NEED]
+        libraries = [library for library in libraries if library.name not in WORKERS_NEED]
         if lacking := lacking_in(self.lock, libraries):
             raise BadJob(
                 f"the job's functions need {describe_libraries(lacking)}, which its packages do "
-                'not include, and the libraries of the nodes are not used: add that, or pass "same"'
+                "not include. A job with packages does not use the nodes' libraries. Add the "
+                'missing requirements, or pass packages="same"'
             )
 
-    def _store(self, job: str, resolution: Resolution) -> None:
-        """List the wheels in the job's tag, after uploading those that the cluster lacks.
+    def _upload_wheels(self, job: str, resolution: Resolution) -> None:
+        """Add the wheels to the job's tag, after uploading those that the cluster lacks.
 
-        The job is not their owner: that would write a new pin to each copy of each wheel.
+        The job does not become the wheels' owner, because that would write a new pin to every
+        replica.
         """
-        tag, wheels = input_tag(job), resolution.environment.wheels
+        tag = input_tag(job)
+        wheels = resolution.environment.wheels
         entries = [(wheel.url,) for wheel in wheels]
         with suppress(NotFound):
             self._cluster.append(tag, entries, brief=True)
@@ -224,7 +233,9 @@ class Packages:
         if not resolution.files:
             raise BadJob("this cluster lacks the wheels of the task's environment: pass packages=")
         missing = [
-            pair for pair in zip(wheels, resolution.files, strict=True) if self._lacks(pair[0].url)
+            pair
+            for pair in zip(wheels, resolution.files, strict=True)
+            if self._is_blob_missing(pair[0].url)
         ]
         try:
             blobs = upload(self._cluster, [whole(Path(file)) for _, file in missing], tag=tag)
@@ -235,7 +246,7 @@ class Packages:
                 raise BadJob(f"{file} has changed meanwhile: submit the job again")
         self._cluster.append(tag, entries, brief=True)
 
-    def _lacks(self, url: str) -> bool:
+    def _is_blob_missing(self, url: str) -> bool:
         with suppress(NotFound):
             self._cluster.blob_size(blob_id(url))
             return False
@@ -244,8 +255,8 @@ class Packages:
     def _resolve(
         self, wanted: str | Sequence[str], libraries: Sequence[Library] = ()
     ) -> Resolution:
-        from peerdisco.client.packages.cache import remembered
-        from peerdisco.client.packages.requests import request_for
+        from peerdisco.client.packages.cache import get_or_resolve
+        from peerdisco.client.packages.requests import build_request
         from peerdisco.jobpack import PYTHON
 
         platforms = self._nodes().platforms
@@ -255,40 +266,46 @@ class Packages:
                 "cannot choose the job's packages, since no node with slots has announced its "
                 "platform: start one, or upgrade the nodes"
             )
-        request = request_for(wanted, self._wheels, libraries)
+        request = build_request(wanted, self._wheels, libraries)
         request = request._replace(nodes_have_python=PYTHON in self._nodes().pythons)
 
         def resolve() -> Resolution:
-            from peerdisco.client.packages.resolving import resolved  # slow to import
+            from peerdisco.client.packages.resolving import resolve_request  # slow to import
 
             show_step("resolving the job's packages")
-            return resolved(request, platforms)
+            return resolve_request(request, platforms)
 
-        self._resolution, self._libraries = remembered(request, platforms, resolve), libraries
+        self._resolution = get_or_resolve(request, platforms, resolve)
+        self._libraries = libraries
         for message in self._resolution.warnings:
             warn(message)
         return self._resolution
 
-    def _resolve_bare(self, libraries: Sequence[Library]) -> None:
+    def _resolve_minimal(self, libraries: Sequence[Library]) -> None:
         from peerdisco.jobpack import PYTHON
 
-        theirs = " and ".join(self._nodes().pythons)
-        why = f"this program runs Python {PYTHON} and the nodes {theirs}"
-        if names := [one.name or one.module for one in libraries if one.need > Need.RUN]:
+        node_versions = " and ".join(self._nodes().pythons)
+        why = f"this program runs Python {PYTHON} and the nodes {node_versions}"
+        if names := [
+            library.name or library.module for library in libraries if library.need > Need.RUN
+        ]:
             raise BadJob(
                 f"{why}, so the job cannot use their libraries, but it needs {', '.join(names)}: "
-                f'pass packages="same", or submit it with Python {theirs}'
+                f'pass packages="same", or submit it with Python {node_versions}'
             )
         try:
             if self._resolution is None:
                 bare = self._resolve(())
-                environment = msgspec.structs.replace(bare.environment, instead_of=theirs)
+                environment = msgspec.structs.replace(bare.environment, instead_of=node_versions)
                 self._resolution = msgspec.structs.replace(bare, environment=environment)
         except BadJob as error:
             raise BadJob(f"{why}, so the job needs an environment: {error}") from None
 
     def _lacks_python(self, *, asks: bool) -> bool:
-        """Whether no node has this program's Python, and some can build an environment."""
+        """Return True if no node has this program's Python, but some node can build an environment.
+
+        With `asks`, the cluster is queried. Otherwise, only earlier responses are considered.
+        """
         from peerdisco.jobpack import PYTHON
 
         if self._resolution is not None:  # a retry must send the same pack
@@ -301,7 +318,8 @@ class Packages:
         return PYTHON not in self._nodes().pythons
 
     def _nodes(self, *, is_fresh: bool = False) -> _Nodes:
-        known, now = _nodes.get(self._cluster), time.monotonic()
+        known = _nodes.get(self._cluster)
+        now = time.monotonic()
         if is_fresh or known is None or known.known_until < now:
             facts = self._cluster.status().facts
             pythons = tuple(sorted({facts.python, *facts.pythons} - {""}))
@@ -312,7 +330,7 @@ class Packages:
 
 def _is_query(plan: JobPlan) -> bool:
     stages = plan.functions.get("stages", {}).values()
-    return any(type(one.get("process")).__module__.startswith(DATASETS) for one in stages)
+    return any(type(stage.get("process")).__module__.startswith(DATASETS) for stage in stages)
 
 
 def _has_no_code(plan: JobPlan) -> bool:
@@ -324,8 +342,11 @@ def _has_no_code(plan: JobPlan) -> bool:
         return is_portable(plan.functions)
 
 
-def _of_this_task() -> Resolution | None:
-    """Return the environment of the task that this process runs; its wheels are stored already."""
+def _read_task_environment() -> Resolution | None:
+    """Return the environment of this process's task, if any.
+
+    Its wheels are already in the cluster.
+    """
     from peerdisco import jobpack
     from peerdisco.client.packages.cache import Resolution
     from peerdisco.worker.process.program import is_in_environment

@@ -1,4 +1,4 @@
-"""`Tools`: runs uv, git and downloads for a request. Nothing else gets its credentials."""
+"""Runs uv, git and downloads for a package request, without leaking the request's credentials."""
 
 from __future__ import annotations
 
@@ -20,18 +20,18 @@ from urllib.parse import unquote, urlsplit
 
 from peerdisco.client.errors import BadJob
 from peerdisco.client.packages import cache
-from peerdisco.client.packages.requests import Request, expanded, variables_in
+from peerdisco.client.packages.requests import Request, expand_variables, variables_in
 from peerdisco.host import uv
 from peerdisco_common.web import open_web
 
 RUN_TIMEOUT_S = 3600.0
-"""Timeout of one run of uv or git; building a project may take long."""
+"""The timeout of one run of uv or git, which allows for slow builds."""
 SILENCE_S = 60.0
-"""Idle timeout of a download."""
+"""The idle timeout of a download."""
 DOWNLOAD_TRIES = 3
 REASON_LINES_MAX = 25
 SECRET_CHARACTERS_MIN = 6
-"""Shorter secrets are removed only from URLs, since they would match ordinary words."""
+"""The minimum length of a secret to redact everywhere. Shorter ones are redacted only in URLs."""
 
 _LOGIN = re.compile(r"\b(https?://)([^/\s'\"]+)@([^/\s'\",]+)")
 _TRUSTED_HOST = re.compile(r"^[^#\n]*--trusted-host[\s=]+(\S+)", re.MULTILINE)
@@ -39,11 +39,11 @@ _DEFAULT_INDEX = re.compile(r"^\s*(-i|--index-url|index-url\s*=|default\s*=\s*tr
 
 
 class ToolError(Exception):
-    """A program or a download has failed. Its text is the reason, without credentials."""
+    """An external program or a download failed. The message does not contain credentials."""
 
 
 class Tools:
-    """Runs uv and git, and downloads from indexes. Raises BadJob without uv.
+    """Runs uv and git, and downloads files from indexes. Raises BadJob if uv is not installed.
 
     Attributes:
         settings: The paths of the files that may configure uv or pip, and of their constraints.
@@ -54,36 +54,36 @@ class Tools:
             raise BadJob(uv.MISSING)
         self._uv = program
         self.warnings: list[str] = []
-        self._reach = uv.Settings(scratch)
-        self._reach.trust(_TRUSTED_HOST.findall(expanded(request.text)))
-        self._variables = self._reach.variables
+        self._uv_settings = uv.Settings(scratch)
+        self._uv_settings.trust(_TRUSTED_HOST.findall(expand_variables(request.text)))
+        self._variables = self._uv_settings.variables
         self._variables["UV_NO_WRAP"] = "1"  # a URL must stay on one line, to lose its credentials
         if isinstance(request.wheels, str):
             only = ["--no-config", "--no-index", "--find-links", request.wheels]
-            self._reach.replace_indexes(only)
+            self._uv_settings.replace_indexes(only)
         elif _DEFAULT_INDEX.search(request.text):
-            self._reach.drop_main_index()
+            self._uv_settings.drop_main_index()
         self.settings = [*map(str, _project_files()), *map(str, uv.uv_files()), *uv.pip_files()]
         for name in ("UV_CONSTRAINT", "UV_OVERRIDE"):
             named = self._variables.get(name, "").split()
-            paths = (unquote(one.removeprefix("file://")) for one in named)
+            paths = (unquote(url.removeprefix("file://")) for url in named)
             self.settings += filter(os.path.isfile, paths)
-        self._texts = [expanded(request.text), *map(_text_of, self.settings)]
-        self._texts += [one for name, one in self._variables.items() if name.startswith("UV_")]
+        self._texts = [expand_variables(request.text), *map(_text_of, self.settings)]
+        self._texts += [value for name, value in self._variables.items() if name.startswith("UV_")]
         self._logins = dict(self._all_logins())
-        passwords = [one.partition(":")[2] or one for one in self._logins.values()]
+        passwords = [login.partition(":")[2] or login for login in self._logins.values()]
         secrets = {*passwords, *map(unquote, passwords), *variables_in(request.text)}
-        self._secrets = [one for one in secrets if len(one) >= SECRET_CHARACTERS_MIN]
+        self._secrets = [secret for secret in secrets if len(secret) >= SECRET_CHARACTERS_MIN]
 
     def uv(self, *words: str | Path, stdin: str = "", variables: Mapping[str, str] = {}) -> str:
         """Run a command of uv and return its output. Raises ToolError."""
         common = ("--python", sys.executable, "--no-python-downloads", "--color", "never")
         while True:  # each round drops one unreachable index
             try:
-                command = [self._uv, *words, *common, *self._reach.options]
+                command = [self._uv, *words, *common, *self._uv_settings.options]
                 return self._run(command, stdin, variables)
             except ToolError as error:
-                if not (site := self._reach.skip_unreachable(str(error))):
+                if not (site := self._uv_settings.skip_unreachable(str(error))):
                     raise
                 self.warnings.append(
                     f"the job's packages were chosen without {site}, which could not be reached. "
@@ -123,10 +123,10 @@ class Tools:
             except (OSError, ValueError, HTTPException) as error:
                 reason = str(error)
                 getattr(error, "close", str)()
-        raise ToolError(self.cleaned(f"cannot download {url}: {reason}"))
+        raise ToolError(self.redact(f"cannot download {url}: {reason}"))
 
-    def cleaned(self, text: str) -> str:
-        """Remove credentials from a text."""
+    def redact(self, text: str) -> str:
+        """Return a string with all known credentials removed."""
         text = uv.without_credentials(text)
         for secret in sorted(self._secrets, key=len, reverse=True):
             text = text.replace(secret, "****")
@@ -141,13 +141,13 @@ class Tools:
         parts = urlsplit(url)
         trusted = self._variables.get("UV_INSECURE_HOST", "").split()
         names = {parts.hostname, f"{parts.hostname}:{parts.port or 443}"}
-        if names & {one.lower().rpartition("://")[2] for one in trusted}:
+        if names & {host.lower().rpartition("://")[2] for host in trusted}:
             context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
         return context
 
     def _run(self, words: list[str | Path], stdin: str, variables: Mapping[str, str]) -> str:
         try:
-            done = subprocess.run(  # noqa: S603 - no shell
+            process = subprocess.run(  # noqa: S603 - no shell
                 words,
                 input=stdin,
                 capture_output=True,
@@ -161,16 +161,19 @@ class Tools:
             raise ToolError(f"{words[0]} has not ended within {RUN_TIMEOUT_S:.0f} s") from None
         except OSError as error:
             raise ToolError(f"cannot run {words[0]}: {error.strerror}") from None
-        if done.returncode:
-            lines = self.cleaned(done.stderr).strip().splitlines()[-REASON_LINES_MAX:]
+        if process.returncode:
+            lines = self.redact(process.stderr).strip().splitlines()[-REASON_LINES_MAX:]
             raise ToolError("\n".join(f"  {line}" for line in lines))
-        return done.stdout
+        return process.stdout
 
     def _authorization(self, url: str) -> str:
         """Return the Authorization header for a URL; '' if this machine has no login for it."""
-        own = _LOGIN.match(url)
-        user, _, password = (own[2] if own else self._logins.get(_site(url), "")).partition(":")
-        user, password = unquote(user), unquote(password)
+        in_url = _LOGIN.match(url)
+        user, _, password = (in_url[2] if in_url else self._logins.get(_site(url), "")).partition(
+            ":"
+        )
+        user = unquote(user)
+        password = unquote(password)
         if not password:
             with suppress(OSError, netrc.NetrcParseError):
                 hosts = netrc.netrc(self._variables.get("NETRC"))
@@ -192,7 +195,7 @@ class Tools:
                 prefix = f"UV_INDEX_{re.sub('[^A-Z0-9]', '_', name.upper())}_"
                 login = [os.environ.get(prefix + part, "") for part in ("USERNAME", "PASSWORD")]
                 if any(login):
-                    yield _site(url), ":".join(one.replace("%", "%25") for one in login)
+                    yield _site(url), ":".join(value.replace("%", "%25") for value in login)
 
 
 def _named_indexes(text: str) -> Iterator[tuple[str, str]]:
@@ -209,10 +212,12 @@ def _site(url: str) -> str:
 
 
 def _project_files() -> Iterator[Path]:
-    """The project files that uv looks for, from the working directory upwards."""
+    """Yield the project files that uv looks for, from the working directory upwards."""
     for folder in (Path.cwd(), *Path.cwd().parents):
-        found = [one for one in (folder / "uv.toml", folder / "pyproject.toml") if one.is_file()]
-        yield from found or ([folder / "uv.toml"] if folder == Path.cwd() else [])
+        existing = [
+            file for file in (folder / "uv.toml", folder / "pyproject.toml") if file.is_file()
+        ]
+        yield from existing or ([folder / "uv.toml"] if folder == Path.cwd() else [])
 
 
 def _text_of(file: str) -> str:

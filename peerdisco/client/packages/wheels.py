@@ -1,7 +1,7 @@
-"""`Wheels`: finds the hashes of resolved packages, and the wheels to send through DDFS.
+"""`Wheels`, which finds the hashes of resolved packages and the wheels to send through DDFS.
 
-Nodes are expected to fetch for themselves whatever this machine's configured indexes provide. A
-wheel is sent if only the request names its source: a path, a URL, a repository, or an index.
+Nodes are expected to download anything that this machine's configured indexes provide. A wheel is
+sent with the job if only the request names its source: a path, URL, repository or index.
 """
 
 from __future__ import annotations
@@ -32,11 +32,11 @@ BUILD_TIME = "315532800"
 """A fixed time (1980, the earliest in a zip file) that makes the usual builds reproducible."""
 
 Table = Mapping[str, Any]
-"""A part of a pylock.toml."""
+"""A table in a pylock.toml file."""
 
 
 class Pin(NamedTuple):
-    """A package on one platform.
+    """The exact version and file hashes of a package on one platform.
 
     Attributes:
         file: The local path of its wheel, if that is sent with the job.
@@ -59,14 +59,15 @@ class Wheels:
 
     def __init__(self, request: Request, inputs: Inputs, tools: Tools, scratch: Path) -> None:
         self._tools, self._scratch, self._allowed = tools, scratch, inputs.hashes
-        is_open = request.wheels is None
+        is_automatic = request.wheels is None
         self.is_complete = bool(request.wheels) or (
-            is_open and any(one.startswith(("http://", "https://")) for one in inputs.indexes)
+            is_automatic
+            and any(index.startswith(("http://", "https://")) for index in inputs.indexes)
         )
-        self._sends_local = self.is_complete or (is_open and bool(inputs.indexes))
+        self._sends_local = self.is_complete or (is_automatic and bool(inputs.indexes))
         folders = [request.wheels] if isinstance(request.wheels, str) else []
-        for one in inputs.indexes:  # uv looks beside the file and in the working directory
-            path = local_path({"url": one}) or one
+        for index in inputs.indexes:  # uv looks beside the file and in the working directory
+            path = local_path({"url": index}) or index
             folders += [os.path.join(base, path) for base in (os.path.dirname(request.file), "")]
         self.stamps: dict[str, str] = {}
         for path in (*tools.settings, *inputs.sources, *filter(os.path.isdir, folders)):
@@ -75,28 +76,36 @@ class Wheels:
         self._built: dict[str, Path] = {}
 
     def pin(self, package: Table, platform: Platform) -> Pin:
-        """Pin a package that uv has chosen for a platform; get its wheel if that must be sent."""
+        """Pin a package that uv chose for a platform, and get its wheel if that must be sent."""
         name = package["name"]
         if "directory" in package or "vcs" in package:
-            return self._of_built(package, platform)
+            return self._pin_built(package, platform)
         files = package.get("wheels") or [package.get("archive") or package["sdist"]]
         digests = {self._digest(file): file for file in files}
         if name in self._allowed:
-            digests = {one: file for one, file in digests.items() if one in self._allowed[name]}
+            digests = {
+                candidate: file
+                for candidate, file in digests.items()
+                if candidate in self._allowed[name]
+            }
             if not digests:
                 raise ToolError(
                     f"no file of {name} {package.get('version', '')} for Python {PYTHON} on "
-                    f"{platform} has one of the hashes that were asked for: lock it for that "
-                    "platform, too; else the index has other files than when it was locked"
+                    f"{platform} has one of the hashes that were asked for. Lock the package for "
+                    "that platform too. If you already have, the files in the index have changed "
+                    "since it was locked"
                 )
-        digest = min(digests, key=lambda one: (_name(digests[one]).endswith(FOR_ALL), one))
+        digest = min(
+            digests,
+            key=lambda candidate: (_file_name(digests[candidate]).endswith(FOR_ALL), candidate),
+        )
         file = digests[digest]
         is_sent = self._sends_local if local_path(file) else self.is_complete
         if not is_sent and "archive" not in package:
             return Pin(name, package["version"], tuple(digests))
-        path = self._fetched(file, digest)
+        path = self._fetch(file, digest)
         if path.suffix != ".whl":
-            return self._of_built(package, platform, path)
+            return self._pin_built(package, platform, path)
         return Pin(name, package["version"], tuple(digests), str(path))
 
     def _watch(self, path: str) -> None:
@@ -107,25 +116,25 @@ class Wheels:
         if path := local_path(file):
             self._watch(path)
             return _sha256(Path(path))
-        return str(file.get("hashes", {}).get("sha256") or _sha256(self._fetched(file, "")))
+        return str(file.get("hashes", {}).get("sha256") or _sha256(self._fetch(file, "")))
 
-    def _fetched(self, file: Table, digest: str) -> Path:
+    def _fetch(self, file: Table, digest: str) -> Path:
         """Return a local path for a file, downloading it and checking `digest` if needed."""
         if path := local_path(file):
             return Path(path)
-        if digest and (kept := _place(digest, _name(file))).is_file():
+        if digest and (kept := _cache_path(digest, _file_name(file))).is_file():
             kept.touch()
             return kept
-        new = Path(tempfile.mkdtemp(dir=self._scratch), _name(file))
+        new = Path(tempfile.mkdtemp(dir=self._scratch), _file_name(file))
         self._tools.download(file["url"], new)
         if digest and _sha256(new) != digest:
             raise ToolError(f"{new.name} does not have the hash that its index gives: try again")
-        return _keep(new)
+        return _move_to_cache(new)
 
-    def _of_built(self, package: Table, platform: Platform, archive: Path | None = None) -> Pin:
+    def _pin_built(self, package: Table, platform: Platform, archive: Path | None = None) -> Pin:
         source = package.get("directory") or package.get("vcs") or package.get("archive", {})
         if (key := repr((source, archive))) not in self._built:
-            self._built[key] = self._build(package["name"], self._project(source, archive))
+            self._built[key] = self._build(package["name"], self._prepare_source(source, archive))
         wheel = self._built[key]
         self.projects[package["name"]] = local_path(package.get("directory", {}))
         if not wheel.name.endswith(FOR_ALL):
@@ -139,14 +148,15 @@ class Wheels:
                 )
             except ToolError:
                 raise ToolError(
-                    f"{wheel.name}, which was built on this machine, does not run on {platform}: "
-                    "build a wheel there, and name that in packages"
+                    f"{wheel.name}, which was built on this machine, does not run on {platform}. "
+                    "Build a wheel on that platform, and list the wheel in packages"
                 ) from None
         return Pin(package["name"], wheel.name.split("-")[1], (_sha256(wheel),), str(wheel))
 
-    def _project(self, source: Table, archive: Path | None) -> Path:
+    def _prepare_source(self, source: Table, archive: Path | None) -> Path:
         """Clone, find or unpack a package's source, and return the folder to build."""
-        inner, folder = source.get("subdirectory", ""), Path(tempfile.mkdtemp(dir=self._scratch))
+        inner = source.get("subdirectory", "")
+        folder = Path(tempfile.mkdtemp(dir=self._scratch))
         if "commit-id" in source:
             self._tools.clone(source["url"], source["commit-id"], folder)
         elif archive is None:
@@ -156,27 +166,29 @@ class Wheels:
             is_filtered = hasattr(tarfile, "data_filter") and archive.suffix != ".zip"
             options: dict[str, Any] = {"filter": "data"} if is_filtered else {}
             shutil.unpack_archive(archive, folder, **options)
-            folder = top[0] if len(top := list(folder.iterdir())) == 1 else folder
+            entries = list(folder.iterdir())
+            if len(entries) == 1:
+                folder = entries[0]
         return folder / str(inner)
 
     def _build(self, name: str, project: Path) -> Path:
         show_step(f"building {name}")
-        made = Path(tempfile.mkdtemp(dir=self._scratch))
-        words = ("build", project, "--out-dir", made, *without_ours_in_builds(self._scratch))
+        output = Path(tempfile.mkdtemp(dir=self._scratch))
+        words = ("build", project, "--out-dir", output, *without_ours_in_builds(self._scratch))
         variables = {"SOURCE_DATE_EPOCH": BUILD_TIME}
         if not project.is_relative_to(self._scratch):
             # Build through an sdist: setuptools keeps deleted files in the project's `build/`.
             with suppress(ToolError):
                 self._tools.uv(*words, variables=variables)
-        if not any(made.glob("*.whl")):
+        if not any(output.glob("*.whl")):
             try:
                 self._tools.uv(*words, "--wheel", variables=variables)
             except ToolError as error:
                 raise ToolError(f"cannot build {name}. uv says:\n{error}") from None
-        return _keep(next(made.glob("*.whl")))
+        return _move_to_cache(next(output.glob("*.whl")))
 
 
-def described(file: str) -> Wheel:
+def describe_wheel(file: str) -> Wheel:
     """Describe a wheel file by its name, its size and the URL that its blob will have."""
     from peerdisco_dht.blobs.identity import CHUNK_BYTES, Chunker  # its package is slow to import
 
@@ -188,9 +200,9 @@ def described(file: str) -> Wheel:
     return Wheel(os.path.basename(file), BLOB + chunker.chunk_list().id, chunker.size)
 
 
-def _keep(file: Path) -> Path:
+def _move_to_cache(file: Path) -> Path:
     """Move a file into the cache folder atomically, and return its new path."""
-    kept = _place(_sha256(file), file.name)
+    kept = _cache_path(_sha256(file), file.name)
     try:
         kept.parent.parent.mkdir(0o700, parents=True, exist_ok=True)
         kept.parent.mkdir(exist_ok=True)
@@ -199,16 +211,16 @@ def _keep(file: Path) -> Path:
         return part.replace(kept)
     except OSError as error:
         raise ToolError(
-            f"cannot keep {file.name} in {cache.folder()}: {error.strerror}. XDG_CACHE_HOME names "
-            "another place"
+            f"cannot keep {file.name} in {cache.folder()}: {error.strerror}. Set XDG_CACHE_HOME to "
+            "use another folder"
         ) from None
 
 
-def _place(digest: str, name: str) -> Path:
+def _cache_path(digest: str, name: str) -> Path:
     return Path(cache.folder(), "files", os.path.basename(digest), name)
 
 
-def _name(file: Table) -> str:
+def _file_name(file: Table) -> str:
     named = file.get("name") or local_path(file) or unquote(urlsplit(file["url"]).path)
     return os.path.basename(named)
 

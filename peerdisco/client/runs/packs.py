@@ -49,4 +49,4 @@ def _add_masks(
         return data
     masks = [(f"{MASK_ONLY}{n}", name) for n, name in enumerate(missing, len(options.secrets))]
     options = replace(options, secrets=(*options.secrets, *masks))
-    return jobpack.repacked(data, pack, replace(pack.spec, options=options))
+    return jobpack.replace_spec(data, pack, replace(pack.spec, options=options))

@@ -23,7 +23,7 @@ from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import BadInput, BadJob
 from peerdisco.client.job import Job
 from peerdisco.client.jobs.future import Outages
-from peerdisco.client.jobs.planning import planned
+from peerdisco.client.jobs.planning import plan_job
 from peerdisco.client.names import default_owner, unique_job_name
 from peerdisco.client.packages.submitting import Packages
 from peerdisco.client.resolve import Peer, connect
@@ -224,7 +224,7 @@ def pack_program(
         "backups": False,
         "max_failed_inputs": 0,
     }
-    packages = Packages(cluster, planned(job_options).values)
+    packages = Packages(cluster, plan_job(job_options).values)
     folder = None if project is None else Path(project)
     files = list(files)
     bundle = Bundle(program, files, packages.provided, module=module, project=folder)
@@ -233,7 +233,7 @@ def pack_program(
     command = [*bundle.command, *(_as_argument(one, bundle) for one in arguments)]
     settings = msgspec.json.encode(Settings(bundle.modes, check_restart))
     pipeline = [("split", Stage("program", process=partial(launch, command, settings)))]
-    plan = planned({**job_options, "pipeline": pipeline, "required_files": bundle.files})
+    plan = plan_job({**job_options, "pipeline": pipeline, "required_files": bundle.files})
     is_new = module or check_restart or _depends_on_modes(bundle)
     shown = shlex.join(command).encode(errors="backslashreplace").decode()
     sources = _describe_sources({**options, "file": files, "project": project})

@@ -1,1 +1,1 @@
-"""The data of DDFS: from files and URLs to blobs and chunks, and from a tag back to a file."""
+"""Uploads files and URLs to DDFS as blobs and chunks, and reads tags back as files."""

@@ -1,7 +1,7 @@
-"""Splits an input into the indivisible items that chunks consist of.
+"""Splits an input into the indivisible items that are grouped into chunks.
 
-For a text these are blocks of whole lines, or of whole rows of a table; for a reader, its records.
-Texts are converted to UTF-8, and their last line is terminated.
+An item is a block of whole lines of text, a block of whole CSV rows, or a record from a reader.
+Text is converted to UTF-8, and a missing final newline is added.
 """
 
 from __future__ import annotations
@@ -43,20 +43,22 @@ from peerdisco_common.plural import plural
 RECORD_BYTES_MAX = FRAME_BYTES_MAX - FRAME_BYTES
 
 Reader = Callable[..., Iterable[Any]]
-"""Like a map_reader: gets a binary file, its size (0: unknown), its name and perhaps None for
-params, and yields records."""
+"""A function that yields the records of a file, like a `map_reader`.
+
+It receives a binary file, the file's size (0 if unknown), its name, and optionally None for params.
+"""
 
 MakeWriter = Callable[[BinaryIO, int], Writer]
-"""Starts a chunk; gets its file and the number of earlier chunks."""
+"""A function that starts a chunk, given the chunk's file and the number of earlier chunks."""
 Contents = tuple[Iterator[Any], MakeWriter]
-"""Indivisible items, and the factory for their writers."""
+"""The indivisible items of an input, and the function that creates a writer for each chunk."""
 
 TEXT_READERS: dict[str, dict[str, Any]] = {
     "csv": {"rows": True},
     "tsv": {"rows": True, "dialect": Dialect("\t", quoting=False)},
     "lines": {"rows": False},
 }
-"""The `Chunking` options for each named kind of text."""
+"""The `Chunking` options for each reader that can be selected by name."""
 
 _TABLE = re.compile(r"\.(csv|tsv)(\.[a-z0-9]{1,4})?$", re.IGNORECASE)
 _JSON = re.compile(r"\.json(\.[a-z0-9]{1,4})?$", re.IGNORECASE)
@@ -68,7 +70,7 @@ class Chunking:
     """The options for splitting inputs into chunks.
 
     Attributes:
-        reader: Yields records; None for text.
+        reader: A function that yields the input's records, or None for text.
         chunk_bytes: A chunk ends with the first record that reaches this size; in Disco's format,
             the compressed size counts.
         record_bytes_max: A longer record is an error.
@@ -78,9 +80,9 @@ class Chunking:
         dialect: The CSV dialect of a table, as far as it is known.
         for_job: Whether the chunks are the input of one job, which reads lines, not rows, and
             reports invalid UTF-8 itself.
-        former: Whether to make the same chunks as the first release, to recognise stored ones.
+        former: Whether to chunk exactly as the first release did, to recognise its stored chunks.
         is_raw: Whether lines are kept as raw bytes, even after a byte order mark.
-        is_growing: Whether the first chunks of an input are smaller; see `chunks.sizes`.
+        is_growing: Whether the first chunks of an input are smaller; see `chunk_sizes`.
     """
 
     format: Format = Format.ZSTD
@@ -116,16 +118,19 @@ class Chunking:
         return min(FRAME_BYTES, self.chunk_bytes)
 
     def has_rows(self, source: UploadSource) -> bool:
-        """Whether an input is a table whose rows must not be split."""
+        """Return True if an input is a CSV table, which must be split only between rows."""
         is_text = self.reader is None and not self.for_job
         is_table = is_text and _TABLE.search(source.blob_name) is not None
         return is_table if self.rows is None else self.rows
 
 
-def chunking_of(
+def parse_chunking(
     form: str, reader: Reader | str | None, size: int, record_max: int, encoding: str | None
 ) -> Chunking:
-    """Make a Chunking from the arguments of `DDFS.chunk`. Raises BadInput for invalid ones."""
+    """Build a `Chunking` from the arguments of `DDFS.chunk`.
+
+    Raises BadInput if they are invalid.
+    """
     if not isinstance(reader, str):
         return Chunking(Format.of(form), reader, size, record_max, encoding)
     if reader not in TEXT_READERS:
@@ -136,37 +141,40 @@ def chunking_of(
     return Chunking(Format.of(form), None, size, record_max, encoding, **TEXT_READERS[reader])
 
 
-def contents(
+def split_contents(
     source: UploadSource, file: BinaryIO, chunking: Chunking, warnings: TextWarnings
 ) -> Contents:
-    """Split an input into items; `file` is its text, or the file for its reader."""
+    """Split an input into items. `file` is the input's text, or the file for its reader."""
     if chunking.reader is not None:
-        file, size = _for_reader(source, file, chunking, warnings)
-        records = _records(chunking.reader, file, size, source, chunking.record_bytes_max)
+        file, size = _open_for_reader(source, file, chunking, warnings)
+        records = _read_records(chunking.reader, file, size, source, chunking.record_bytes_max)
         if chunking.format is Format.ZSTD:
             return records, lambda chunk, _: RecordsChunk(chunk)
-        return ([record] for record, _ in records), _disco(chunking)
+        return ([record] for record, _ in records), _disco_writer_factory(chunking)
     if chunking.has_rows(source):
-        return _rows(source, file, chunking, warnings)
+        return _split_rows(source, file, chunking, warnings)
     if not (chunking.former or chunking.is_raw):
         file = utf8(file, chunking.encoding, name=source.name, warn=warnings.add)
-    return lines(source, file, chunking, warnings)
+    return split_lines(source, file, chunking, warnings)
 
 
-def lines(
+def split_lines(
     source: UploadSource, text: BinaryIO, chunking: Chunking, warnings: TextWarnings, start: int = 0
 ) -> Contents:
     """Split a UTF-8 text into blocks of lines; `start` is its offset in the input."""
-    limit, size = chunking.record_bytes_max, chunking.block_bytes
+    limit = chunking.record_bytes_max
+    size = chunking.block_bytes
     blocks = line_blocks(text, source.name, limit, start, size)
     if not (chunking.former or chunking.is_raw):
-        blocks = _terminated(warnings.without_zeros(blocks, source.name))
+        blocks = _add_final_newline(warnings.warn_of_zeros(blocks, source.name))
     if not chunking.for_job:
-        blocks = warnings.checked(blocks, source.name, start, source.path)
+        blocks = warnings.check_utf8(blocks, source.name, start, source.path)
     if start <= MARK_BYTES:
-        blocks = warnings.sampled(blocks, source.name)
+        blocks = warnings.keep_sample(blocks, source.name)
     if chunking.format is Format.DISCO:
-        return ([line] for block in blocks for line in io.BytesIO(block)), _disco(chunking)
+        return ([line] for block in blocks for line in io.BytesIO(block)), _disco_writer_factory(
+            chunking
+        )
     return blocks, lambda chunk, _: TextChunk(chunk, chunking.format)
 
 
@@ -183,7 +191,7 @@ def line_blocks(
         raise too_long(name, f"the line at byte {start + line.offset}", limit) from None
 
 
-def _rows(
+def _split_rows(
     source: UploadSource, file: BinaryIO, chunking: Chunking, warnings: TextWarnings
 ) -> Contents:
     """Split a table into blocks of rows; later chunks also store the table's header."""
@@ -197,7 +205,9 @@ def _rows(
             "header, use `--reader lines` (reader='lines')"
         )
     layout = Layout(inherited or sample, chunking.dialect or Dialect())
-    blocks = warnings.checked(_terminated(_row_blocks(layout, text, source, chunking)), source.name)
+    blocks = warnings.check_utf8(
+        _add_final_newline(_row_blocks(layout, text, source, chunking)), source.name
+    )
     first = next(blocks, b"")
     blocks = chain([first] if first else [], blocks)
     beginning = inherited or layout.beginning(first)
@@ -215,7 +225,11 @@ def _rows(
                 "(`csv_reader` with header=[...]), or use the format zstd"
             )
         is_disco = chunking.format is Format.DISCO
-        return _disco(chunking)(chunk, number) if is_disco else TextChunk(chunk, chunking.format)
+        return (
+            _disco_writer_factory(chunking)(chunk, number)
+            if is_disco
+            else TextChunk(chunk, chunking.format)
+        )
 
     return map(io.BytesIO, blocks) if chunking.format is Format.DISCO else blocks, begin
 
@@ -223,7 +237,8 @@ def _rows(
 def _row_blocks(
     layout: Layout, text: BinaryIO, source: UploadSource, chunking: Chunking
 ) -> Iterator[bytes]:
-    name, limit = source.name, chunking.record_bytes_max
+    name = source.name
+    limit = chunking.record_bytes_max
     try:
         yield from layout.blocks(text, limit, chunking.block_bytes)
     except LongLine as row:
@@ -241,19 +256,19 @@ def _row_blocks(
         ) from None
 
 
-def _terminated(blocks: Iterator[bytes]) -> Iterator[bytes]:
-    """Terminate the last line, since other files may follow."""
+def _add_final_newline(blocks: Iterator[bytes]) -> Iterator[bytes]:
+    """Add a newline to the last line if it has none, because another file may follow."""
     return (block if block.endswith(b"\n") else block + b"\n" for block in blocks)
 
 
-def _disco(chunking: Chunking) -> MakeWriter:
+def _disco_writer_factory(chunking: Chunking) -> MakeWriter:
     return lambda chunk, _: DiscoChunk(chunk, chunking.chunk_bytes)
 
 
-def _for_reader(
+def _open_for_reader(
     source: UploadSource, file: BinaryIO, chunking: Chunking, warnings: TextWarnings
 ) -> tuple[BinaryIO, int]:
-    """Return a reader's file, converted if an encoding is given, and its size or 0."""
+    """Return the file for a reader, decoded if an encoding is set, and its size or 0."""
     form, file = identify(file)
     converted: Callable[[BinaryIO], BinaryIO] = lambda text: text  # noqa: E731 - replaced below
     if chunking.encoding is not None and form is PLAIN:
@@ -266,14 +281,14 @@ def _for_reader(
     return converted(file), size
 
 
-def _records(
+def _read_records(
     reader: Reader, file: BinaryIO, size: int, source: UploadSource, limit: int
 ) -> Iterator[tuple[Any, int]]:
     """Yield a reader's records with their sizes."""
     number = 0
     try:
         for record in call_reader(reader, file, size, source.name, None):
-            length = _size(record)
+            length = _record_size(record)
             if length > limit:
                 break
             yield deep_copy(record), length  # the reader may change it before it is written
@@ -291,7 +306,7 @@ def _records(
     raise too_long(source.name, where, limit)
 
 
-def _size(record: object) -> int:
+def _record_size(record: object) -> int:
     if isinstance(record, bytes):
         return len(record)
     if isinstance(record, str):
@@ -303,7 +318,7 @@ def _size(record: object) -> int:
 
 
 class TextWarnings:
-    """Collects warnings about texts from all threads, to issue them once everything is stored."""
+    """Collects warnings about text inputs from all threads, to be issued after the upload."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
@@ -328,17 +343,18 @@ class TextWarnings:
         elif Layout(sample, Dialect()).is_table():
             self.add(
                 f"{source.name} looks like a table, but only its first chunk has the header. Store "
-                "it with `--reader csv` (reader='csv'), or with `--reader lines` if it is no table"
+                "it with `--reader csv` (reader='csv'), or with `--reader lines` if it is not a "
+                "table"
             )
 
-    def sampled(self, blocks: Iterator[bytes], name: str) -> Iterator[bytes]:
-        """Pass blocks through, and keep the start of the first for `check_split`."""
+    def keep_sample(self, blocks: Iterator[bytes], name: str) -> Iterator[bytes]:
+        """Yield the blocks unchanged, and keep the start of the first block for `check_split`."""
         for block in blocks:
             self._samples.setdefault(name, block[:BEGINNING_BYTES])
             yield block
 
-    def without_zeros(self, blocks: Iterator[bytes], name: str) -> Iterator[bytes]:
-        """Pass blocks through; warns if the first has zero bytes, as UTF-16 does."""
+    def warn_of_zeros(self, blocks: Iterator[bytes], name: str) -> Iterator[bytes]:
+        """Yield the blocks unchanged, and warn if the first contains zero bytes, as UTF-16 does."""
         for number, block in enumerate(blocks):
             if not number and b"\0" in block:
                 self.add(
@@ -348,27 +364,28 @@ class TextWarnings:
                 )
             yield block
 
-    def checked(
+    def check_utf8(
         self, blocks: Iterator[bytes], name: str, start: int = 0, path: Path | None = None
     ) -> Iterator[bytes]:
-        """Pass blocks through; warns about the first line that is not valid UTF-8.
+        """Yield the blocks unchanged, and record a warning for the first line of invalid UTF-8.
 
-        `start` is the blocks' offset in the file at `path`, whose earlier lines count too.
+        `start` is the offset of the blocks in the file at `path`. Earlier lines count towards the
+        line number.
         """
-        ends = 0
+        newlines = 0
         for block in blocks:
             try:
                 if not block.isascii():
                     block.decode()
             except UnicodeDecodeError as error:
-                line = ends + block.count(b"\n", 0, error.start) + 1
+                line = newlines + block.count(b"\n", 0, error.start) + 1
                 with self._lock:
-                    found = (start, line, path)
-                    self._first[name] = min(self._first.get(name, found), found)
+                    position = (start, line, path)
+                    self._first[name] = min(self._first.get(name, position), position)
                 yield block
                 yield from blocks
                 return
-            ends += block.count(b"\n")
+            newlines += block.count(b"\n")
             yield block
 
     def messages(self) -> list[str]:
@@ -385,9 +402,9 @@ class TextWarnings:
 def _lines_before(path: Path | None, stop: int) -> int:
     if path is None:
         return 0
-    ends = 0
+    newlines = 0
     with path.open("rb") as file:
         while stop and (block := file.read(min(stop, COUNT_BYTES))):
-            ends += block.count(b"\n")
+            newlines += block.count(b"\n")
             stop -= len(block)
-    return ends
+    return newlines

@@ -44,17 +44,17 @@ class Writer(Protocol):
 
     @property
     def size(self) -> int:
-        """The bytes written so far, as they count against the chunk's size limit."""
+        """The number of bytes written so far that count towards the chunk's size limit."""
 
     def write(self, item: Any, /) -> int:
-        """Append an indivisible item; returns the number of its lines or records."""
+        """Append an indivisible item, and return the number of lines or records in it."""
 
     def close(self) -> None:
-        """Make the chunk complete; the file stays open."""
+        """Finish writing the chunk, without closing the file."""
 
 
 class TextChunk:
-    """Writes blocks of whole lines, compressed or plain. With `is_only` it is never full."""
+    """Writes a chunk of whole lines, compressed or plain. With `is_only`, it has no size limit."""
 
     def __init__(
         self, file: BinaryIO, form: Format, beginning: bytes = b"", *, is_only: bool = False
@@ -78,7 +78,7 @@ class TextChunk:
 
 
 class DiscoChunk:
-    """Writes records in Disco's format; its size is that after compression, as in Disco."""
+    """Writes a chunk of records in Disco's format. As in Disco, `size` is the compressed size."""
 
     def __init__(self, file: BinaryIO, chunk_bytes: int) -> None:
         self._writer = DiscoWriter(file, min(HUNK_BYTES, chunk_bytes))
@@ -98,7 +98,10 @@ class DiscoChunk:
 
 
 class RecordsChunk:
-    """Writes any records, given with their sizes; pairs and others go in separate batches."""
+    """Writes a chunk from `(record, size)` items.
+
+    Pairs and other records go in separate batches.
+    """
 
     def __init__(self, file: BinaryIO) -> None:
         self._writer = RecordWriter(file)
@@ -121,5 +124,6 @@ class RecordsChunk:
         self._writer.finish()
 
     def _flush(self) -> None:
-        records, self._records = self._records, []
+        records = self._records
+        self._records = []
         self._writer.write(Batch(*columns(records), None) if self._are_pairs else bare(records))

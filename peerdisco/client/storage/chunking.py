@@ -1,8 +1,8 @@
-"""Stores inputs as chunks, each of which can be read by itself.
+"""Uploads inputs as chunks, each of which can be read independently.
 
-Several inputs, and the parts of a large text, are processed in parallel. Unsent chunks are in a
-limited number of temporary files, so memory does not depend on the size of chunks or inputs. What a
-chunk contains is decided in `chunk_contents.py`.
+Several inputs, and the parts of a large text file, are processed in parallel. Unsent chunks are
+kept in a limited number of temporary files, so memory use does not depend on the size of chunks or
+inputs. `chunk_contents.py` decides what goes into a chunk.
 """
 
 from __future__ import annotations
@@ -20,17 +20,17 @@ from pathlib import Path
 from typing import Any, BinaryIO, cast
 
 from peerdisco.client.cluster import Cluster
-from peerdisco.client.decompression import damage_named, decompressed, format_of, spooled
+from peerdisco.client.decompression import decompressed, format_of, report_damage, spooled
 from peerdisco.client.errors import BadInput
 from peerdisco.client.storage.chunk_contents import (
     Chunking,
     MakeWriter,
     TextWarnings,
-    contents,
-    lines,
+    split_contents,
+    split_lines,
 )
 from peerdisco.client.storage.chunk_writers import Format
-from peerdisco.client.storage.chunks import Piece, Stopped, cut, sizes, whole
+from peerdisco.client.storage.chunks import Piece, Stopped, chunk_sizes, cut, whole
 from peerdisco.client.storage.sources import COPY_BYTES, UploadSource
 from peerdisco.client.waiting import wait_for_result
 from peerdisco.client.warnings import warn
@@ -49,12 +49,12 @@ STOP_CHECK_S = 0.5
 _END = object()
 
 Put = Callable[[Callable[[], BinaryIO]], BlobView]
-"""Stores a blob, given a function that opens its content for each attempt."""
+"""A function that stores a blob, given a function that opens the content for each attempt."""
 
 
 @dataclass(frozen=True, slots=True)
 class Chunk:
-    """A stored part of an input."""
+    """An uploaded chunk: its blob, and the range of the input's lines or records that it holds."""
 
     blob: BlobView
     part: Part
@@ -81,20 +81,20 @@ def store(
     put = partial(cluster.put_blob, replicas=replicas, durability=durability, owner=owner, tag=tag)
 
     def put_unknown(body: Callable[[], BinaryIO]) -> BlobView:
-        blob = _identified(body)
+        blob = _identify_blob(body)
         return blob if blob.url in known else put(body)
 
-    return _make(cluster, sources, chunking, put_unknown if known else put)
+    return _chunk_and_put(cluster, sources, chunking, put_unknown if known else put)
 
 
 def former_urls(cluster: Cluster, source: UploadSource, chunking: Chunking) -> list[str]:
-    """Compute the URLs that the first release gave to a file's chunks; nothing is sent."""
+    """Return the URLs that a file's chunks had in the first release, without uploading anything."""
     former = replace(chunking, encoding=None, rows=False, for_job=True, former=True)
-    [chunks] = _make(cluster, [source], former, _identified)
+    [chunks] = _chunk_and_put(cluster, [source], former, _identify_blob)
     return [chunk.blob.url for chunk in chunks]
 
 
-def _identified(body: Callable[[], BinaryIO]) -> BlobView:
+def _identify_blob(body: Callable[[], BinaryIO]) -> BlobView:
     """Compute a blob's id and size locally, as a node would when storing it."""
     from peerdisco_dht.blobs.identity import Chunker  # loads all of DDFS
 
@@ -104,11 +104,11 @@ def _identified(body: Callable[[], BinaryIO]) -> BlobView:
             for _ in hashes.push(piece):
                 pass
     hashes.finish()
-    found = hashes.chunk_list()
-    return BlobView(id=found.id, size=found.size)
+    chunk_list = hashes.chunk_list()
+    return BlobView(id=chunk_list.id, size=chunk_list.size)
 
 
-def _make(
+def _chunk_and_put(
     cluster: Cluster, sources: Sequence[UploadSource], chunking: Chunking, put: Put
 ) -> list[list[Chunk]]:
     with (
@@ -119,11 +119,18 @@ def _make(
         maker = _ChunkMaker(cluster, chunking, put, Path(directory), uploads)
         try:
             parts = [list(maker.parts(source)) for source in sources]
-            made = [[makers.submit(maker.guard, part) for part in each] for each in parts]
-            puts = [[put for part in each for put in wait_for_result(part)] for each in made]
+            futures = [
+                [makers.submit(maker.guard, part) for part in per_source] for per_source in parts
+            ]
+            puts = [
+                [put for part in per_source for put in wait_for_result(part)]
+                for per_source in futures
+            ]
             for file in maker.cut_files:
                 file.check()
-            stored = [[(wait_for_result(blob), size) for blob, size in each] for each in puts]
+            stored = [
+                [(wait_for_result(blob), size) for blob, size in per_source] for per_source in puts
+            ]
         except BaseException as error:
             maker.stop(error)
             makers.shutdown(cancel_futures=True)
@@ -135,11 +142,11 @@ def _make(
     for message in maker.warnings.messages():
         warn(message)
     unit = "lines" if chunking.reader is None else "records"
-    return [_numbered(each, unit) for each in stored]
+    return [_number_chunks(per_source, unit) for per_source in stored]
 
 
-def _numbered(stored: Sequence[tuple[BlobView, int]], unit: str) -> list[Chunk]:
-    """Give the chunks of one input their ranges of lines or records, from their counts."""
+def _number_chunks(stored: Sequence[tuple[BlobView, int]], unit: str) -> list[Chunk]:
+    """Assign each chunk of an input its range of lines or records, from the chunks' counts."""
     if len(stored) == 1:
         return [Chunk(stored[0][0], Part(unit))]
     ends = accumulate(size for _, size in stored)
@@ -150,11 +157,11 @@ def _numbered(stored: Sequence[tuple[BlobView, int]], unit: str) -> list[Chunk]:
 
 
 _Puts = list[tuple["Future[BlobView]", int]]
-"""The uploads of chunks, each with the number of its lines or records."""
+"""The pending uploads of chunks, each with the chunk's number of lines or records."""
 
 
 class _ChunkMaker:
-    """Makes chunks in several threads and queues them for upload; `failure` is the first error."""
+    """Builds chunks in several threads and queues their uploads. `failure` is the first error."""
 
     def __init__(
         self,
@@ -191,36 +198,37 @@ class _ChunkMaker:
         start = _start_of_text(source, self._chunking)
         if file is None or start is None:
             if source.path is not None and format_of(source.path) is not PLAIN:
-                with source.open(self._cluster) as raw, self._opened(source, raw):
+                with source.open(self._cluster) as raw, self._open_content(source, raw):
                     pass
-            yield partial(self._stream, source)
+            yield partial(self._send_stream, source)
             return
-        size, limit = self._chunking.chunk_bytes, self._chunking.record_bytes_max
+        size = self._chunking.chunk_bytes
+        limit = self._chunking.record_bytes_max
         self.cut_files.append(file)
         text = replace(file, start=start)
         for piece in cut(text, size, limit, is_growing=self._chunking.is_growing):
-            yield partial(self._piece, source, piece)
+            yield partial(self._send_piece, source, piece)
 
     def guard(self, part: Callable[[], _Puts]) -> _Puts:
-        """Run one part of the work; if it fails, all parts stop."""
+        """Run one part of the work, and stop all other parts if it fails."""
         try:
             return part()
         except BaseException as error:
             self.stop(error)
             raise
 
-    def _piece(self, source: UploadSource, piece: Piece) -> _Puts:
+    def _send_piece(self, source: UploadSource, piece: Piece) -> _Puts:
         """Send a piece of a text file as one chunk, whatever its size."""
         with piece.open() as file:
             return self._send(
-                *lines(source, file, self._chunking, self.warnings, piece.start), None
+                *split_lines(source, file, self._chunking, self.warnings, piece.start), None
             )
 
-    def _stream(self, source: UploadSource) -> _Puts:
+    def _send_stream(self, source: UploadSource) -> _Puts:
         with source.open(self._cluster) as raw, spooled(raw) as (head, file):
             try:
-                with self._opened(source, file) as content:
-                    return self._send_contents(source, self._continued(source, content))
+                with self._open_content(source, file) as content:
+                    return self._send_contents(source, self._append_following(source, content))
             except BadInput as error:
                 # The first release passed zip archives unchanged, to readers that open them.
                 is_old_reader = error.__cause__ is not None and wants_compressed(error.__cause__)
@@ -232,10 +240,10 @@ class _ChunkMaker:
                 ):
                     raise
             file.seek(0)
-            with damage_named(source.name):
+            with report_damage(source.name):
                 return self._send_contents(source, file)
 
-    def _continued(self, source: UploadSource, text: BinaryIO) -> BinaryIO:
+    def _append_following(self, source: UploadSource, text: BinaryIO) -> BinaryIO:
         """Return the text of a stored chunk, followed by that of its `following` chunks."""
 
         def blocks() -> Iterator[bytes]:
@@ -243,7 +251,7 @@ class _ChunkMaker:
                 stream.beginning = streams.beginning_of(text)
                 yield block
             for later in source.following:
-                with later.open(self._cluster) as raw, self._opened(later, raw) as more:
+                with later.open(self._cluster) as raw, self._open_content(later, raw) as more:
                     yield from iter(partial(more.read, COPY_BYTES), b"")
 
         if not source.following:
@@ -253,13 +261,13 @@ class _ChunkMaker:
 
     def _send_contents(self, source: UploadSource, file: BinaryIO) -> _Puts:
         try:
-            items, begin = contents(source, file, self._chunking, self.warnings)
+            items, begin = split_contents(source, file, self._chunking, self.warnings)
             return self._send(items, begin, self._chunking.chunk_bytes)
         except (BadRecord, NoText) as error:
             raise BadInput(f"{source.name}: {error}") from error
 
     @contextmanager
-    def _opened(self, source: UploadSource, raw: BinaryIO) -> Iterator[BinaryIO]:
+    def _open_content(self, source: UploadSource, raw: BinaryIO) -> Iterator[BinaryIO]:
         """Open the text of an input, or the file for its reader, which may be a whole archive."""
         is_read = self._chunking.reader is not None
         form, whole = identify(raw)
@@ -273,16 +281,16 @@ class _ChunkMaker:
             yield file if is_read else text_of(file, source.name)
 
     def _send(self, items: Iterator[Any], begin: MakeWriter, size: int | None) -> _Puts:
-        """Send chunks of `size` bytes, or a single one; an empty input has none."""
+        """Write items into chunks of `size` bytes, or into one chunk, and queue their uploads."""
         puts: _Puts = []
-        limits = sizes(size or 0, is_growing=self._chunking.is_growing)
+        limits = chunk_sizes(size or 0, is_growing=self._chunking.is_growing)
         for first, limit in zip(items, limits, strict=False):
             self._acquire_disk_slot()
             with tempfile.NamedTemporaryFile(dir=self._directory, delete=False) as file:
                 writer = begin(cast("BinaryIO", file), len(puts))
                 count = writer.write(first)
                 while size is None or writer.size < limit:
-                    self._check()
+                    self._raise_if_stopped()
                     item = next(items, _END)
                     if item is _END:
                         break
@@ -293,15 +301,15 @@ class _ChunkMaker:
 
     def _acquire_disk_slot(self) -> None:
         while not self._disk_slots.acquire(timeout=STOP_CHECK_S):
-            self._check()
+            self._raise_if_stopped()
 
-    def _check(self) -> None:
+    def _raise_if_stopped(self) -> None:
         if self._stopped.is_set():
             raise Stopped
 
     def _put(self, path: Path) -> BlobView:
         try:
-            self._check()
+            self._raise_if_stopped()
             return self._put_blob(partial(whole(path).open, self._stopped))
         except BaseException as error:
             self.stop(error)
@@ -312,7 +320,7 @@ class _ChunkMaker:
 
 
 def _start_of_text(source: UploadSource, chunking: Chunking) -> int | None:
-    """Return the offset of the text in a file that can be split in place; else None."""
+    """Return the offset of a file's text if the file can be split in place, or else None."""
     if (
         source.path is None
         or chunking.reader is not None

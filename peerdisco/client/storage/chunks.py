@@ -1,8 +1,7 @@
-"""Where to cut a text file, so that chunks end on line ends and no record is split.
+"""Splits a plain text file into pieces at line endings, so that no record is split.
 
-Only the surroundings of each cut are read; the chunks themselves are streamed from the file when
-they are sent, and again if another node has to be tried. `chunking.py` handles everything that is
-not a plain text file.
+Only the bytes around each split point are read. The pieces are streamed from the file when they are
+uploaded, and again if another node has to be tried. `chunking.py` handles all other kinds of input.
 """
 
 from __future__ import annotations
@@ -30,12 +29,12 @@ LINE_BYTES_MAX = 64 << 20
 
 
 class Stopped(Exception):
-    """An upload was abandoned because another one has failed."""
+    """An upload was abandoned because another upload failed."""
 
 
 @dataclass(frozen=True, slots=True)
 class Piece:
-    """The bytes of one version of a file, from `start` to before `stop`.
+    """A byte range of one version of a local file, from `start` up to but excluding `stop`.
 
     Attributes:
         read: Checksums of what was read of the file so far, shared by all pieces cut from it.
@@ -58,7 +57,7 @@ class Piece:
             return io.BufferedReader(_Window(self, file, stopped), 1 << 20)
 
     def check(self) -> None:
-        """Raises BadInput if the pieces that were read belong to different versions."""
+        """Raise BadInput if the pieces that were read came from different versions of the file."""
         if len(self.read) < 2:
             return
         # A log may be rotated once it has been read.
@@ -69,7 +68,7 @@ class Piece:
 
 
 def whole(path: Path) -> Piece:
-    """The current version of a file as one piece. Raises OSError."""
+    """Return a piece that covers the current version of a whole file. Raises OSError."""
     with path.open("rb", buffering=0) as file:
         version = FileVersion.of(file.fileno())
     return Piece(path, version, 0, version.size)
@@ -78,33 +77,37 @@ def whole(path: Path) -> Piece:
 def cut(
     text: Piece, size: int = CHUNK_BYTES, limit: int | None = None, *, is_growing: bool = False
 ) -> Iterator[Piece]:
-    """Cut a text at line ends into pieces of at least `size` bytes; the last may be smaller.
+    """Split a text file at line endings into pieces of at least `size` bytes, except the last.
 
-    An empty text has no pieces; see `sizes` for `is_growing`. Raises OSError, and BadInput for a
-    changed file or a line over `limit` (default: LINE_BYTES_MAX) at a cut.
+    An empty text has no pieces. See `chunk_sizes` for `is_growing`. Raises OSError, or BadInput if
+    the file has changed or a line at a split point exceeds `limit` (default: LINE_BYTES_MAX).
     """
     limit = LINE_BYTES_MAX if limit is None else limit
-    path, start, end = text.path, text.start, text.stop
+    path = text.path
+    start = text.start
+    end = text.stop
     with path.open("rb") as file:
-        lengths = sizes(size, is_growing=is_growing)
+        lengths = chunk_sizes(size, is_growing=is_growing)
         while start < end:
-            stop, least = end, start + next(lengths)
-            if least < end:
-                file.seek(least - 1)
+            stop = end
+            earliest_stop = start + next(lengths)
+            if earliest_stop < end:
+                file.seek(earliest_stop - 1)
                 rest = file.readline(limit + 1)
-                stop = min(least - 1 + len(rest), end)
+                stop = min(earliest_stop - 1 + len(rest), end)
                 if len(rest) > limit:
-                    raise too_long(str(path), f"the line around byte {least}", limit)
+                    raise too_long(str(path), f"the line around byte {earliest_stop}", limit)
             yield replace(text, start=start, stop=stop)
             start = stop
         with _errors_naming(path):
             text.version.check(file.fileno(), str(path))
 
 
-def sizes(size: int, *, is_growing: bool) -> Iterator[int]:
-    """Yield the sizes of a file's chunks. Growing ones begin small and double every second chunk.
+def chunk_sizes(size: int, *, is_growing: bool) -> Iterator[int]:
+    """Yield the target sizes of a file's successive chunks, without end.
 
-    Growth gives a small file several tasks, although no chunk depends on the file's length.
+    With `is_growing`, the sizes start small and double after every second chunk. A small file then
+    gets several tasks, even though no chunk's size depends on the length of the file.
     """
     step = CHUNK_BYTES_MIN if is_growing else size
     while step < size:
@@ -114,7 +117,7 @@ def sizes(size: int, *, is_growing: bool) -> Iterator[int]:
 
 
 def too_long(name: str, what: str, limit: int) -> BadInput:
-    """Make the error for a record over the size limit."""
+    """Return the error for a record that exceeds the size limit."""
     return BadInput(
         f"{name}: {what} exceeds {limit} bytes. If that is intended, raise the limit (`-Z "
         "MIB` of `peerdisco ddfs chunk`, max_record_size= in Python); to store a file "
@@ -122,8 +125,8 @@ def too_long(name: str, what: str, limit: int) -> BadInput:
     )
 
 
-def size_for(total: int, slots: int) -> int:
-    """A chunk size that gives every slot of the cluster a few tasks, within reason."""
+def choose_chunk_size(total: int, slots: int) -> int:
+    """Return a chunk size that gives each slot about four tasks, within the size limits."""
     return max(CHUNK_BYTES_MIN, min(CHUNK_BYTES, total // max(1, 4 * slots)))
 
 
@@ -139,7 +142,7 @@ def _errors_naming(path: Path) -> Iterator[None]:
 
 
 class _Window(RangeFile):
-    """A part of a file that looks like a whole file. It reads into the caller's buffer."""
+    """A file object over a byte range of a file, which reads directly into the caller's buffer."""
 
     def __init__(self, piece: Piece, file: io.FileIO, stopped: Event | None) -> None:
         self._path = piece.path
@@ -157,12 +160,12 @@ class _Window(RangeFile):
         view = memoryview(buffer).cast("B")
         with _errors_naming(self._path):
             offset = self._file.seek(self._start + self.position)
-            left = max(0, self.size - self.position)
-            count = self._file.readinto(view[:left]) or 0
+            remaining = max(0, self.size - self.position)
+            count = self._file.readinto(view[:remaining]) or 0
             self.position += count
             self._checksums.add(offset, view[:count])
-            is_short = bool(left and view and not count)
-            if is_short or (left and count == left):
+            is_short = bool(remaining and view and not count)
+            if is_short or (remaining and count == remaining):
                 self._version.check(self._file.fileno(), str(self._path), [self._checksums])
             if is_short:
                 raise FileChanged(str(self._path), "truncated")

@@ -1,7 +1,7 @@
-"""Writes the files of a tag into a local folder.
+"""Downloads the files of a tag into a local folder.
 
-Whoever may write to a tag chooses its file names, so these are sanitized, and all paths are checked
-before anything is written. A file gets its name only when it is complete.
+Anyone who can write to a tag controls its file names, so the names are sanitized, and all paths are
+checked before anything is written. A file gets its final name only when it is complete.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ _UNSAFE_ON_WINDOWS = re.compile(
     r'[<>:"|?*\\]|[. ]\Z|\A(?=(?:con|prn|aux|nul|conin\$|conout\$|(?:com|lpt)[1-9¹²³]) *(?:\.|\Z))',
     re.IGNORECASE,
 )
-"""What makes Windows refuse a file name, or take it for a drive, a hidden stream or a device."""
+"""Matches names that Windows rejects, or treats as a drive, an alternate stream or a device."""
 
 
 def download(
@@ -55,10 +55,10 @@ def download(
                 f"{tag} lists {printable_name(entry[0]):.200}, which is not stored in the cluster; "
                 "nothing was written"
             )
-    files = [one for file in stored_files(entries) for one in _joinable(file)]
-    paths = [folder.joinpath(*parts) for parts in _names(tag, files)]
+    files = [part for file in stored_files(entries) for part in _split_if_records(file)]
+    paths = [folder.joinpath(*parts) for parts in _choose_paths(tag, files)]
     for path in paths:
-        _check(path, folder, overwrite=overwrite)
+        _check_target(path, folder, overwrite=overwrite)
     folder.mkdir(parents=True, exist_ok=True)
     as_stored = []
     with Pool() as pool:
@@ -66,7 +66,8 @@ def download(
             partial(_write, cluster, pool, overwrite), zip(files, paths, strict=True)
         )
         for number, (path, is_text) in enumerate(zip(paths, written, strict=True), 1):
-            as_stored += [path] * (not is_text)
+            if not is_text:
+                as_stored.append(path)
             if progress is not None:
                 progress(number, len(paths))
     if as_stored:
@@ -77,29 +78,34 @@ def download(
     return paths
 
 
-def _joinable(file: StoredFile) -> list[StoredFile]:
-    """Keep a file whole, or split it into its chunks if they hold records instead of lines."""
+def _split_if_records(file: StoredFile) -> list[StoredFile]:
+    """Return a file unchanged, or as separate chunks if they hold records instead of lines."""
     if file.name is None or file.name.part is None or file.name.part.unit == "lines":
         return [file]
-    return [one for entry in file.entries for one in stored_files([entry])]
+    return [chunk for entry in file.entries for chunk in stored_files([entry])]
 
 
-def _names(tag: str, files: Sequence[StoredFile]) -> list[tuple[str, ...]]:
+def _choose_paths(tag: str, files: Sequence[StoredFile]) -> list[tuple[str, ...]]:
     """Choose a safe and unique relative path for each file, and warn of changed names."""
     digits = len(str(len(files)))
-    wanted = [file.content_name or f"{tag}-{n:0{digits}}" for n, file in enumerate(files, 1)]
-    safe = list(map(_safe, wanted))
-    folders = {_key(parts[:depth]) for parts in safe for depth in range(1, len(parts))}
-    reserved, taken = folders | set(map(_key, safe)), set(folders)
+    wanted = [
+        file.content_name or f"{tag}-{number:0{digits}}" for number, file in enumerate(files, 1)
+    ]
+    safe = list(map(_safe_components, wanted))
+    folders = {_path_key(parts[:depth]) for parts in safe for depth in range(1, len(parts))}
+    reserved = folders | set(map(_path_key, safe))
+    taken = set(folders)
     numbers: Counter[str] = Counter()
-    names, notes = [], []
+    names = []
+    notes = []
     for file, name, parts in zip(files, wanted, safe, strict=True):
-        chosen, key = parts, _key(parts)
-        while _key(chosen) in (taken if chosen is parts else reserved):
+        chosen = parts
+        key = _path_key(parts)
+        while _path_key(chosen) in (taken if chosen is parts else reserved):
             numbers[key] += 1
-            chosen = (*parts[:-1], _fitted(parts[-1], f"~{numbers[key] + 1}"))
-        taken.add(_key(chosen))
-        reserved.add(_key(chosen))
+            chosen = (*parts[:-1], _fit_name(parts[-1], f"~{numbers[key] + 1}"))
+        taken.add(_path_key(chosen))
+        reserved.add(_path_key(chosen))
         names.append(chosen)
         # The files of a table have a leading "./", whose removal needs no warning.
         if "/".join(chosen) != name.removeprefix("./"):
@@ -113,19 +119,21 @@ def _names(tag: str, files: Sequence[StoredFile]) -> list[tuple[str, ...]]:
     return names
 
 
-def _safe(name: str) -> tuple[str, ...]:
+def _safe_components(name: str) -> tuple[str, ...]:
     """Split a name into path components that cannot lead out of the target folder."""
-    parts = [one for one in _UNSAFE.sub("_", name).split("/") if one not in ("", ".", "..")]
+    parts = [part for part in _UNSAFE.sub("_", name).split("/") if part not in ("", ".", "..")]
     if is_windows():
-        parts = [_UNSAFE_ON_WINDOWS.sub("_", one) for one in parts]
-    return tuple(map(_fitted, parts[-DEPTH_MAX:])) or ("_",)
+        parts = [_UNSAFE_ON_WINDOWS.sub("_", part) for part in parts]
+    return tuple(map(_fit_name, parts[-DEPTH_MAX:])) or ("_",)
 
 
 def check_local_names(names: Iterable[str]) -> None:
     """Raise OSError if this machine cannot store files under relative paths from the cluster."""
+    if not is_windows():
+        return
     advice = "Get that file separately, under another name"
     seen: dict[str, str] = {}
-    for name in names if is_windows() else ():
+    for name in names:
         shown = printable_name(name)
         if any(map(_UNSAFE_ON_WINDOWS.search, name.split("/"))):
             raise OSError(f"Windows cannot store a file named {shown}. {advice}")
@@ -135,8 +143,8 @@ def check_local_names(names: Iterable[str]) -> None:
             )
 
 
-def _fitted(name: str, mark: str = "") -> str:
-    """Insert a mark before a name's extensions, and cut the name to what file systems allow."""
+def _fit_name(name: str, mark: str = "") -> str:
+    """Insert `mark` before a name's extensions, and shorten the name to fit file system limits."""
     try:
         data = os.fsencode(name)
     except UnicodeEncodeError:
@@ -149,15 +157,15 @@ def _fitted(name: str, mark: str = "") -> str:
     return os.fsdecode(stem + end)
 
 
-def _key(parts: Sequence[str]) -> str:
-    """A key that is equal for paths to the same file."""
+def _path_key(parts: Sequence[str]) -> str:
+    """Return a key that is equal for paths that refer to the same file on this platform."""
     path = "/".join(parts)
     return path.casefold() if sys.platform == "darwin" or is_windows() else path
 
 
-def _check(path: Path, folder: Path, *, overwrite: bool) -> None:
-    for above in path.relative_to(folder).parents[:-1]:
-        inner = folder / above
+def _check_target(path: Path, folder: Path, *, overwrite: bool) -> None:
+    for parent in path.relative_to(folder).parents[:-1]:
+        inner = folder / parent
         if inner.is_symlink() or (inner.exists() and not inner.is_dir()):
             raise BadInput(f"{inner} is a link or a file, but {path} needs a folder there")
     if path.is_dir() and not path.is_symlink():
@@ -184,7 +192,7 @@ def _write(cluster: Cluster, pool: Pool, overwrite: bool, item: tuple[StoredFile
                 target.truncate()
                 _copy(cluster, pool, file.entries[0], target, as_text=False)
                 is_text = False
-        _check(path, path.parent, overwrite=overwrite)
+        _check_target(path, path.parent, overwrite=overwrite)
         unfinished.replace(path)
     except CorruptRecords as error:
         raise PeerdiscoError(f"cannot read {file.name or file.entries[0][0]}: {error}") from error

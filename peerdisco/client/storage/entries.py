@@ -1,4 +1,4 @@
-"""The entries of tags and their file names; `peerdisco_common.rest.file_names` has the format."""
+"""Builds and converts tag entries. `peerdisco_common.rest.file_names` defines their format."""
 
 from __future__ import annotations
 
@@ -15,10 +15,12 @@ T = TypeVar("T")
 
 
 class ChunkEntry(list[str]):
-    """The entry of a chunk as `DDFS.blobs` returns it: a list of one URL, as in the first release.
+    """The tag entry of a chunk, which `DDFS.blobs` returns as a list of one URL.
 
-    It remembers the second URL, which has the file name, for jobs and tags that it is passed to.
-    For programs of the second release that URL is still `entry[1]`, and equality ignores it.
+    This matches the first release. The object also keeps the entry's second URL, which contains the
+    file name, for the jobs and tags that it is passed to. For programs written for the second
+    release, that URL is still available as `entry[1]`, and the entry compares equal with or without
+    it.
     """
 
     def __init__(self, blob: str, named: str) -> None:
@@ -37,7 +39,7 @@ class ChunkEntry(list[str]):
     __hash__ = None
 
     def __reduce__(self) -> tuple[type[list[str]], tuple[list[str]]]:
-        """Pickled as a plain list, since nodes of earlier releases lack this class."""
+        """Pickle the entry as a plain list, because nodes of earlier releases lack this class."""
         return list, (list(self),)
 
 
@@ -48,7 +50,7 @@ def as_listed(entry: list[str]) -> list[str]:
 
 
 def as_stored(entry: Iterable[str]) -> list[str]:
-    """The inverse of `as_listed`: all URLs of an entry."""
+    """Return all URLs of an entry, as they are stored in a tag. This reverses `as_listed`."""
     return [*entry, entry.named] if isinstance(entry, ChunkEntry) else list(entry)
 
 
@@ -57,15 +59,17 @@ def without_second_urls(inputs: Iterable[T]) -> Iterator[T]:
 
     Programs flatten the entries of tags, and would read such blobs twice.
     """
-    before = None
-    for one in inputs:
-        if not (isinstance(one, str) and isinstance(before, str) and blob_of(one) == before):
-            yield one
-        before = one
+    previous = None
+    for entry in inputs:
+        if not (
+            isinstance(entry, str) and isinstance(previous, str) and blob_of(entry) == previous
+        ):
+            yield entry
+        previous = entry
 
 
 def entry_of(blob: BlobView, name: str, part: Part | None = None) -> list[str]:
-    """The tag entry for a file or one of its chunks; `name` may be empty."""
+    """Return the tag entry for a file or one of its chunks. `name` may be empty."""
     if not name:
         return [blob.url]
     if part is not None:
@@ -74,10 +78,10 @@ def entry_of(blob: BlobView, name: str, part: Part | None = None) -> list[str]:
 
 
 def name_in(entry: Sequence[str]) -> str:
-    """The name that Disco's programs see for an entry; its blob id if it has no name."""
+    """Return the name that Disco programs see for a tag entry, or its blob id if it has no name."""
     return blob_name(next((url for url in entry if url.startswith(DISCO)), entry[0]))
 
 
 def blob_name(url: str) -> str:
-    """The name in the URL of a blob, without directories and timestamp."""
+    """Return the name in a blob's URL, without directories and timestamp."""
     return blob_id(url.rpartition("/")[2].partition("$")[0])

@@ -1,6 +1,7 @@
-"""Which files of a folder are the table that Spark or pandas wrote there; see `table_folders.py`.
+"""Finds the data files in a folder that holds a table written by Spark or pandas.
 
-Any other folder is refused, since only its user knows which of its files are meant.
+Other folders are rejected, because only the user knows which of their files to read. See also
+`spec/table_folders.py`.
 """
 
 from __future__ import annotations
@@ -26,19 +27,25 @@ from peerdisco_common.local_paths import with_slashes
 INTEGERS, TEXT = "integers", "text"
 """The types of partition columns."""
 LOGS = {"_delta_log": "Delta Lake", ".hoodie": "Hudi", "_spark_metadata": "Spark's streaming"}
-"""Folders that log which files of a table are current; other files may hold outdated rows."""
+"""The folders in which table formats log their current files.
+
+Other files may hold outdated rows.
+"""
 
 
 def with_tables(files: Iterable[File | NamedFile]) -> Iterator[File | NamedFile]:
-    """Yield the files to push; a table's folder becomes its files, named with their partitions.
+    """Yield the files to push, expanding each table's folder into files with partitioned names.
 
-    Warns of a file that is passed by itself and would lose such columns.
+    Warn about a file that is passed individually and would therefore lose its partition columns.
     """
     is_warned = False
     for file in files:
         name = with_slashes(file) if isinstance(file, str | Path) else ""
         if is_table(name):
-            yield from ((Path(name, one), name_in_table(one)) for one in local_table(Path(name)))
+            yield from (
+                (Path(name, relative), name_in_table(relative))
+                for relative in local_table(Path(name))
+            )
             continue
         if not is_warned and name.endswith(PARQUET) and (folders := partition_folders(name)):
             is_warned = True
@@ -50,12 +57,15 @@ def with_tables(files: Iterable[File | NamedFile]) -> Iterator[File | NamedFile]
 
 
 def with_partition_types(reader: Any, names: Iterable[str]) -> tuple[Any, dict[str, str]]:
-    """Set a `parquet_reader` to read partition columns as text that are no distinct integers.
+    """Configure a `parquet_reader` with the partition columns that must be read as strings.
 
-    Tasks cannot decide that, since each sees the name of one file only. Returns the reader (any
-    other kind unchanged) and the types of the partition columns that it reads; the key "" stands
-    for columns that only the nodes will find. Raises BadInput if `text_partitions` names an unknown
-    column.
+    A column is read as strings if some of its values are not integers, or if two values would
+    become the same integer. Tasks cannot decide this, because each task sees the name of only one
+    file.
+
+    Return the reader, unchanged if it is of another kind, and the types of the partition columns
+    that it reads. The key "" stands for columns that only the nodes will find. Raises BadInput if
+    `text_partitions` names an unknown column.
     """
     if reader is None:
         return None, {}
@@ -64,28 +74,36 @@ def with_partition_types(reader: Any, names: Iterable[str]) -> tuple[Any, dict[s
     if getattr(reader, "func", reader) is not parquet_reader:
         return reader, {}
     options = getattr(reader, "keywords", {})
-    wanted, given = options.get("columns"), options.get("text_partitions", ())
-    texts, names = [given] if isinstance(given, str) else list(given), list(names)
+    wanted = options.get("columns")
+    given = options.get("text_partitions", ())
+    texts = [given] if isinstance(given, str) else list(given)
+    names = list(names)
     known = dict.fromkeys(column for name in names for column in partition_values(name))
     if known and (unknown := [column for column in texts if column not in known]):
         raise BadInput(
-            f"text_partitions names {unknown[0]!r}, which is no partition column of the inputs: "
-            f"they have {', '.join(known)}"
+            f"text_partitions names {unknown[0]!r}, which is not a partition column of the inputs. "
+            f"Their partition columns are {', '.join(known)}"
         )
-    found = {(key, type(one)) for name in names for key, one in partition_values(name).items()}
+    value_types = {
+        (key, type(value)) for name in names for key, value in partition_values(name).items()
+    }
     read = sorted(column for column in {*known, *texts} if wanted is None or column in wanted)
-    mixed = [column for column in read if {(column, int), (column, str)} <= found]
-    mixed += [one for one in read if one not in (*mixed, *texts) and _would_merge(one, names)]
-    types = {column: INTEGERS for column in read if (column, int) in found}
+    mixed = [column for column in read if {(column, int), (column, str)} <= value_types]
+    mixed += [
+        column for column in read if column not in (*mixed, *texts) and _would_merge(column, names)
+    ]
+    types = {column: INTEGERS for column in read if (column, int) in value_types}
     types |= {
-        column: TEXT for column in read if column in (*texts, *mixed) or (column, str) in found
+        column: TEXT
+        for column in read
+        if column in (*texts, *mixed) or (column, str) in value_types
     }
     typed = partial(reader, text_partitions=[*texts, *mixed]) if mixed else reader
     return typed, types if known else {"": INTEGERS, **types}
 
 
 def _would_merge(column: str, names: Iterable[str]) -> bool:
-    """Whether two folders differ only in leading zeros, as `shop=01234` and `shop=1234` do."""
+    """Return True if two values of a column are equal as integers, like `01234` and `1234`."""
     pairs = {
         (partition_values(name).get(column), partition_values(name, [column]).get(column))
         for name in names
@@ -94,7 +112,7 @@ def _would_merge(column: str, names: Iterable[str]) -> bool:
 
 
 def is_table(name: str) -> bool:
-    """Whether a name is that of a folder on this machine that holds a table."""
+    """Return True if a name is the path of a local folder that contains a table."""
     try:
         # Path.is_dir raises for long URLs.
         return os.path.isdir(name) and bool(local_table(Path(name)))
@@ -109,8 +127,8 @@ def local_table(folder: Path) -> list[str]:
         raise error
 
     names: list[str] = []
-    for place, folders, files in os.walk(folder, onerror=fail, followlinks=True):
-        inside = Path(place).relative_to(folder)
+    for parent, folders, files in os.walk(folder, onerror=fail, followlinks=True):
+        inside = Path(parent).relative_to(folder)
         names += [(inside / name).as_posix() for name in files]
         # Folders that are not partitions are listed but not entered: their names are enough.
         names += [f"{(inside / name).as_posix()}/" for name in folders if not is_partition(name)]
@@ -119,27 +137,33 @@ def local_table(folder: Path) -> list[str]:
 
 
 def table_files(folder: str, names: Iterable[str]) -> list[str]:
-    """Select a table's files from the relative paths below its folder; none if it is no table.
+    """Select a table's data files from the relative paths in a folder, if it is a table.
 
-    Raises BadInput for a table that would be read wrongly.
+    Raises BadInput for a table that would be read incorrectly.
     """
     paths = [name.split("/") for name in sorted(names)]
     if log := next((LOGS[path[0]] for path in paths if path[0] in LOGS), None):
         remedy = "export it as Parquet"
         if log == LOGS["_delta_log"]:
             remedy += ", or read it as a dataset with read(folder, 'delta')"
-        raise BadInput(f"{folder} is a table of {log}, whose log says which files count: {remedy}")
+        raise BadInput(
+            f"{folder} is a table of {log}, so only its log knows which files are current: {remedy}"
+        )
     data = [path for path in paths if not any(map(_is_hidden, path))]
     is_parquet = all(path[-1].endswith(PARQUET) for path in data)
     deepest = max(data, key=len, default=[])
     is_table = is_parquet or ["_SUCCESS"] in paths
-    if not data or not is_table or not all(is_partition(one) for path in data for one in path[:-1]):
+    if (
+        not data
+        or not is_table
+        or not all(is_partition(part) for path in data for part in path[:-1])
+    ):
         return []
     if len(deepest) > 1 and not is_parquet:
         pattern = "/".join([folder, *"*" * len(deepest)])
         raise BadInput(
-            f"{folder} has partition columns such as {deepest[0]}, which only Parquet files get: "
-            f"pass '{pattern}', and take them from `this_inputs()`"
+            f"{folder} has partition columns such as {deepest[0]}, which are supported only for "
+            f"Parquet files. Instead, pass '{pattern}', and take the values from `this_inputs()`"
         )
     return ["/".join(path) for path in data]
 

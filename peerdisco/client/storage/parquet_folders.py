@@ -1,4 +1,4 @@
-"""The files of tags that hold only Parquet, which `filesystem.py` shows as folders."""
+"""Lists tags that contain only Parquet files, which `filesystem.py` presents as folders."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from peerdisco_common.rest.messages import TagView
 
 EXTENSION = ".parquet"
 LONG_FILES_MIN, LONG_FOLDERS_MAX, LONG_FOLDER_S = 100, 16, 5.0
-"""A long folder is remembered for some seconds, or opening each file would list all of them."""
+"""Listings of large folders are cached briefly, or opening each file would list all files again."""
 
 
 class Folder(NamedTuple):
@@ -25,16 +25,18 @@ class Folder(NamedTuple):
 
 
 def folder_of(tag: TagView, entries: list[list[str]], spelled: Callable[[str], str]) -> Folder:
-    """A tag as a folder, with names as `spelled` in a path.
+    """Return a tag as a folder. `spelled` converts each file name to its form in a path.
 
-    It has no files unless each entry is a Parquet file with a plain name of its own: a folder that
-    left an entry out would lose rows in silence.
+    The folder is empty unless every entry is a Parquet file with a plain, unique name, because
+    omitting an entry would silently lose rows.
     """
     files: dict[str, list[str]] = {}
     for entry in entries:
-        given = file.name if is_file(entry) and (file := file_name(entry)) else ""
-        is_part = parse_part_path(given) is not None  # it may lie in the folders of its partitions
-        name = spelled(given.removeprefix("./") if is_part else given)
+        stored_name = file.name if is_file(entry) and (file := file_name(entry)) else ""
+        is_part = (
+            parse_part_path(stored_name) is not None
+        )  # it may lie in the folders of its partitions
+        name = spelled(stored_name.removeprefix("./") if is_part else stored_name)
         is_hidden = name.startswith(("_", "."))  # pyarrow skips these
         if not name.endswith(EXTENSION) or is_hidden or name in files:
             return Folder(tag, {})
@@ -45,20 +47,20 @@ def folder_of(tag: TagView, entries: list[list[str]], spelled: Callable[[str], s
 
 
 class LongFolders:
-    """The long folders that were listed a moment ago, by their paths. Threads may share it."""
+    """A short-lived, thread-safe cache of the listings of large folders, by path."""
 
     def __init__(self) -> None:
         self._known: BoundedDict[str, tuple[float, Folder]] = BoundedDict(LONG_FOLDERS_MAX)
         self._lock = threading.Lock()
 
     def note(self, path: str, folder: Folder | None) -> None:
-        """Record what a path is now."""
+        """Cache a path's listing if it is a large folder, or else evict the path."""
         with self._lock:
             self._known.pop(path, None)
             if folder is not None and len(folder.files) >= LONG_FILES_MIN:
                 self._known[path] = time.monotonic() + LONG_FOLDER_S, folder
 
-    def having(self, path: str, name: str) -> Folder | None:
-        """The folder at a path, if it had this file a moment ago."""
+    def find_containing(self, path: str, name: str) -> Folder | None:
+        """Return the cached folder at a path if it is fresh and contains this file, or None."""
         until, folder = self._known.get(path, (0.0, None))
         return folder if folder and name in folder.files and time.monotonic() < until else None

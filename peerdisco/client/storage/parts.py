@@ -1,8 +1,8 @@
-"""The contents of a tag as one file with random access.
+"""Presents the contents of a tag as one file with random access.
 
-Its entries follow each other in the order of the tag, newest first. Chunks are read as text, in
-whatever format; pushed files are read unchanged; the parts of CSV that a job has written have one
-header. Sizes and indexes never change, so they are cached.
+The entries follow each other in the tag's order, newest first. Chunks are decoded to text, and
+pushed files are read unchanged. The CSV parts of a job's output share one header. Sizes and indexes
+never change, so they are cached.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ HEADER_BYTES_MAX = 1 << 18
 
 
 class Part:
-    """One blob: its bytes, or the text in it if it is a chunk.
+    """Random access to one blob: its raw bytes, or its decoded text if it is a chunk.
 
     Args:
         is_file: Read the bytes unchanged, even if they look like a chunk.
@@ -63,7 +63,7 @@ class Part:
         return io.BytesIO(self.read(0, min(self.size, HEADER_BYTES_MAX)))
 
     def read(self, start: int, stop: int) -> bytes:
-        """The bytes from `start` to `stop`, exclusive. Raises CorruptRecords."""
+        """Return the bytes from `start` up to but excluding `stop`. Raises CorruptRecords."""
         if self._frames is None:
             return self._read_blob(start, stop - start)
         begin, text = self._frames.text(start, stop)
@@ -84,7 +84,8 @@ def skip_repeated_header(entry: Sequence[str], opened: Callable[[], IO[bytes]]) 
             "ddfs://TAG/*.parquet, or with polars.scan_parquet(DDFS().http_urls(TAG)), or copy "
             "them with `peerdisco ddfs pull TAG FOLDER`"
         )
-    source, header = opened(), bytearray()
+    source = opened()
+    header = bytearray()
     while byte := source.read(1):
         header += byte
         if byte == b"\n" and header.count(b'"') % 2 == 0:
@@ -93,7 +94,7 @@ def skip_repeated_header(entry: Sequence[str], opened: Callable[[], IO[bytes]]) 
 
 
 class Rest:
-    """A part without its first bytes."""
+    """A view of a `Part` that skips its first bytes, such as a repeated CSV header."""
 
     def __init__(self, part: Part, skipped: int) -> None:
         self._part = part
@@ -121,15 +122,15 @@ class PartCache:
         self._cache: OrderedDict[tuple[str, bool], Part] = OrderedDict()
 
     def of(self, entries: Sequence[Sequence[str]]) -> TagFile:
-        """The entries of a tag as one file. Raises BadInput for an entry that is not a blob."""
-        tag_file = TagFile(list(self._separated(entries)))
+        """Return the entries of a tag as one file. Raises BadInput if an entry is not a blob."""
+        tag_file = TagFile(list(self._iter_parts(entries)))
         # Keep all parts of this tag, or a scan of a long tag would evict each before its reuse.
         while len(self._cache) > max(PARTS_CACHED_MAX, len(entries)):
             self._cache.popitem(last=False)
         return tag_file
 
-    def _separated(self, entries: Sequence[Sequence[str]]) -> Iterator[Part | Rest | Newline]:
-        """Yield the parts, with a newline where the last line of one would run into the next."""
+    def _iter_parts(self, entries: Sequence[Sequence[str]]) -> Iterator[Part | Rest | Newline]:
+        """Yield the entries' parts, with a newline after each part that lacks a final newline."""
         parts = [self._part(entry) for entry in entries]
         for number, (entry, part) in enumerate(zip(entries, parts, strict=True), 1):
             skipped = skip_repeated_header(entry, part.beginning) if number > 1 else 0
@@ -154,7 +155,7 @@ class PartCache:
 
 
 class TagFile:
-    """Several parts as one file."""
+    """Random access to several parts as if they were one concatenated file."""
 
     def __init__(self, parts: Sequence[Part | Rest | Newline]) -> None:
         self._parts = [part for part in parts if part.size]
@@ -162,15 +163,15 @@ class TagFile:
         self.size = self._starts[-1]
 
     def read(self, start: int, stop: int) -> bytes:
-        """The bytes from `start` to `stop`, exclusive, or to the end of the file."""
-        found = []
+        """Return the bytes from `start` up to but excluding `stop`, or to the end of the file."""
+        pieces = []
         stop = min(stop, self.size)
         while start < stop:
             number = bisect_right(self._starts, start) - 1
             begin, end = self._starts[number : number + 2]
-            found.append(self._parts[number].read(start - begin, min(stop, end) - begin))
+            pieces.append(self._parts[number].read(start - begin, min(stop, end) - begin))
             start = end
-        return b"".join(found)
+        return b"".join(pieces)
 
 
 def _read(cluster: Cluster, blob: str, start: int, size: int) -> bytes:

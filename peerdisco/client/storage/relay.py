@@ -1,8 +1,8 @@
-"""Serves blobs on loopback, for libraries that read ranges of plain HTTP URLs, such as polars.
+"""Serves blobs over HTTP on loopback, for libraries such as polars that read ranges of URLs.
 
-They could not ask a node: they know neither the cluster's certificate nor its token, and would not
-turn to another node when one dies. The URLs begin with a random secret, which keeps other users of
-this machine out and is worthless once this process has ended.
+These libraries cannot read from a node directly. They know neither the cluster's certificate nor
+its token, and would not fail over if the node died. Each URL starts with a random secret, which
+keeps out other users of this machine and expires when this process exits.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ _RANGE = re.compile(r"bytes=(?:([0-9]{1,18})-([0-9]{0,18})|-([0-9]{1,18}))")
 
 
 def relayed_urls(cluster: Cluster, entries: Iterable[Sequence[str]]) -> list[str]:
-    """A URL for each entry of a tag. Raises BadInput for one that is not a whole file."""
+    """Return a loopback URL for each tag entry. Raises BadInput if an entry is not a whole file."""
     paths = list(map(_path_of, entries))
     root = _relay_of(os.getpid()).root_of(cluster)
     _exempt_from_proxy()
@@ -48,12 +48,14 @@ def relayed_urls(cluster: Cluster, entries: Iterable[Sequence[str]]) -> list[str
 
 
 def _exempt_from_proxy() -> None:
-    """Keep libraries from sending the URLs, and so their secret, to a proxy that cannot serve them.
+    """Add loopback to `no_proxy`, so that libraries do not send the secret URLs to a proxy.
 
-    Only the environment reaches them all. They differ in which spelling of a variable wins.
+    Only the environment affects all libraries. Both spellings of the variable are updated, because
+    libraries differ in which they prefer.
     """
     if any(name.lower() in ("http_proxy", "all_proxy") for name in os.environ):
-        for name in [one for one in ("no_proxy", "NO_PROXY") if one in os.environ] or ["no_proxy"]:
+        names = [name for name in ("no_proxy", "NO_PROXY") if name in os.environ]
+        for name in names or ["no_proxy"]:
             hosts = os.environ.get(name, "")
             if hosts.strip() != "*" and HOST not in map(str.strip, hosts.split(",")):
                 os.environ[name] = f"{hosts},{HOST}".lstrip(",")
@@ -66,13 +68,13 @@ def _path_of(entry: Sequence[str]) -> str:
             f"{file or entry[0][:100]} is not stored as a whole file, so it has no URL: read the "
             'tag with fsspec.open("ddfs://...") or with a job'
         )
-    name = "/".join(one for one in file.name.split("/") if one not in ("", ".", ".."))
+    name = "/".join(part for part in file.name.split("/") if part not in ("", ".", ".."))
     return f"{blob_id(readable(entry)[0])}/{quote(printable_name(name), safe='/=')}"
 
 
 @cache
 def _relay_of(_process: int) -> _Relay:
-    """The relay of a process; a forked child lacks the threads of its parent's."""
+    """Return this process's relay server. A forked child starts its own, as it has no threads."""
     relay = _Relay()
     threading.Thread(target=relay.serve_forever, name="peerdisco-relay", daemon=True).start()
     return relay
@@ -106,7 +108,8 @@ class _Handler(BaseHTTPRequestHandler):
     server: _Relay
     timeout = STALL_TIMEOUT_S
     disable_nagle_algorithm = True
-    error_message_format, error_content_type = "%(explain)s", "text/plain; charset=utf-8"
+    error_message_format = "%(explain)s"
+    error_content_type = "text/plain; charset=utf-8"
 
     def handle(self) -> None:
         # The reader has gone, or it sees that the body is shorter than its length.
@@ -117,20 +120,21 @@ class _Handler(BaseHTTPRequestHandler):
         self.do_GET()
 
     def do_GET(self) -> None:
-        found = _PATH.fullmatch(self.path)
-        if found is None or (cluster := self.server.clusters.get(found[1])) is None:
+        match = _PATH.fullmatch(self.path)
+        if match is None or (cluster := self.server.clusters.get(match[1])) is None:
             self.send_error(HTTPStatus.NOT_FOUND)
             return
         try:
-            size = cluster.blob_size(found[2])
+            size = cluster.blob_size(match[2])
         except PeerdiscoError as error:
             status = HTTPStatus.NOT_FOUND if isinstance(error, NotFound) else HTTPStatus.BAD_GATEWAY
             self.send_error(status, explain=str(error))
         else:
-            self._send(cluster, found[2], size)
+            self._send(cluster, match[2], size)
 
     def _send(self, cluster: Cluster, blob: str, size: int) -> None:
-        start, stop = 0, size
+        start = 0
+        stop = size
         if wanted := _RANGE.fullmatch(self.headers.get("Range", "")):
             first, last, suffix = wanted.groups()
             start = max(0, size - int(suffix)) if suffix else int(first)
@@ -150,4 +154,4 @@ class _Handler(BaseHTTPRequestHandler):
                 shutil.copyfileobj(file, self.wfile, PIECE_BYTES)
 
     def log_message(self, *_: Any) -> None:
-        """Keep the program's standard error free of requests."""
+        """Suppress the request log, which would go to the program's standard error."""

@@ -27,13 +27,13 @@ FILES_AT_ONCE = 100
 """Maximum number of files that a push has open or spooled at a time."""
 
 File = str | Path | IO[bytes]
-"""What can be stored: a path, a URL, or an open binary file."""
+"""A file to upload: a path, a URL, or an open binary file."""
 NamedFile = tuple[File, str]
 """A file and a name for its blob."""
 
 
 class SpooledInput(io.BufferedRandom):
-    """A temporary file, deleted with its last reference: Disco's callers do not close it.
+    """A temporary file that is deleted when garbage collected, as Disco programs do not close it.
 
     Unlike a `NamedTemporaryFile`, it can also be opened by its name on Windows.
     """
@@ -98,7 +98,7 @@ class UploadSource:
 
     @contextmanager
     def piece(self, cluster: Cluster) -> Iterator[Piece]:
-        """The whole source as one piece; a stream is spooled to disk until the block ends."""
+        """Provide the whole source as one piece. A stream is spooled to a temporary file first."""
         if self.path is not None:
             yield whole(self.path)
             return
@@ -121,7 +121,7 @@ def sources_of(files: Iterable[File | NamedFile]) -> list[UploadSource]:
     return [source_of(file) for file in files]
 
 
-def rejoined(
+def rejoin_chunks(
     sources: Iterable[UploadSource], is_wanted: Callable[[UploadSource], bool]
 ) -> list[UploadSource]:
     """Join consecutive chunks of lines into one input, for the files that `is_wanted` selects."""
@@ -134,11 +134,11 @@ def rejoined(
     return [replace(first, following=tuple(rest)) for first, *rest in files]
 
 
-def _continues(one: UploadSource, other: UploadSource) -> bool:
-    if one.part is None or other.part is None or one.blob_name != other.blob_name:
+def _continues(previous: UploadSource, source: UploadSource) -> bool:
+    if previous.part is None or source.part is None or previous.blob_name != source.blob_name:
         return False
-    are_lines = one.part.unit == other.part.unit == "lines"
-    return are_lines and 1 < other.part.first == one.part.last + 1
+    are_lines = previous.part.unit == source.part.unit == "lines"
+    return are_lines and 1 < source.part.first == previous.part.last + 1
 
 
 def source_of(file: File | NamedFile) -> UploadSource:
@@ -147,10 +147,10 @@ def source_of(file: File | NamedFile) -> UploadSource:
 
 
 def is_plain(path: Path) -> bool:
-    """Whether a file has a size and can be read again. Raises OSError if it cannot be opened.
+    """Return True for a non-empty regular file. Raises OSError if the file cannot be opened.
 
-    Pipes and the files of /proc have no size. A pipe is not opened to test it, since closing it
-    again would disconnect its writer.
+    Only such a file has a known size and can be read twice, unlike a pipe or a file in /proc. A
+    pipe is not opened for this test, because closing it again would disconnect its writer.
     """
     if path.is_dir():
         hint = "Is a directory; pass the files in it, as in Path(DIRECTORY).glob('*')"

@@ -1,7 +1,8 @@
-"""Updates of tags: skips and reports what a tag already has.
+"""Implements uploads with `update=True`, which skip and report the files that a tag already has.
 
-Files are compared by name, chunks and unnamed blobs by content. The client decides this, not the
-node that appends: nodes of earlier releases see simplified names, of which many are equal.
+Files are compared by name, and chunks and unnamed blobs by content. The client makes this decision
+instead of the node that appends, because nodes of earlier releases only see simplified names, many
+of which are equal.
 """
 
 from __future__ import annotations
@@ -17,20 +18,22 @@ from peerdisco_common.rest.file_names import Part, disco_name, file_name, printa
 from peerdisco_common.rest.messages import TagView
 
 TRIES_MAX = 16
-"""Number of lost races with other writers after which the node deduplicates instead."""
+"""After losing this many races with other writers, the client lets the node deduplicate instead."""
 UNNAMED = "an input without a name"
 
 
 class Update:
-    """One update of a tag.
+    """Adds only the missing files and chunks to a tag.
 
     Attributes:
         left_out: Display names of the files that the tag already has.
     """
 
     def __init__(self, name: str, get: Callable[[], TagView], tag: Callable[..., TagView]) -> None:
-        """`get` and `tag` are the methods of `DDFS`, bound to this tag and its token."""
-        self._name, self._get, self._tag = name, get, tag
+        """Read the tag. `get` and `tag` are `DDFS` methods, bound to this tag and its token."""
+        self._name = name
+        self._get = get
+        self._tag = tag
         self._known = self._read()
         self._guessed: dict[str, str] = {}
         self.left_out: list[str] = []
@@ -68,7 +71,7 @@ class Update:
     def append(
         self, entries: Sequence[list[str]], replicas: int | None
     ) -> tuple[TagView, list[list[str]]]:
-        """Add missing entries to the front of the tag; returns the tag and these entries."""
+        """Add the missing entries to the front of the tag, and return the tag and those entries."""
         for _ in range(TRIES_MAX):
             known = self._known
             if known is None:
@@ -89,11 +92,13 @@ class Update:
     def _report(
         self, skipped: Sequence[list[str]], added: Sequence[list[str]], known: _TagContents
     ) -> None:
-        """Record files whose chunks all existed, and warn where lines may be missing or doubled.
+        """Record the files that were skipped entirely, and warn if lines may be lost or duplicated.
 
-        A file of one chunk that has grown shares no chunk with its earlier version, only the name.
+        If a file of one chunk has grown, it shares only its name with its earlier version.
         """
-        tag, existing, new = self._name, _names(skipped), _names(added)
+        tag = self._name
+        existing = _names(skipped)
+        new = _names(added)
         self.left_out += [name for name in existing if name and name not in new]
         twins = known.twins(skipped)
         for name, twin in twins.items():
@@ -184,30 +189,37 @@ class _TagContents:
                 self.former.setdefault(file.name, set()).add(entry[0])
 
     def divide(self, entries: Iterable[list[str]]) -> tuple[list[list[str]], list[list[str]]]:
-        """Split entries into those that the tag lacks and those that it has."""
+        """Split entries into those that the tag lacks and those that it already contains."""
         new: list[list[str]] = []
-        had: list[list[str]] = []
-        places: defaultdict[tuple[str, str], set[Part]] = defaultdict(set)
+        existing: list[list[str]] = []
+        parts: defaultdict[tuple[str, str], set[Part]] = defaultdict(set)
         for entry in entries:
-            blob, file = entry[0], file_name(entry)
+            blob = entry[0]
+            file = file_name(entry)
             if file is None:
-                has = blob in self.blobs
+                is_present = blob in self.blobs
             elif file.part is None:
-                has = file.name in self.files or blob in self.former.get(disco_name(file.name), ())
+                is_present = file.name in self.files or blob in self.former.get(
+                    disco_name(file.name), ()
+                )
             else:  # a file may have equal chunks, and more of them than the tag
-                places[file.name, blob].add(file.part)
-                has = len(places[file.name, blob]) <= self.blobs[blob]
-            (had if has else new).append(entry)
-        return new, had
+                parts[file.name, blob].add(file.part)
+                is_present = len(parts[file.name, blob]) <= self.blobs[blob]
+            (existing if is_present else new).append(entry)
+        return new, existing
 
     def twins(self, entries: Iterable[Sequence[str]]) -> dict[str, str]:
-        """Map each file whose chunk the tag has only from other files to one of those files."""
-        found = ((_name(entry), self._origins.get(entry[0])) for entry in entries)
-        return {name: min(origins) for name, origins in found if origins and name not in origins}
+        """Map each file with a chunk that the tag has only under other names to one such name."""
+        origins_by_name = ((_name(entry), self._origins.get(entry[0])) for entry in entries)
+        return {
+            name: min(origins)
+            for name, origins in origins_by_name
+            if origins and name not in origins
+        }
 
 
 def _name(entry: Sequence[str]) -> str:
-    """The display name of the file in an entry; empty if it has none."""
+    """Return the display name of the file in a tag entry, or '' if it has no name."""
     file = file_name(entry)
     return "" if file is None else printable_name(file.name)
 

@@ -1,1 +1,1 @@
-"""The arguments of pipelines and named inputs. `stages.py` stays here: job packs name it."""
+"""Validates pipelines and named inputs. `stages.py` must not move, as job packs refer to it."""

@@ -1,7 +1,7 @@
-"""Treats a job with named inputs as several jobs, each of which reads one of the inputs.
+"""Treats a job with named inputs as several jobs that each read one of the inputs.
 
-So each input is checked, split and read by the rules of any job. Next: `jobs/planning.py`, which
-joins their plans, and `worker/inputs/named_inputs.py`.
+Each input is therefore validated, split and read by the same rules as in an ordinary job.
+`jobs/planning.py` combines the plans, and `worker/inputs/named_inputs.py` is the worker's side.
 """
 
 from __future__ import annotations
@@ -17,11 +17,14 @@ from peerdisco.client.warnings import did_you_mean, warn
 from peerdisco.spec.job_options import OPTIONS
 
 BY_NAME = ("map", "map_reader", "reduce_reader")
-"""The options that may be mappings by the names of the inputs, as may the first `input_chain`."""
+"""The options that accept a mapping from input names to values, like the first `input_chain`."""
 
 
 def arguments_by_input(arguments: Mapping[str, Any]) -> dict[str, dict[str, Any]]:
-    """Return each named input's arguments; {} without `inputs`. Raises BadJob and BadOption."""
+    """Return the job's arguments for each named input, or {} if the job has no `inputs`.
+
+    Raises BadJob or BadOption.
+    """
     if arguments.get("inputs") is None:
         _check_unnamed(arguments)
         return {}
@@ -29,14 +32,18 @@ def arguments_by_input(arguments: Mapping[str, Any]) -> dict[str, dict[str, Any]
     if arguments.get("input"):
         raise BadJob("a job cannot have both input and inputs: give every input a name in inputs")
     if _is_by_name(arguments.get("reduce_reader")) and arguments.get("map") is not None:
-        raise BadJob("the map reads the inputs of this job: pass their readers as map_reader")
+        raise BadJob("the map reads the inputs of this job, so pass their readers as map_reader")
     if _is_by_name(arguments.get("map_reader")) and arguments.get("map") is None:
         raise BadJob("the job has no map: pass the readers of its inputs as reduce_reader")
     chosen = {option: _for_each(option, arguments.get(option), inputs) for option in BY_NAME}
     for option in BY_NAME:
-        for name, one in chosen[option].items() if _is_by_name(arguments.get(option)) else ():
-            if not callable(one) and (one is not None or option == "map"):
-                raise BadJob(f"{option} of the input {name!r} must be a function; got {one!r:.100}")
+        if not _is_by_name(arguments.get(option)):
+            continue
+        for name, function in chosen[option].items():
+            if not callable(function) and (function is not None or option == "map"):
+                raise BadJob(
+                    f"{option} of the input {name!r} must be a function; got {function!r:.100}"
+                )
     chosen["encoding"] = _for_each("encoding", arguments.get("encoding"), inputs)
     chosen |= {"input": inputs, "pipeline": _pipelines(arguments.get("pipeline"), inputs)}
     return {
@@ -55,7 +62,10 @@ def _check_unnamed(arguments: Mapping[str, Any]) -> None:
     # A mapping has always stood for its keys, as any iterable does for its items.
     given = arguments.get("input")
     if isinstance(given, Mapping) and given and all(map(_looks_named, given.items())):
-        warn("input is a mapping, so its keys are read: to name inputs, pass it as inputs")
+        warn(
+            "input is a mapping, so its keys are read as the inputs. To name inputs, pass it as "
+            "inputs"
+        )
 
 
 def _looks_named(item: tuple[object, object]) -> bool:
@@ -86,12 +96,12 @@ def _pipelines(pipeline: Any, inputs: Mapping[str, Any]) -> Mapping[str, Any]:
     """Copy the pipeline for each input, with that input's `input_chain` in the first stage."""
     entries = list(pipeline) if isinstance(pipeline, Iterable) else []
     first = entries[0] if entries and isinstance(entries[0], Sequence) else ()
-    if len(first) < 2 or not isinstance(first[1], Stage):  # `described_stages` says what is wrong
+    if len(first) < 2 or not isinstance(first[1], Stage):  # `describe_stages` says what is wrong
         return dict.fromkeys(inputs, entries or pipeline)
     grouping, stage, *rest = first
     pipelines = {}
     for name, chain in _for_each("input_chain", stage.input_chain, inputs).items():
-        own = copy(stage)
-        own.input_chain = chain or ()
-        pipelines[name] = [(grouping, own, *rest), *entries[1:]]
+        stage_copy = copy(stage)
+        stage_copy.input_chain = chain or ()
+        pipelines[name] = [(grouping, stage_copy, *rest), *entries[1:]]
     return pipelines

@@ -1,4 +1,4 @@
-"""`Stage`: one step of a pipeline, and how a job pack describes the stages."""
+"""Defines `Stage`, one step of a pipeline, and converts pipelines to their form in a job pack."""
 
 from __future__ import annotations
 
@@ -23,16 +23,19 @@ FUNCTIONS = {
 """The parameters of each function of a stage."""
 SWITCHES = ("combine", "sort", "repeats_input")
 STREAMS = {"input_chain": "input_stream", "output_chain": "output_stream"}
-"""The names of the chains of streams in a job pack."""
+"""Maps a stage's stream chain attributes to their names in a job pack."""
 RESOURCES: dict[str, Check] = {
     "cpus": amounts.cpus,
     "memory": amounts.memory,
     "gpus": amounts.gpus,
     "labels": amounts.labels,
 }
-"""The checks of a stage's resources; unlike a job's, they keep 0, which overrides the job's."""
+"""The validators of a stage's resources.
+
+They keep a value of 0, which overrides the job's value.
+"""
 DESCRIPTION_CHARACTERS_MAX = 2000
-"""A longer description is cut, since every status of the job has it."""
+"""A longer description is truncated, because it is included in every status of the job."""
 
 
 @dataclass(eq=False, init=False)
@@ -108,9 +111,14 @@ class Stage:
         _spec: Mapping[str, Any] | None = None,  # further fields of its `StageSpec`, for datasets
     ) -> None:
         self.name = name
-        self.init, self.process, self.done, self.input_hook = init, process, done, input_hook
-        self.input_chain, self.output_chain = input_chain, output_chain
-        self.combine, self.sort = combine, sort
+        self.init = init
+        self.process = process
+        self.done = done
+        self.input_hook = input_hook
+        self.input_chain = input_chain
+        self.output_chain = output_chain
+        self.combine = combine
+        self.sort = sort
         given = {"cpus": cpus, "memory": memory, "gpus": gpus, "labels": labels}
         asked = {key: value for key, value in given.items() if value is not None}
         if asked or _resources:
@@ -131,7 +139,7 @@ StageFunctions = dict[str, dict[str, Any]]
 """The functions and settings of each stage by name."""
 
 
-def described_stages(
+def describe_stages(
     pipeline: Pipeline, checked: dict[int, dict[str, Any]] | None = None
 ) -> tuple[tuple[StageSpec, ...], dict[str, dict[str, Any]]]:
     """Return the stages' specs for the coordinator, and their functions by stage name.
@@ -157,7 +165,7 @@ def described_stages(
             raise BadJob(f"invalid name of stage {number}: {name!r:.100}")
         if name in functions:
             raise BadJob(f"two stages are named {name!r}: give each stage a name of its own")
-        described = StageSpec(
+        spec = StageSpec(
             name,
             _grouping(name, grouping),
             any(concurrent),
@@ -165,9 +173,9 @@ def described_stages(
             **_resources(name, stage),
             **(stage._spec or {}),  # noqa: SLF001 - of this module's class
         )
-        if described.concurrent and not stages:
+        if spec.concurrent and not stages:
             raise BadJob(f"stage {name!r} cannot be concurrent: no stage runs before the first")
-        stages.append(described)
+        stages.append(spec)
         if id(stage) not in checked:
             checked[id(stage)] = _functions(name, stage)
         functions[name] = dict(checked[id(stage)])
@@ -177,7 +185,7 @@ def described_stages(
 
 
 def has_stages(value: object) -> bool:
-    """Whether a value is meant as a pipeline, even if it is not a valid one."""
+    """Return True if a value contains a `Stage`, and so is meant as a pipeline even if invalid."""
     if isinstance(value, Sequence) and not isinstance(value, str):
         return any(map(has_stages, value))
     return isinstance(value, Stage)
@@ -195,8 +203,9 @@ def _description(name: str, stage: Stage) -> str:
     given: object = stage._description  # noqa: SLF001 - of this module's class
     if not isinstance(given, str):
         raise BadJob(f"description of stage {name!r} must be a string; got {given!r:.100}")
-    text, most = given.encode(errors="backslashreplace").decode(), DESCRIPTION_CHARACTERS_MAX
-    return text if len(text) <= most else f"{text[: most - 3]}..."
+    text = given.encode(errors="backslashreplace").decode()
+    limit = DESCRIPTION_CHARACTERS_MAX
+    return text if len(text) <= limit else f"{text[: limit - 3]}..."
 
 
 def _resources(name: str, stage: Stage) -> dict[str, Any]:
@@ -204,11 +213,11 @@ def _resources(name: str, stage: Stage) -> dict[str, Any]:
     for key in ("cpus", "gpus"):
         if key not in asked and isinstance(getattr_static(stage, key, None), int | float):
             warn(f"the attribute {key} of stage {name!r} reserves nothing: use Stage({key}=...)")
-    return checked_resources(asked, f" of stage {name!r}")
+    return check_resources(asked, f" of stage {name!r}")
 
 
-def checked_resources(asked: Mapping[str, Any], whose: str = "") -> dict[str, Any]:
-    """Check options for resources, and return them as fields of `Resources`. Raises BadOption."""
+def check_resources(asked: Mapping[str, Any], whose: str = "") -> dict[str, Any]:
+    """Validate resource options, and return them as fields of `Resources`. Raises BadOption."""
     return {
         OPTIONS[key].field or key: RESOURCES[key](key + whose, value)
         for key, value in asked.items()
@@ -232,8 +241,8 @@ def _functions(name: str, stage: Stage) -> dict[str, Any]:
         raise BadJob(f"stage {name!r} has no process function")
     if isinstance(stage.input_chain, Mapping):
         raise BadJob(
-            f"input_chain of stage {name!r} is a mapping: that is for the first stage of a job "
-            "with inputs={name: ...}"
+            f"input_chain of stage {name!r} is a mapping, which is allowed only in the first stage "
+            f"of a job with inputs={{name: ...}}"
         )
     for key, sent in STREAMS.items():
         given[sent] = stream_chain(f"{key} of stage {name!r}", getattr(stage, key))
@@ -241,7 +250,7 @@ def _functions(name: str, stage: Stage) -> dict[str, Any]:
 
 
 def accepts(function: Callable[..., Any], arguments: Sequence[str]) -> bool:
-    """Whether a function can be called with these arguments; True if its signature is unknown."""
+    """Return True if a function can be called with these arguments, or has no known signature."""
     try:
         signature(function, follow_wrapped=False).bind(*arguments)
     except TypeError:

@@ -1,1 +1,1 @@
-"""The names of tags, and the traversal of tags that refer to other tags."""
+"""Parses tag names, and traverses tags that refer to other tags."""

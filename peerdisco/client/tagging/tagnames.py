@@ -1,6 +1,6 @@
-"""The ways to name a tag: `name`, `tag://name`, `tag://user:token@host/name`, or a list.
+"""Parses references to a tag: `name`, `tag://name`, `tag://user:token@host/name`, or a list.
 
-The third form is Disco's way to pass a token with a name. It is parsed here and never sent as is.
+The third form is Disco's way to pass a token with a name. Such a URL is never sent to a node.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from peerdisco_common.urls import TAG, split_token, tag_name, tag_url
 READ_TOKEN_VARIABLE, WRITE_TOKEN_VARIABLE = "DDFS_READ_TOKEN", "DDFS_WRITE_TOKEN"
 
 TagLike = str | Iterable[str]
-"""A tag's name or URL, or a list of them, of which the first valid one is used."""
+"""A tag's name or URL, or a list of names and URLs from which the first valid one is used."""
 
 
 class InvalidTag(PeerdiscoError):
@@ -36,10 +36,10 @@ def parse_tag(tag: TagLike) -> TagRef:
     """Parse the name and the token in a caller's argument. Raises InvalidTag."""
     candidates = [tag] if isinstance(tag, str) else list(tag)
     for candidate in candidates:
-        found = _parse(candidate)
-        if found is not None:
-            return found
-    raise InvalidTag(f"invalid tag {_shown(candidates)}: use `name` or `tag://name`")
+        ref = _parse(candidate)
+        if ref is not None:
+            return ref
+    raise InvalidTag(f"invalid tag {_format_candidates(candidates)}: use `name` or `tag://name`")
 
 
 def istag(text: str) -> bool:
@@ -71,12 +71,12 @@ def relativizetag(tag: TagLike, parent: TagLike) -> str:
 
 
 def default_token(*, write: bool) -> str | None:
-    """The token from the environment: `DDFS_WRITE_TOKEN`, or for reads `DDFS_READ_TOKEN`.
+    """Return the default token: `DDFS_WRITE_TOKEN` for writes, and `DDFS_READ_TOKEN` for reads.
 
-    Without a read token the write token is used for reads, since it allows both.
+    If there is no read token, the write token is also used for reads, since it allows both.
     """
-    written = os.environ.get(WRITE_TOKEN_VARIABLE)
-    return written if write else os.environ.get(READ_TOKEN_VARIABLE, written)
+    write_token = os.environ.get(WRITE_TOKEN_VARIABLE)
+    return write_token if write else os.environ.get(READ_TOKEN_VARIABLE, write_token)
 
 
 def _parse(text: str) -> TagRef | None:
@@ -88,7 +88,7 @@ def _parse(text: str) -> TagRef | None:
     return TagRef(name, split_token(text)[1])
 
 
-def _shown(candidates: list[str]) -> str:
-    """The candidates for an error message, without anything that may be a token."""
+def _format_candidates(candidates: list[str]) -> str:
+    """Format invalid tags for an error message, omitting any part that may be a token."""
     shown = [text.rpartition("@")[2] if "@" in text else text for text in candidates]
     return " or ".join(repr(text[:80]) for text in shown) or "an empty list"

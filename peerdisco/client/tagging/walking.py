@@ -1,7 +1,7 @@
-"""Traverses tags that refer to other tags, in order, and stops at cycles.
+"""Traverses tags that refer to other tags, in order and without following cycles.
 
-A tag may refer to any tag, including itself, directly or indirectly. Each function says how often
-it visits a tag. All tags of one tree are read with the same token, as in Disco.
+A tag may refer to any tag, including itself, directly or indirectly. Each function documents how
+often it visits a tag. As in Disco, all tags in one tree are read with the same token.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from peerdisco.client.tagging.tagnames import canonizetag, istag, parse_tag
 from peerdisco_common.urls import tag_name, tag_url
 
 Visit = tuple[tuple[str, ...], list[str], list[list[str]]]
-"""The path from the root to a tag, the tags that it refers to, and its other entries."""
+"""A visited tag: its path from the root, the tags that it refers to, and its other entries."""
 
 
 def expand(
@@ -34,8 +34,10 @@ def expand(
     """
     for entry in urls:
         replicas = [entry] if isinstance(entry, str) else as_stored(entry)
-        if not replicas or not istag(replicas[0]):
-            yield from [replicas] if replicas else []
+        if not replicas:
+            continue
+        if not istag(replicas[0]):
+            yield replicas
             continue
         tag = parse_tag(replicas)
         if tag.name in ancestors:
@@ -67,7 +69,7 @@ def walk(
 ) -> Iterator[Visit]:
     """Visit tags depth first, once for each path to them. A missing tag counts as empty."""
     path = (*ancestors, tag_url(tag))
-    tags, blobs = _open(cluster, tag, token, ignore_missing=ignore_missing)
+    tags, blobs = _read_children(cluster, tag, token, ignore_missing=ignore_missing)
     yield path, tags, blobs
     for inner in tags:
         if inner not in path:
@@ -94,17 +96,17 @@ def find_tags(
         tag = next(iter(waiting))
         del waiting[tag]
         name = tag_name(tag)
-        inner, blobs = _open(cluster, name, token, ignore_missing=ignore_missing)
+        inner, blobs = _read_children(cluster, name, token, ignore_missing=ignore_missing)
         yield tag, inner, blobs
-        fresh = dict.fromkeys(each for each in inner if each not in seen)
+        fresh = dict.fromkeys(child for child in inner if child not in seen)
         seen |= fresh
         waiting |= fresh
 
 
-def _open(
+def _read_children(
     cluster: Cluster, tag: str, token: str | None, *, ignore_missing: bool
 ) -> tuple[list[str], list[list[str]]]:
-    """Read a tag; return the tags that it refers to, and its other entries."""
+    """Read a tag, and return the tags that it refers to and its other entries."""
     try:
         urls = cluster.tag(tag, token=token).urls
     except NotFound:

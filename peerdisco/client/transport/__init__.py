@@ -1,1 +1,1 @@
-"""HTTP requests that survive the failure of a node: connections, failover and resumption."""
+"""HTTP requests that survive node failures: connections, failover and resumed transfers."""

@@ -1,8 +1,8 @@
-"""One persistent HTTP connection to one node, plain or pinned to a cluster.
+"""A persistent HTTP connection to one node, either plain or with TLS pinned to a cluster.
 
-Pinning: the authority's certificate is fetched over an unchecked connection, compared with the
-fingerprint of the client string, and from then on OpenSSL checks every node against it. Nothing
-secret is sent before that.
+For pinning, the client fetches the cluster's CA certificate over an unverified connection, and
+compares it with the fingerprint in the client string. From then on, OpenSSL verifies every node
+against that certificate. Nothing secret is sent before the comparison.
 """
 
 from __future__ import annotations
@@ -36,9 +36,9 @@ from peerdisco_common.rest.messages import RELAY_HEADER, RELAY_PATH
 
 CONNECT_TIMEOUT_S = 3.0
 RELAY_TIMEOUT_S = 10.0
-"""For the handshake with a mover, which may have to start first."""
+"""The timeout of the TLS handshake with a data transfer process, which may have to start first."""
 CHECK_INTERVAL_S = 2.0
-"""Interval between successful health checks while the call still waits."""
+"""The interval between successful health checks while a request is still waiting."""
 SEND_BLOCK_BYTES = 1 << 20
 PEM_BYTES_MAX = 64 * 1024
 AUTHORIZATION = "Authorization"
@@ -50,23 +50,23 @@ That file must not raise OSError, which would be mistaken for a network error.
 """
 
 CLOSED_BY_NODE = (BrokenPipeError, ConnectionResetError, ConnectionAbortedError)
-"""What sending raises after the node has closed the connection. Windows raises the last one."""
+"""The errors from sending on a connection that the node has closed. Windows raises the last."""
 
 NETWORK_ERRORS = (OSError, http.client.HTTPException)
-"""What `http.client` raises when the peer or the network fails."""
+"""The exceptions that `http.client` raises when the peer or the network fails."""
 
 
 @dataclass(frozen=True, slots=True)
 class NodeRequest:
-    """A request, which is sent to one node after the other until one responds.
+    """An HTTP request that a session sends to one node after another until a node responds.
 
     Attributes:
-        resumable: Whether a node may be sent the rest of the body when the connection broke.
+        resumable: Whether to send only the rest of the body after a broken connection.
         streamed: Whether the caller reads the response's body. Otherwise it is read at once, and a
             truncated body counts as a failure of the node.
-        fresh: Whether it needs a new connection, since a pooled one may be dead.
-        is_bulk: Whether its body is worth a mover.
-        total_timeout_s: Limits all attempts together; it can only shorten the session's retries.
+        fresh: Whether to use a new connection, because a pooled connection may be dead.
+        is_bulk: Whether the body is large enough to send to a data transfer process (mover).
+        total_timeout_s: The limit for all attempts together. It cannot extend the session's limit.
     """
 
     method: str
@@ -82,7 +82,7 @@ class NodeRequest:
 
 
 class Connection(http.client.HTTPConnection):
-    """`http.client`, with the cluster's TLS when a context is given."""
+    """An HTTP connection to a node, which uses the cluster's TLS if `context` is given."""
 
     def __init__(self, address: Address, context: ssl.SSLContext | None) -> None:
         super().__init__(
@@ -93,10 +93,10 @@ class Connection(http.client.HTTPConnection):
         self._is_local = False
         self._local_token = ""
         self._offers_relay = False
-        """Whether the node may pass the connection to a mover; see `api/storage/relays.py`."""
+        """Whether the node may hand this connection to a data transfer process (mover)."""
 
     def connect(self) -> None:
-        """Open the socket. Certificates name nodes, not hosts, so the host does not matter."""
+        """Open the socket. The host name is not verified, because certificates identify nodes."""
         super().connect()
         if self._context is None:
             sock = self.sock
@@ -123,9 +123,10 @@ class Connection(http.client.HTTPConnection):
         timeout_s: float,
         check: Check | None = None,
     ) -> http.client.HTTPResponse:
-        """Send a request and read the head of the response; `timeout_s` is an idle timeout.
+        """Send a request, and read the response's headers. `timeout_s` is an idle timeout.
 
-        With a `check`, a node that disappeared is abandoned earlier, also while the body is read.
+        With `check`, a node that has disappeared is abandoned sooner, even while the body is being
+        read.
         """
         if self.sock is None:
             self.timeout = min(CONNECT_TIMEOUT_S, timeout_s)
@@ -143,6 +144,7 @@ class Connection(http.client.HTTPConnection):
         if sock.at_eof:  # `http.client` takes a truncated head for a complete one
             response.close()
             raise http.client.RemoteDisconnected("closed the connection without a response")
+        # The node has handed the socket to a transfer process: start TLS with it, and resend.
         if response.status == http.client.SWITCHING_PROTOCOLS and self._offers_relay:
             response.close()
             self._offers_relay = False
@@ -153,7 +155,7 @@ class Connection(http.client.HTTPConnection):
         return response
 
     def ask_for_relay(self, headers: Mapping[str, str], timeout_s: float, check: Check) -> None:
-        """Before a large upload, let a mover do the TLS, if the node can. Raises as `exchange`."""
+        """Before a large upload, ask the node to hand this connection to a transfer process."""
         if self._context is not None and (self.sock is None or self._offers_relay):
             response = self.exchange("GET", RELAY_PATH, b"", headers, timeout_s, check)
             response.read()
@@ -161,14 +163,14 @@ class Connection(http.client.HTTPConnection):
                 self.close()
 
     def reset(self) -> None:
-        """Drop the last request's timeout and health check, which refers to the session."""
+        """Clear the last request's timeout and health check, which would keep the session alive."""
         if isinstance(self.sock, WatchedSocket):
             self.sock.watch(CONNECT_TIMEOUT_S)
 
     def _with_token(self, headers: Mapping[str, str]) -> Mapping[str, str]:
-        """Add this user's token for a local node to the headers, unless they have a token.
+        """Return the headers with this user's token for a local node, unless they contain a token.
 
-        Without TLS no token is sent to another machine, whatever address the cluster reported.
+        Without TLS, no token is sent to another machine, whichever address the cluster reported.
         """
         if self._context is None and not self._is_local:
             return {name: headers[name] for name in headers if name != AUTHORIZATION}
@@ -181,13 +183,15 @@ class Connection(http.client.HTTPConnection):
     ) -> http.client.HTTPResponse:
         # A node that refuses a body responds before it has read all of it.
         with contextlib.suppress(*CLOSED_BY_NODE):
-            self.request(method, path, body, {**headers, "Content-Length": str(length_of(body))})
+            self.request(
+                method, path, body, {**headers, "Content-Length": str(remaining_length(body))}
+            )
         return self.getresponse()
 
     def _exchange_bytes(
         self, method: str, path: str, body: bytes, headers: Mapping[str, str]
     ) -> http.client.HTTPResponse:
-        """Send head and body in one write, which wakes the node once instead of twice."""
+        """Send the headers and body in one write, which wakes the node once instead of twice."""
         assert self.sock is not None
         fields = {"Host": format_address(self.address), **headers, "Content-Length": str(len(body))}
         lines = [f"{method} {path} HTTP/1.1", *(f"{name}: {fields[name]}" for name in fields)]
@@ -253,18 +257,19 @@ class HealthCheck:
                 self._connection.close()
 
 
-def load(response: http.client.HTTPResponse) -> None:
-    """Fetch the body now, so that reading it cannot fail later. Raises one of NETWORK_ERRORS."""
+def preload_body(response: http.client.HTTPResponse) -> None:
+    """Buffer a response's body, so that reading it cannot fail later. Raises NETWORK_ERRORS."""
     try:
         data = response.read()
     except http.client.IncompleteRead as error:
         raise ConnectionResetError("closed the connection in the middle of a response") from error
     response.fp = io.BytesIO(data)  # type: ignore[assignment]  # only read from
-    response.length, response.chunked = len(data), False
+    response.length = len(data)
+    response.chunked = False
 
 
-def length_of(file: BinaryIO) -> int:
-    """The number of bytes from the current position to the end of the file."""
+def remaining_length(file: BinaryIO) -> int:
+    """Return the number of bytes from a file's current position to its end."""
     start = file.tell()
     length = file.seek(0, 2) - start
     file.seek(start)
@@ -272,7 +277,7 @@ def length_of(file: BinaryIO) -> int:
 
 
 def unchecked_context() -> ssl.SSLContext:
-    """A context that accepts any server: for unauthenticated requests without secrets."""
+    """Return a TLS context that accepts any server, for requests that contain no secrets."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
     context.verify_mode = ssl.CERT_NONE
@@ -282,7 +287,10 @@ def unchecked_context() -> ssl.SSLContext:
 def pinned_context(
     address: Address, fingerprint: str, timeout_s: float = CONNECT_TIMEOUT_S
 ) -> ssl.SSLContext:
-    """A context that accepts the nodes of that cluster only. Raises WrongCluster or OSError."""
+    """Return a TLS context that accepts only the nodes of the cluster with this fingerprint.
+
+    Raises WrongCluster if the node at `address` belongs to another cluster, or OSError.
+    """
     connection = Connection(address, unchecked_context())
     try:
         response = connection.exchange("GET", "/ca.pem", b"", {}, timeout_s)
@@ -290,10 +298,10 @@ def pinned_context(
     finally:
         connection.close()
     try:
-        found = fingerprint_of(ssl.PEM_cert_to_DER_cert(pem))
+        actual = fingerprint_of(ssl.PEM_cert_to_DER_cert(pem))
     except ValueError:
-        found = ""
-    if found != fingerprint:
+        actual = ""
+    if actual != fingerprint:
         raise WrongCluster(
             f"{format_address(address)} does not belong to the cluster of this client "
             "string. If you trust it, create a new one there with `peerdisco token "

@@ -19,26 +19,26 @@ class Renewable(Protocol):
     """An object with state that a forked child must reset."""
 
     def renew(self) -> None:
-        """Reset to the initial state; no other thread uses the object yet."""
+        """Reset this object in a newly forked child, where no other thread is running yet."""
 
 
 _registered: weakref.WeakSet[Renewable] = weakref.WeakSet()
 
 
 def renew_in_children(owner: Renewable) -> None:
-    """Reset an object in every child that is forked during its lifetime."""
+    """Register an object to be reset with `renew` in every child process forked while it exists."""
     _registered.add(owner)
 
 
 class ModuleLock:
-    """A process-wide lock that is free in a forked child."""
+    """A process-wide lock that is automatically released in a forked child."""
 
     def __init__(self) -> None:
         self.renew()
         renew_in_children(self)
 
     def renew(self) -> None:
-        """Replace the lock by a free one, whichever thread held it."""
+        """Replace the lock with a new, unlocked one, regardless of which thread held it."""
         self._lock = threading.Lock()
 
     def try_acquire(self) -> bool:
@@ -58,8 +58,8 @@ class ModuleLock:
 def at_exit(close: Callable[[], object]) -> None:
     """Call `close` at exit, while threads can still run. The hook registered last runs first.
 
-    `atexit` is too late: thread pools, such as an embedded node's, refuse work by then. The hook
-    that those pools use is private, so `atexit` is the fallback.
+    `atexit` runs too late, because thread pools, such as an embedded node's, refuse work by then.
+    This uses the private hook that those pools use, and falls back to `atexit`.
     """
     process = os.getpid()
 
@@ -80,4 +80,4 @@ if hasattr(os, "register_at_fork"):  # Windows has no fork
     os.register_at_fork(after_in_child=_renew_all)
 
 PICKLING = ModuleLock()
-"""Held while pickling, since cloudpickle's registry of by-value modules is global."""
+"""The lock to hold while pickling, because cloudpickle's registry of by-value modules is global."""

@@ -21,7 +21,7 @@ from peerdisco.client.target import Target, parse_http
 from peerdisco_common.addresses import Address, format_address
 
 ADDRESSES_MAX = 8
-"""Each remembered address delays the error of a client that cannot reach any node."""
+"""The maximum number of saved addresses. Each one delays the error if no node is reachable."""
 FILE_CHARACTERS_MAX = 4096
 
 

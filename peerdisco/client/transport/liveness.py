@@ -1,9 +1,9 @@
 """Detects nodes that disappear without closing their connections.
 
-A machine that loses power or its network sends neither data nor an error. So while a call waits, a
-second connection checks the health of the same node, and the call is abandoned if that gets no
-response either. Any transferred byte counts as a response, and fast calls cost nothing extra.
-This module has the waiting socket; the `HealthCheck` is in `connection.py`.
+A machine that loses power or its network sends neither data nor an error. So while a request waits,
+a second connection checks the health of the same node, and the request is abandoned if that check
+gets no response either. Any transferred byte counts as a response, and fast requests cost nothing
+extra. This module contains the socket that waits, and `connection.py` contains the `HealthCheck`.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ class NodeUnresponsive(TimeoutError):
 
 
 Check = Callable[[Address], AbstractContextManager[Callable[[], bool]]]
-"""Starts a `HealthCheck` of a node; its context gives a function that says when to fail over."""
+"""Starts a node's `HealthCheck`, whose context value returns True when it is time to fail over."""
 
 
 class WatchedSocket(socket.socket):
@@ -46,7 +46,8 @@ class WatchedSocket(socket.socket):
 
     def watch(self, timeout_s: float, check: Check | None = None) -> None:
         """Set the idle timeout; with a `check`, a dead peer is detected sooner."""
-        self._timeout_s, self._check = timeout_s, check
+        self._timeout_s = timeout_s
+        self._check = check
         self.settimeout(timeout_s if check is None else min(timeout_s, CHECK_AFTER_S))
 
     def recv_into(self, buffer: WriteableBuffer, nbytes: int | None = 0, flags: int = 0) -> int:
@@ -59,7 +60,10 @@ class WatchedSocket(socket.socket):
         return self._wait(partial(super().send, data, flags))
 
     def sendall(self, data: ReadableBuffer, flags: int = 0) -> None:
-        """Unlike in the base class, the timeout restarts whenever the peer accepts data."""
+        """Send all data.
+
+        Unlike in the base class, the timeout restarts whenever data is accepted.
+        """
         with memoryview(data).cast("B") as view:
             sent = 0
             while sent < len(view):

@@ -1,8 +1,8 @@
-"""A blob or kept output as a binary file: streamed, and resumed at another node after a failure.
+"""Streams a blob or job output as a binary file, resuming on another node after a failure.
 
-A blob is named by its content, so reading can continue at the same byte of any copy, unnoticed by
-the caller. The same holds for a recomputed output, since its URL names one version. If the job has
-produced a different version, reading fails and says so.
+A blob is named by its content, so reading can continue at the same offset in any replica without
+the caller noticing. The same is true of a recomputed output, because its URL names one version. If
+the job has produced a different version, reading fails with an error.
 """
 
 from __future__ import annotations
@@ -30,17 +30,17 @@ RESUMES_WITHOUT_PROGRESS_MAX = 8
 RECOMPUTE_TIMEOUT_S = 3600.0
 """How long a reader waits for a job to recompute a lost output."""
 CHECK_TIMEOUT_S = 600.0
-"""How long a node may take to find an output, and to read all of it for its checksum."""
+"""How long a node may take to find an output and to compute its checksum."""
 PAUSE_S = 0.25
 
 
 class RemoteFile(io.BufferedReader):
-    """Reads one blob, or a part of it, from beginning to end.
+    """A binary file that reads a blob, or a byte range of a blob, sequentially.
 
     Args:
         path: The blob's path in the REST API.
-        stop: End of the part, exclusive, at most the size of the blob; None for its end.
-        relocate: Looks up the path again after a failure, for bytes that may have moved.
+        stop: The exclusive end of the range, at most the blob's size, or None to read to the end.
+        relocate: A function that looks up the path again after a failure, for data that can move.
 
     Attributes:
         url: The blob's URL, as it appears in tags.
@@ -71,16 +71,19 @@ class RemoteFile(io.BufferedReader):
         self._name = name
 
     def __len__(self) -> int:
-        """Size of the blob in bytes; opens it when nothing was read yet."""
+        """Return the blob's size in bytes, sending a request if nothing has been read yet."""
         return self._stream.size()
 
     def allow_seeking(self) -> None:
-        """Make a whole blob seekable. Each jump costs a connection, so it is not the default."""
+        """Make a whole blob seekable.
+
+        This is not the default, as each seek costs a new connection.
+        """
         self._stream.is_seekable = True
 
 
 class _Stream(io.RawIOBase):
-    """The bytes of one blob, from as many responses as it takes."""
+    """A raw stream of one blob's bytes, which requests the rest whenever a response breaks off."""
 
     def __init__(
         self,
@@ -113,7 +116,7 @@ class _Stream(io.RawIOBase):
             raise OSError(errno.EINVAL, "cannot seek before the start of a blob")
         if offset != self._position:
             self.size()  # so that nothing is requested beyond the end
-            self._end()
+            self._close_response()
             self._position = offset
         return offset
 
@@ -139,11 +142,11 @@ class _Stream(io.RawIOBase):
                 self._resumes = 0
                 return count
             self._prepare_retry()
-        self._end()
+        self._close_response()
         return 0
 
     def close(self) -> None:
-        self._end()
+        self._close_response()
         super().close()
 
     def _open(self) -> HTTPResponse:
@@ -168,34 +171,35 @@ class _Stream(io.RawIOBase):
     def _prepare_retry(self) -> None:
         if self._position == self._size:
             return
-        self._end()
+        self._close_response()
         self._resumes += 1
         if self._resumes > RESUMES_WITHOUT_PROGRESS_MAX:
             raise NoCluster(f"no node of the cluster could send {self._path} completely")
         if self._relocate is not None:
             self._path = self._relocate()
 
-    def _end(self) -> None:
+    def _close_response(self) -> None:
         self._response = None
         self._exit_stack.close()
 
 
 def open_kept(session: Session, url: str) -> RemoteFile:
-    """Open a `job://` URL. Raises NotFound if it cannot be recomputed, and Unavailable."""
+    """Open a job's output by its `job://` URL. Raises Unavailable, or NotFound if it is gone."""
     has_version = "@" in url.partition("://")[2].partition("/")[0]
-    relocate = (lambda: _find(session, url)) if has_version else None
-    return RemoteFile(session, _find(session, url), url, relocate=relocate)
+    relocate = (lambda: _wait_for_output(session, url)) if has_version else None
+    return RemoteFile(session, _wait_for_output(session, url), url, relocate=relocate)
 
 
-def _find(session: Session, url: str) -> str:
+def _wait_for_output(session: Session, url: str) -> str:
     """Wait until a job's output can be read, and return its path in the REST API."""
-    query, deadline = {"url": url, "pending": 1}, time.monotonic() + RECOMPUTE_TIMEOUT_S
+    query = {"url": url, "pending": 1}
+    deadline = time.monotonic() + RECOMPUTE_TIMEOUT_S
     while time.monotonic() < deadline:
-        found = session.call(
+        output = session.call(
             "GET", "/api/v1/outputs", OutputView, query=query, timeout_s=CHECK_TIMEOUT_S
         )
-        if found.path:
-            return found.path
+        if output.path:
+            return output.path
         time.sleep(PAUSE_S)  # noqa: TID251 - a client, not a node
     raise Unavailable(
         f"{url} is lost, and its job has not recomputed it within {RECOMPUTE_TIMEOUT_S:.0f} s: see "

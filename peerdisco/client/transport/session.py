@@ -1,12 +1,12 @@
-"""Requests to a cluster through any of its nodes, with failover to the next.
+"""Sends requests to a cluster through any of its nodes, and fails over to the next node.
 
-The session starts with the given addresses and learns the others from the cluster. With a client
-string, it also starts with the addresses that earlier programs have learned (`known_nodes.py`).
+The session starts with the given addresses and discovers the others from the cluster. With a client
+string, it also starts with the addresses that earlier programs have saved (`known_nodes.py`).
 
-Every request can be repeated at another node, since all are idempotent: reads, blobs named by their
-content, and changes with an operation id. Nodes of another cluster, which may have taken over a
-port, are skipped, and a node that disappeared from the network is abandoned within seconds
-(`liveness.py`).
+Every request is idempotent, so it can be repeated on another node: requests are reads, uploads of
+blobs named by their content, or changes with an operation id. A node of another cluster, which may
+have taken over a port, is skipped. A node that has disappeared from the network is abandoned within
+seconds (`liveness.py`).
 """
 
 from __future__ import annotations
@@ -45,8 +45,8 @@ from peerdisco.client.transport.connection import (
     Connection,
     HealthCheck,
     NodeRequest,
-    load,
     pinned_context,
+    preload_body,
 )
 from peerdisco.client.transport.forking import renew_in_children
 from peerdisco.client.transport.liveness import NodeUnresponsive
@@ -74,13 +74,13 @@ RETRY_TIMEOUT_S = 30.0
 """How long to retry, over all its nodes, a cluster that has responded before."""
 PAUSE_FIRST_S, PAUSE_MAX_S = 0.05, 1.0
 TIMEOUT_MIN_S = 0.1
-"""Minimum timeout of an attempt, however near the request's deadline is."""
+"""The minimum timeout of an attempt, even if the request's deadline is closer."""
 QUICK_CONTACT_TIMEOUT_S = 1.0
-"""How long each address of a client string is given at first, because some may be outdated."""
+"""The timeout of the first contact with each address of a client string, as some may be stale."""
 DISCOVERY_INTERVAL_S = 30.0
 FEW_NODES = 5
 FEW_NODES_DISCOVERY_INTERVAL_S = 5.0
-"""A remote client that knows only `FEW_NODES` asks more often, as all may soon be replaced."""
+"""The discovery interval of a remote client that knows few nodes, which may all be replaced."""
 DISCOVERY_TIMEOUT_S = 5.0
 PEERS_MAX = 64
 IDLE_CONNECTIONS_MAX = 8
@@ -95,11 +95,11 @@ class _OtherCluster(ConnectionError):
 
 
 class _StaleConnection(TimeoutError):
-    """A pooled connection timed out. The node may be fine: this machine may have moved networks."""
+    """A pooled connection timed out. The node may be fine, if this machine has changed networks."""
 
 
 class Session:
-    """Talks to one cluster. Threads may share it.
+    """A thread-safe HTTP session with one cluster, with connection pooling, retries and failover.
 
     Args:
         retry_timeout_s: How long to retry once the cluster has responded.
@@ -133,7 +133,7 @@ class Session:
 
     @property
     def addresses(self) -> tuple[Address, ...]:
-        """All nodes known, the preferred one first."""
+        """The addresses of all known nodes, with the preferred node first."""
         with self._lock:
             return tuple(self._addresses)
 
@@ -156,10 +156,10 @@ class Session:
         total_timeout_s: float = math.inf,
         resumable: bool = False,
     ) -> T:
-        """Send a request and decode its JSON response; `value` is sent as JSON, `body` as it is.
+        """Send a request, and decode its JSON response as `response_type`.
 
-        `total_timeout_s` can shorten the session's retries. A `resumable` request uploads a blob,
-        see `uploads.py`.
+        The request's body is `value` encoded as JSON, or else `body` unchanged. `total_timeout_s`
+        can shorten the session's retries. A `resumable` request uploads a blob (see `uploads.py`).
 
         Raises NoCluster, Unavailable, NotFound or Refused.
         """
@@ -172,12 +172,12 @@ class Session:
                 all_headers["Content-Type"] = "application/json"
             sent = body if value is None else msgspec.json.encode(value)
             request = NodeRequest(
-                method,
-                path,
-                sent,
-                all_headers,
-                timeout_s,
-                resumable,
+                method=method,
+                path=path,
+                body=sent,
+                headers=all_headers,
+                timeout_s=timeout_s,
+                resumable=resumable,
                 total_timeout_s=total_timeout_s,
             )
             with self._response(request) as response:
@@ -238,7 +238,7 @@ class Session:
 
     @contextmanager
     def _response(self, request: NodeRequest) -> Iterator[HTTPResponse]:
-        """Yield the successful response; its connection is pooled again if it was fully read."""
+        """Yield the successful response, and pool its connection again if it was fully read."""
         connection, response = self._send(request)
         complete = False
         try:
@@ -251,22 +251,22 @@ class Session:
                 connection.close()
 
     def _send(self, request: NodeRequest) -> tuple[Connection, HTTPResponse]:
-        """Try each node in turn, and repeat with backoff until the timeout."""
+        """Try each node in turn, and repeat with backoff until a node responds or time runs out."""
         deadline = time.monotonic() + request.total_timeout_s
         self._prefer_responsive_node(deadline)
         started = time.monotonic()
         backoff = Backoff(PAUSE_FIRST_S, PAUSE_MAX_S)
-        last: Refused | None = None
+        last_busy: Refused | None = None
         while True:
             failures: dict[Address, Exception] = {}
             wrong_cluster: WrongCluster | None = None
             busy: Refused | None = None
             full: Refused | None = None
             for address in self.addresses:
-                left = deadline - time.monotonic()
-                if left <= 0 and (failures or busy):
+                remaining_s = deadline - time.monotonic()
+                if remaining_s <= 0 and (failures or busy):
                     break
-                timeout_s = min(request.timeout_s, max(left, TIMEOUT_MIN_S))
+                timeout_s = min(request.timeout_s, max(remaining_s, TIMEOUT_MIN_S))
                 try:
                     connection, response = self._attempt(
                         address, replace(request, timeout_s=timeout_s)
@@ -278,13 +278,13 @@ class Session:
                     failures[address] = error
                     continue
                 if response.status < 400:
-                    self._succeeded(address)
+                    self._note_success(address)
                     return connection, response
-                refusal = _refusal(response)
+                refusal = _parse_refusal(response)
                 refusal.url = f"http://{format_address(address)}{request.path}"
                 connection.close()
                 if response.status == STATUS_BUSY:
-                    busy = last = refusal
+                    busy = last_busy = refusal
                 elif response.status == STATUS_FULL:
                     full = refusal
                 else:
@@ -294,7 +294,7 @@ class Session:
             if wrong_cluster is not None and not failures and busy is None:
                 raise wrong_cluster
             kinds = set(map(type, failures.values()))
-            reason = "; ".join(map(self._describe, failures, failures.values()))
+            reason = "; ".join(map(self._describe_failure, failures, failures.values()))
             self.is_replaced = _OtherCluster in kinds
             if kinds == {_OtherCluster} and busy is None:
                 raise WrongCluster(f"{reason}. A new Job, DDFS or connect() will use that one.")
@@ -303,11 +303,13 @@ class Session:
                 retry_s = min(retry_s, FIRST_CONTACT_TIMEOUT_S)
             now = time.monotonic()
             if now >= deadline or (now - started > retry_s and _StaleConnection not in kinds):
-                if last is not None:
+                if last_busy is not None:
                     raise Unavailable(
-                        f"the cluster cannot handle the request at the moment: {last}"
+                        f"the cluster cannot handle the request at the moment: {last_busy}"
                     )
-                if now >= deadline and any(isinstance(e, TimeoutError) for e in failures.values()):
+                if now >= deadline and any(
+                    isinstance(failure, TimeoutError) for failure in failures.values()
+                ):
                     raise Unavailable(
                         f"no response within {request.total_timeout_s:.3g} s ({reason})"
                     )
@@ -337,10 +339,10 @@ class Session:
                 continue
             with self._lock:
                 self._context = context
-                self._addresses = [address, *self._others(address)]
+                self._addresses = [address, *self._other_addresses(address)]
             return
 
-    def _describe(self, address: Address, error: Exception) -> str:
+    def _describe_failure(self, address: Address, error: Exception) -> str:
         # `strerror` omits the error number.
         reason = getattr(error, "strerror", None) or str(error) or type(error).__name__
         if isinstance(error, http.client.RemoteDisconnected) and not self.target.fingerprint:
@@ -351,11 +353,11 @@ class Session:
         return f"{format_address(address)}: {reason}"
 
     def _attempt(self, address: Address, request: NodeRequest) -> tuple[Connection, HTTPResponse]:
-        """Send a request to one node, on a new connection if the pooled one turns out closed."""
+        """Send a request to one node, retrying on a new connection if a pooled one was closed."""
         if request.resumable:
             once = replace(request, resumable=False)
             return uploads.send(functools.partial(self._attempt, address), once)
-        pooled = None if request.fresh else self._take(address)
+        pooled = None if request.fresh else self._take_idle(address)
         if pooled is not None:
             try:
                 return pooled, self._exchange(pooled, request)
@@ -371,7 +373,7 @@ class Session:
 
     def _exchange(self, connection: Connection, request: NodeRequest) -> HTTPResponse:
         """Send a request and check that our cluster responded; close the connection on failure."""
-        check = functools.partial(self._check, connection.address)
+        check = functools.partial(self._make_health_check, connection.address)
         try:
             if request.is_bulk:
                 connection.ask_for_relay(self._authorization(), request.timeout_s, check)
@@ -380,29 +382,30 @@ class Session:
                 request.path,
                 request.body,
                 request.headers,
-                request.timeout_s,
-                check,
+                timeout_s=request.timeout_s,
+                check=check,
             )
             self._check_cluster(response)
             if not request.streamed or response.status >= 400:
-                load(response)
+                preload_body(response)
         except BaseException:
             connection.close()
             raise
         return response
 
-    def _check(self, known_as: Address, address: Address) -> HealthCheck:
-        """Make a health check for a node that keeps a call waiting."""
+    def _make_health_check(self, known_as: Address, address: Address) -> HealthCheck:
+        """Create a health check for a node that is slow to respond to a request."""
         connection = Connection(address, self._context_for(known_as))
         return HealthCheck(connection, functools.partial(self._demote, known_as))
 
     def _demote(self, address: Address) -> bool:
-        """Move a dead node to the end of the list; False if no other node is known."""
+        """Move a dead node to the end of the list, and return False if no other node is known."""
         with self._lock:
-            if others := self._others(address):
+            if others := self._other_addresses(address):
                 self._addresses = [*others, address]
                 return True
-            has_warned, self._has_warned = self._has_warned, True
+            has_warned = self._has_warned
+            self._has_warned = True
         if not has_warned:
             sys.stderr.write(
                 f"peerdisco: still waiting for {format_address(address)}, which does not "
@@ -422,7 +425,7 @@ class Session:
             self._context = pinned_context(address, self.target.fingerprint)
         return self._context
 
-    def _take(self, address: Address) -> Connection | None:
+    def _take_idle(self, address: Address) -> Connection | None:
         with self._lock:
             for index, connection in enumerate(self._idle):
                 if connection.address == address:
@@ -444,14 +447,14 @@ class Session:
                 return
         connection.close()
 
-    def _succeeded(self, address: Address) -> None:
-        """Prefer this node from now on, and update the list of nodes."""
+    def _note_success(self, address: Address) -> None:
+        """Prefer this node from now on, and refresh the list of nodes if that is due."""
         self.is_replaced = self._has_warned = False
         now = time.monotonic()
         with self._lock:
             moved = self._addresses[0] != address
             if moved:
-                self._addresses = [address, *self._others(address)]
+                self._addresses = [address, *self._other_addresses(address)]
             knows_few = self.target.fingerprint and self._live_count <= FEW_NODES
             interval_s = FEW_NODES_DISCOVERY_INTERVAL_S if knows_few else DISCOVERY_INTERVAL_S
             if not moved and now < self._discovered_at + interval_s:
@@ -471,36 +474,42 @@ class Session:
         try:
             data = response.read()
             if response.status == 200:
-                self._adopt(address, msgspec.json.decode(data, type=MemberList))
+                self._update_addresses(address, msgspec.json.decode(data, type=MemberList))
         except (*NETWORK_ERRORS, msgspec.MsgspecError):
             connection.close()
             return
         self._release(connection)
 
-    def _adopt(self, address: Address, member_list: MemberList) -> None:
-        """Add the live nodes, ahead of the others; ignore a remote node's loopback addresses.
+    def _update_addresses(self, address: Address, member_list: MemberList) -> None:
+        """Update the known addresses from the member list, with the live nodes first.
 
-        A long-running program may outlive all the nodes that it started with.
+        A long-running program may outlive all the nodes that it started with. Loopback addresses
+        are ignored if they are reported by a remote node.
         """
         up = (MemberState.ALIVE, MemberState.SUSPECT)
-        members = [one for one in member_list.members if one.state in up and not one.ephemeral]
-        found = [parse_http(member.http) for member in members]
+        members = [view for view in member_list.members if view.state in up and not view.ephemeral]
+        reported = [parse_http(member.http) for member in members]
         live = {
             other: None
-            for other in found
+            for other in reported
             if other is not None and (not is_loopback(other[0]) or is_loopback(address[0]))
         }
-        named = self.target.addresses
+        configured = self.target.addresses
         with self._lock:
             self._live_count = len(live)
             known = (address, *self._addresses)
-            others = [*self._others(address), *(each for each in live if each not in known)]
-            others.sort(key=lambda each: 0 if each in live else 1 + (each not in named))
+            others = [
+                *self._other_addresses(address),
+                *(candidate for candidate in live if candidate not in known),
+            ]
+            others.sort(
+                key=lambda candidate: 0 if candidate in live else 1 + (candidate not in configured)
+            )
             self._addresses = [address, *others][:PEERS_MAX]
         if self.target.fingerprint:
-            self._remember(member_list)
+            self._save_addresses(member_list)
 
-    def _remember(self, member_list: MemberList) -> None:
+    def _save_addresses(self, member_list: MemberList) -> None:
         """Save the members' client addresses for later programs, with the live members first.
 
         Members that are down are kept too, because they may be the ones that return.
@@ -513,7 +522,7 @@ class Session:
             usable = list(dict.fromkeys((*usable, *known_nodes.load(self.target))))
         known_nodes.save(self.target, usable)
 
-    def _others(self, address: Address) -> list[Address]:
+    def _other_addresses(self, address: Address) -> list[Address]:
         return [other for other in self._addresses if other != address]
 
     def _authorization(self) -> dict[str, str]:
@@ -522,12 +531,12 @@ class Session:
 
 
 def _close_all(connections: list[Connection]) -> None:
-    """Close connections; runs also when a session is garbage collected, and at exit."""
+    """Close and remove all connections in a list. This also runs when a session is finalized."""
     while connections:
         connections.pop().close()
 
 
-def _refusal(response: HTTPResponse) -> Refused:
+def _parse_refusal(response: HTTPResponse) -> Refused:
     data = response.read(1 << 20)
     kind = NotFound if response.status == 404 else Refused
     try:

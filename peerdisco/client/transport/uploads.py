@@ -1,8 +1,8 @@
-"""Sends a long body to one node, resuming after broken connections.
+"""Uploads a large request body to one node, resuming after broken connections.
 
-The client names the upload. When the connection breaks, it asks the node how much has arrived and
-sends the rest. If the node is gone or has abandoned the upload, the session starts again at the
-next node. The other side is in `peerdisco.node.api.storage.uploads`.
+The client gives the upload a name. When the connection breaks, the client asks the node how much
+has arrived, and sends the rest. If the node is gone or has abandoned the upload, the session starts
+again on the next node. `peerdisco.node.api.storage.uploads` is the server side.
 """
 
 from __future__ import annotations
@@ -20,17 +20,22 @@ from typing import BinaryIO
 
 import msgspec
 
-from peerdisco.client.transport.connection import NETWORK_ERRORS, Connection, NodeRequest, length_of
+from peerdisco.client.transport.connection import (
+    NETWORK_ERRORS,
+    Connection,
+    NodeRequest,
+    remaining_length,
+)
 from peerdisco.client.transport.liveness import DEAD_AFTER_S, NodeUnresponsive
 from peerdisco_common.rest.messages import UPLOAD_HEADER, UploadView
 
 RESUMABLE_BYTES_MIN = 4 << 20
-"""Shorter bodies are simply sent again."""
+"""The minimum size of a resumable upload. A smaller body is simply sent again."""
 RESUMES_WITHOUT_PROGRESS_MAX = 3
 QUERY_TIMEOUT_S = 5.0
 QUERY_PAUSE_S = 0.5
 QUERY_WAIT_S_MAX = 120.0
-"""Maximum time to retry a node that does not respond; it keeps an upload for longer."""
+"""The maximum time to retry an unresponsive node. Nodes keep partial uploads for longer."""
 
 _BROKEN = (HTTPStatus.REQUEST_TIMEOUT, HTTPStatus.NOT_FOUND, HTTPStatus.CONFLICT)
 """The statuses of an interrupted upload: timed out, dropped, or at another offset."""
@@ -42,16 +47,17 @@ def send(attempt: Attempt, request: NodeRequest) -> tuple[Connection, HTTPRespon
     """Upload a blob and return the node's response. Raises one of NETWORK_ERRORS."""
     body = request.body
     with io.BytesIO(body) if isinstance(body, bytes) else body() as content:
-        start, total = content.tell(), length_of(content)
+        start = content.tell()
+        total = remaining_length(content)
 
         def body_from(offset: int) -> Callable[[], AbstractContextManager[BinaryIO]]:
-            """Return a function that gives the body from an offset on, and leaves it open."""
+            """Return a function that opens the body at an offset, without closing it afterwards."""
 
-            def opened() -> AbstractContextManager[BinaryIO]:
+            def open_body() -> AbstractContextManager[BinaryIO]:
                 content.seek(start + offset)
                 return nullcontext(content)
 
-            return opened
+            return open_body
 
         if total < RESUMABLE_BYTES_MIN:
             small = body if isinstance(body, bytes) else body_from(0)
@@ -94,7 +100,7 @@ def send(attempt: Attempt, request: NodeRequest) -> tuple[Connection, HTTPRespon
 
 
 def _received_bytes(attempt: Attempt, upload: NodeRequest, wait_s: float) -> int | None:
-    """How many bytes the node has; None if it does not respond or does not know the upload."""
+    """Return how many bytes of an upload the node has, or None if the node cannot tell."""
     query = replace(upload, method="POST", body=b"", timeout_s=QUERY_TIMEOUT_S)
     deadline = time.monotonic() + min(wait_s, QUERY_WAIT_S_MAX)
     while True:

@@ -41,7 +41,7 @@ def get(url: str, timeout_s: float, headers: Mapping[str, str] = {}) -> HTTPResp
 
 
 class _Download(io.RawIOBase):
-    """The body of a response. Unlike `http.client`, it raises if the body is truncated."""
+    """The body of an HTTP response. Unlike `http.client`, reading raises an error on truncation."""
 
     def __init__(self, response: HTTPResponse, url: str) -> None:
         self._response = response

@@ -138,4 +138,4 @@ class _Inheriting(Cluster):
             function=f"the rows of {query.name}",
             wire=WIRE,  # Nodes of earlier releases lack `remote_calls.py`.
         )
-        return super().submit(jobpack.repacked(pack, parsed, spec))
+        return super().submit(jobpack.replace_spec(pack, parsed, spec))

@@ -16,7 +16,7 @@ from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import BadInput
 from peerdisco.client.jobs.inputs import Input, Location, TableFile, find_inputs
 from peerdisco.client.jobs.output import is_external
-from peerdisco.client.jobs.splitting import opened_in_ranges
+from peerdisco.client.jobs.splitting import open_for_ranges
 from peerdisco.client.opening import open_any
 from peerdisco.client.runs.current import read_recorded
 from peerdisco.client.tagging.walking import expand
@@ -69,7 +69,7 @@ class File:
             system, path = locate(url)
             return system.open(path)  # type: ignore[no-any-return]  # fsspec has no types
         if url.startswith((BLOB, *WEB)):
-            size, _, read_at = opened_in_ranges(cluster, url)
+            size, _, read_at = open_for_ranges(cluster, url)
             if size:
                 return io.BufferedReader(_Ranges(size, read_at))
         return open_any(cluster, self.place)

@@ -161,7 +161,7 @@ def deref(inputs: Iterable[Any], resolve: bool = False) -> Iterator[list[str]]:
     """
     cluster = connect(peer_of(None))
     for replicas in indexes.expand_indexes(cluster, inputlist(inputs)):
-        yield indexes.resolved(cluster, replicas) if resolve else replicas
+        yield indexes.replica_http_urls(cluster, replicas) if resolve else replicas
 
 
 def read_index(dir: str) -> Iterator[tuple[int, str, int]]:  # noqa: A002 - Disco's name

@@ -296,7 +296,7 @@ class Scheduler:
         spec = replace(
             pack.spec, name=run.name, submitted_at=0.0, temporary_tag="", parent_run="", run=info
         )
-        await self._jobs.submit(jobpack.repacked(data, pack, spec))
+        await self._jobs.submit(jobpack.replace_spec(data, pack, spec))
 
     async def _watch_during_run(self, schedule: Schedule, now: Now) -> Schedule:
         tag = schedule.definition.when

@@ -17,7 +17,7 @@ from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import BadInput
 from peerdisco.client.job import Job
 from peerdisco.client.jobs.inputs import Input
-from peerdisco.client.jobs.planning import JobPlan, collect_arguments, planned
+from peerdisco.client.jobs.planning import JobPlan, collect_arguments, plan_job
 from peerdisco.client.target import LOCAL, Target
 from peerdisco.client.transport.session import Session
 from peerdisco_common.urls import FILE, RAW
@@ -75,7 +75,7 @@ def load_program(
             "the job has no input: set its `input` attribute, or pass files with `--input`"
         )
     # Drop the output options: the records are compared, and a real output must not be touched.
-    plan = planned(arguments | dict.fromkeys(("output", "output_format", "output_columns")))
+    plan = plan_job(arguments | dict.fromkeys(("output", "output_format", "output_columns")))
     pieces = _pieces(listed, nodes, splits=plan.splits and not plan.rows)
     return Program(arguments["name"], plan, tuple(pieces))
 

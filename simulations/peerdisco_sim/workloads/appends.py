@@ -16,7 +16,7 @@ from collections import Counter
 from collections.abc import Iterable, Mapping
 from typing import Any
 
-from peerdisco.client.jobs.planning import planned
+from peerdisco.client.jobs.planning import plan_job
 from peerdisco.client.submitting.stages import Stage
 from peerdisco.functions import Task
 from peerdisco.messages import TableChange
@@ -122,7 +122,7 @@ def _draw_write(draws: Stream, writer: str, turn: int, table: Table) -> tuple[Sa
     replaced = [partition for partition, _ in rows] if mode == REPLACE_PARTITIONS else []
     kept = (row for row in table.elements() if row[0] not in replaced)
     pipeline = [("split", Stage("write", process=by_partition))]
-    plan = planned(
+    plan = plan_job(
         {"pipeline": pipeline, "retries": 20, "output": tag_url(TAG), "output_format": "csv"}
     )
     program = SampleProgram(

@@ -18,7 +18,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from peerdisco import messages
-from peerdisco.client.jobs.planning import planned
+from peerdisco.client.jobs.planning import plan_job
 from peerdisco.client.submitting.stages import Stage
 from peerdisco.foreign.packs import build_disco
 from peerdisco.functions import Task, put
@@ -311,7 +311,7 @@ def pipeline(draws: Stream, inputs: int = 6) -> SampleProgram:
     """Generate a four-stage word count whose functions call an unreliable server."""
     counted = word_count(draws, inputs)
     cores = draws.choice((None, 2, 5))
-    plan = planned(
+    plan = plan_job(
         {
             "pipeline": [
                 ("split", Stage("read", process=read_words)),

@@ -16,7 +16,7 @@ from collections.abc import Iterable, Mapping
 from itertools import count
 from typing import Any
 
-from peerdisco.client.jobs.planning import planned
+from peerdisco.client.jobs.planning import plan_job
 from peerdisco.client.submitting.stages import Stage
 from peerdisco.functions import Task, put
 from peerdisco.messages import Recipe, Reuse
@@ -96,7 +96,7 @@ class _Project:
             Stage(f"s{n}", init=settings, process=spread) for n in range(len(self._groupings))
         ]
         poison = (draws.choice(stages).name, draws.choice(self._inputs)[-1]) if is_broken else None
-        plan = planned(
+        plan = plan_job(
             {
                 "pipeline": [
                     (grouping, stage, stage is not stages[0] and draws.random() < 0.2)

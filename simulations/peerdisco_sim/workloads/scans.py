@@ -14,7 +14,7 @@ from dataclasses import dataclass, replace
 from itertools import count
 from typing import Any
 
-from peerdisco.client.jobs.planning import planned
+from peerdisco.client.jobs.planning import plan_job
 from peerdisco.client.submitting.stages import Stage
 from peerdisco.functions import Task
 from peerdisco.functions.contributions import contribute, total
@@ -137,7 +137,9 @@ class _Query:
     def program(self, *, is_cached: bool, poisoned: str = "") -> SampleProgram:
         pipeline = [(step, self._stage(number)) for number, step in enumerate(self._groupings)]
         inputs = {name: ["raw://"] for name in NAMES}
-        plan = planned({"pipeline": pipeline, "inputs": inputs, "params": (self._labels, poisoned)})
+        plan = plan_job(
+            {"pipeline": pipeline, "inputs": inputs, "params": (self._labels, poisoned)}
+        )
         keys = (f"{self._name} {step.name}".encode().hex() for step in plan.stages)
         parts = [(name, part) for name, chunks in self._inputs.items() for part in chunks]
         with_findings = [name for name, part in parts if any(n % FOUND_EVERY == 0 for n in part)]

@@ -12,7 +12,7 @@ from collections import Counter
 from collections.abc import Iterable
 from typing import Any, BinaryIO
 
-from peerdisco.client.jobs.planning import planned
+from peerdisco.client.jobs.planning import plan_job
 from peerdisco.client.submitting.stages import Stage
 from peerdisco.functions import Task
 from peerdisco.spec.stage_messages import Grouping
@@ -90,7 +90,7 @@ def scattered(draws: Stream, output: str | None = None) -> SampleProgram:
     ]
     written = {"output": output, "output_format": "csv"} if output else {}
     labels = WIDE_LABELS if is_wide else 2 if count > 2 else 5
-    plan = planned({"pipeline": pipeline, "params": labels, "retries": 20} | written)
+    plan = plan_job({"pipeline": pipeline, "params": labels, "retries": 20} | written)
     truth: Counter[Any] = Counter((number, 1) for number in numbers)
     return SampleProgram(
         plan.functions,

@@ -112,7 +112,7 @@ def check_ours(data):
         return None
     pack = jobpack.parse(data)
     assert repr(spec) == repr(decode(encode(spec), JobSpec))
-    assert repr(spec) == repr(read_spec(jobpack.repacked(data, pack, spec)))
+    assert repr(spec) == repr(read_spec(jobpack.replace_spec(data, pack, spec)))
     assert repr(spec) == repr(jobpack.parse(data[: jobpack.header_end(data) + 1]).spec)
     with suppress(jobpack.BadPack):
         jobpack.payload(data, pack)

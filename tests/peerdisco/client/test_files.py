@@ -8,7 +8,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from peerdisco.client import DDFS, BadInput, NotFound, result_iterator
-from peerdisco.client.storage.chunks import cut, size_for, whole
+from peerdisco.client.storage.chunks import choose_chunk_size, cut, whole
 from peerdisco.node.api.storage import blobs
 
 
@@ -143,7 +143,7 @@ def test_a_file_without_line_ends_is_refused_with_a_hint(tmp_path, monkeypatch):
 
 
 def test_the_size_of_chunks_depends_on_the_cluster():
-    assert size_for(10, 4) == 1 << 20
-    assert size_for(64 << 20, 4) == 4 << 20
-    assert size_for(1 << 40, 4) == 32 << 20
-    assert size_for(1 << 30, 0) == 32 << 20
+    assert choose_chunk_size(10, 4) == 1 << 20
+    assert choose_chunk_size(64 << 20, 4) == 4 << 20
+    assert choose_chunk_size(1 << 40, 4) == 32 << 20
+    assert choose_chunk_size(1 << 30, 0) == 32 << 20

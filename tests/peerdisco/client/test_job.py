@@ -33,7 +33,7 @@ from peerdisco.client import (
     result_iterator,
 )
 from peerdisco.client.jobs import future, packing
-from peerdisco.client.jobs.planning import planned
+from peerdisco.client.jobs.planning import plan_job
 from peerdisco.client.names import unique_job_name
 from peerdisco.client.results import ResultUrls
 from peerdisco.dataflow import UnsafeRecord
@@ -398,7 +398,7 @@ def test_pipelines(mapping, reducing, partitions, stages):
         "reduce": add_up if reducing else None,
         "partitions": partitions,
     }
-    assert [(stage.name, stage.grouping.value) for stage in planned(arguments).stages] == stages
+    assert [(stage.name, stage.grouping.value) for stage in plan_job(arguments).stages] == stages
 
 
 def test_names_are_unique_and_in_the_form_of_disco():

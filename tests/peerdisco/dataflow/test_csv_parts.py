@@ -8,7 +8,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from peerdisco.client.storage.chunk_contents import chunking_of
+from peerdisco.client.storage.chunk_contents import parse_chunking
 from peerdisco.client.storage.chunking import store
 from peerdisco.client.storage.sources import UploadSource
 from peerdisco.dataflow.errors import BadRow
@@ -34,7 +34,7 @@ def parts(text, name="t.csv", *, size=20, reader=None, job=None, encoding=None):
         with body() as chunk:
             return chunk.read()
 
-    chunking = chunking_of("zstd", reader, size, 1 << 20, encoding)
+    chunking = parse_chunking("zstd", reader, size, 1 << 20, encoding)
     if job is not None:
         chunking = replace(chunking, rows=True, dialect=splits_of(job)[1], for_job=True)
     source = UploadSource(io.BytesIO(text.encode(encoding or "utf-8")), None, name, name)

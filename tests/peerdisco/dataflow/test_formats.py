@@ -11,7 +11,7 @@ from types import SimpleNamespace
 import pytest
 
 from peerdisco.client.results import records_or_lines
-from peerdisco.client.storage.chunk_contents import chunking_of
+from peerdisco.client.storage.chunk_contents import parse_chunking
 from peerdisco.client.storage.chunking import store
 from peerdisco.client.storage.sources import UploadSource
 from peerdisco.dataflow import Batch, RecordWriter, chain_reader, read_records
@@ -141,7 +141,7 @@ def chunked(file, form, reader=None):
 
     source, chunking = (
         UploadSource(file, None, "input", ""),
-        chunking_of(form, reader, 1 << 20, 1 << 20, None),
+        parse_chunking(form, reader, 1 << 20, 1 << 20, None),
     )
     store(SimpleNamespace(put_blob=put_blob), [source], chunking)
     return b"".join(blobs)

@@ -6,7 +6,7 @@ from functools import partial
 import pytest
 
 from peerdisco import BadJob, Stage, per_process
-from peerdisco.client.jobs.planning import planned
+from peerdisco.client.jobs.planning import plan_job
 from peerdisco.program.per_process import OBJECTS_MAX, Objects, built
 from peerdisco.program.pickling import dumps
 
@@ -50,9 +50,9 @@ def test_what_could_not_be_built_or_called_is_refused_at_once(arguments, message
 def test_a_job_checks_the_arguments_of_the_object_without_building_it():
     function = per_process(Scaled, 2)
     with pytest.raises(BadJob, match=r"map must take \(entry, params\)"):
-        planned({"input": ["raw://a"], "map": function})
+        plan_job({"input": ["raw://a"], "map": function})
     with pytest.raises(BadJob, match="process of stage 'one' must take"):
-        planned({"pipeline": [("split", Stage("one", process=function))]})
+        plan_job({"pipeline": [("split", Stage("one", process=function))]})
 
 
 def test_the_program_can_call_it_and_does_not_send_what_that_has_built(monkeypatch):

@@ -90,7 +90,7 @@ def test_a_node_checks_the_pack_of_a_client_that_does_not(cluster, changes, reas
     pack = jobpack.parse(data)
     spec = msgspec.structs.replace(pack.spec, name="unchecked@1", **changes)
     with pytest.raises(Refused, match=reason):
-        cluster.submit(jobpack.repacked(data, pack, spec))
+        cluster.submit(jobpack.replace_spec(data, pack, spec))
 
 
 async def test_a_job_in_json_is_refused(web):

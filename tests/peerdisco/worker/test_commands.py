@@ -8,7 +8,7 @@ import msgspec
 import pytest
 
 from peerdisco import BadJob, Command
-from peerdisco.client.jobs.planning import planned
+from peerdisco.client.jobs.planning import plan_job
 from peerdisco.functions.commands import BLOCK_BYTES
 from peerdisco.spec.running_task import RUNNING
 from peerdisco.spec.task_messages import ErrorKind
@@ -29,7 +29,7 @@ def _programs(monkeypatch, tmp_path):
 
 
 def functions(**arguments):
-    return planned({"map": None, "reduce": None, "partitions": 1, **arguments}).functions
+    return plan_job({"map": None, "reduce": None, "partitions": 1, **arguments}).functions
 
 
 def run(bench, text, *, partitions=1, **commands):

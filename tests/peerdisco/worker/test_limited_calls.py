@@ -14,7 +14,7 @@ import pytest
 
 from peerdisco import BadJob
 from peerdisco.client.call_limits import limits_of
-from peerdisco.client.items.item_job import checked_options
+from peerdisco.client.items.item_job import check_item_options
 from peerdisco.worker.calls.classification import Cause, classify
 from peerdisco.worker.calls.keys import key_of
 from tests.provider import provider
@@ -55,7 +55,7 @@ def test_only_options_or_an_async_def_bring_limits():
     assert limits_of(str, {"rate": None, "accept_remembered": False}) is None
     assert 100 == limits_of(asyncio.sleep, {}).concurrency
     with pytest.raises(TypeError, match=r"only for peerdisco\.map and datasets"):
-        checked_options({"rate": "1/s"})
+        check_item_options({"rate": "1/s"})
 
 
 async def with_aiohttp(url):

@@ -93,7 +93,7 @@ class RerunApi:
                 await self._tag_inputs(name, blob_inputs, tag, new_name)
         try:
             with translate_job_errors():
-                await self._jobs.submit(jobpack.repacked(data, pack, spec))
+                await self._jobs.submit(jobpack.replace_spec(data, pack, spec))
         except errors.BadRequest:
             if tag and not await self._exists(new_name):
                 with translate_storage_errors():

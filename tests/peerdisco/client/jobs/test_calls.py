@@ -9,8 +9,8 @@ import pytest
 
 from peerdisco import Stage, csv_reader, jobpack, per_process
 from peerdisco.client.jobs.calls import reads_partitions
-from peerdisco.client.jobs.packing import packed
-from peerdisco.client.jobs.planning import planned
+from peerdisco.client.jobs.packing import build_pack
+from peerdisco.client.jobs.planning import plan_job
 from peerdisco.functions.readers import parquet_reader
 
 pytestmark = pytest.mark.quick
@@ -43,8 +43,8 @@ def with_option(file, size, url, params, limit=1):
     ],
 )
 def test_only_jobs_that_earlier_nodes_would_get_wrong_exclude_them(options, wire):
-    plan = planned({"input": ["raw://a"], "map": lambda entry, params: (), **options})
-    pack, _ = packed(SimpleNamespace(slots=lambda: 1), "job@1", plan)
+    plan = plan_job({"input": ["raw://a"], "map": lambda entry, params: (), **options})
+    pack, _ = build_pack(SimpleNamespace(slots=lambda: 1), "job@1", plan)
     assert wire == pack[len(jobpack.MAGIC) - 1]
 
 

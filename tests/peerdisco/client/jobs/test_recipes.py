@@ -16,8 +16,8 @@ import pytest
 
 from peerdisco import BadJob, Job, jobpack
 from peerdisco.client.jobs import recipes
-from peerdisco.client.jobs.packing import worker_pack
-from peerdisco.client.jobs.planning import collect_arguments, planned
+from peerdisco.client.jobs.packing import build_worker_pack
+from peerdisco.client.jobs.planning import collect_arguments, plan_job
 from peerdisco.program import modules
 from peerdisco.spec import job_options
 from peerdisco.spec.job_options import DISCO_PACK, OPTIONS, Destination, Option
@@ -34,7 +34,7 @@ BOTH, LAST, NONE = [True, True], [False, True], [False, False]
 
 
 def reuse_of(arguments, name="count@1", owner="ada@home"):
-    plan = planned({"cache": True, **arguments})
+    plan = plan_job({"cache": True, **arguments})
     spec = jobpack.new_spec(name, plan.stages, {"owner": owner, **plan.values})
     spec = recipes.with_recipes(spec, plan)
     jobpack.build(spec, plan.functions)  # as a client does, with its effects on classes
@@ -444,7 +444,7 @@ def test_a_worker_in_another_language_counts_by_its_files(tmp_path):
         (tmp_path / folder / "worker").write_text(program)
         (tmp_path / folder / "data").write_text(data)
         files = [tmp_path / folder / "data"]
-        pack = worker_pack(tmp_path / folder / "worker", {"map": "split"}, files, environment)
+        pack = build_worker_pack(tmp_path / folder / "worker", {"map": "split"}, files, environment)
         return reuse_of({DISCO_PACK: pack, "cache": cache})
 
     first = reuse("a", "1", "1")

@@ -11,7 +11,7 @@ import pytest
 from msgspec.structs import replace
 
 from peerdisco import BadJob, Stage, jobpack
-from peerdisco.client.jobs.planning import planned
+from peerdisco.client.jobs.planning import plan_job
 from peerdisco.messages import Resources, RunOptions
 from peerdisco.spec.resources import missing_labels, resources_of
 
@@ -28,7 +28,7 @@ def process(interface, state, label, records):
 
 def spec_of(*stages, **options):
     functions = {"pipeline": [("split", stage) for stage in stages]} if stages else {"map": words}
-    plan = planned({**functions, **options})
+    plan = plan_job({**functions, **options})
     return jobpack.new_spec("job@1", plan.stages, {"owner": "me", **plan.values})
 
 

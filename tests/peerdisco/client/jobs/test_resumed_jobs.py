@@ -20,7 +20,7 @@ from peerdisco import BadJob, Columns, Command, Job, JobError, Stage
 from peerdisco.cli.start import peerdisco as main
 from peerdisco.client import Cluster
 from peerdisco.client.jobs import packing, splitting
-from peerdisco.client.jobs.planning import planned
+from peerdisco.client.jobs.planning import plan_job
 from peerdisco.functions import parquet_reader, sum_combiner, sum_reduce
 from peerdisco.jobpack import parse
 from peerdisco.messages import WIRE
@@ -358,7 +358,7 @@ def text(path, megabytes, mode="w", header=""):
 
 def spec_of(cluster, **options):
     options = {"map": lambda entry, params: []} | options
-    return parse(packing.packed(cluster, "cut@1", planned(options))[0]).spec
+    return parse(packing.build_pack(cluster, "cut@1", plan_job(options))[0]).spec
 
 
 def chunks(spec, name):

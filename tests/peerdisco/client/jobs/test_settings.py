@@ -8,7 +8,7 @@ from functools import partial
 import pytest
 
 from peerdisco import BadJob
-from peerdisco.client.jobs.planning import planned
+from peerdisco.client.jobs.planning import plan_job
 from peerdisco.functions import csv_reader, json_reader
 from peerdisco.messages import RunOptions
 
@@ -56,12 +56,12 @@ def words(line, params):
 )
 def test_a_bad_setting_is_refused_by_name(name, value, reason):
     with pytest.raises(BadJob, match=reason):
-        planned({"map": words, name: value})
+        plan_job({"map": words, name: value})
 
 
 @pytest.mark.parametrize("size", ["1536M", "1.5G", "1.5 GB", "1536MiB"])
 def test_memory_is_written_as_people_do(size):
-    assert 1536 << 20 == planned({"map": words, "memory": size}).options.memory_bytes
+    assert 1536 << 20 == plan_job({"map": words, "memory": size}).options.memory_bytes
 
 
 def test_files_travel_under_the_paths_where_tasks_find_them(tmp_path):
@@ -71,7 +71,7 @@ def test_files_travel_under_the_paths_where_tasks_find_them(tmp_path):
         (tmp_path / "model.bin", {"lib/model.bin": b"model"}),
         ({"deep/er.txt": b"x"}, {"deep/er.txt": b"x"}),
     ):
-        plan = planned({"map": words, "required_files": given})
+        plan = plan_job({"map": words, "required_files": given})
         assert expected == plan.functions["required_files"]
 
 
@@ -81,44 +81,44 @@ def test_no_file_takes_the_place_of_another(tmp_path):
         path.parent.mkdir()
         path.touch()
     with pytest.raises(BadJob, match="two of required_files have the same name"):
-        planned({"map": words, "required_files": paths})
-    assert planned({"map": words, "required_files": [paths[0], str(paths[0])]})
+        plan_job({"map": words, "required_files": paths})
+    assert plan_job({"map": words, "required_files": [paths[0], str(paths[0])]})
 
 
 def test_files_are_cut_only_where_the_first_stage_reads_lines():
-    assert planned({"map": words}).splits
-    assert planned({"map": words, "map_reader": json_reader}).splits
-    assert planned({"map": words, "map_reader": partial(csv_reader, header=False)}).rows
-    assert not planned({"map": words, "map_reader": partial(csv_reader, encoding="cp1252")}).splits
-    assert not planned({"map": words, "map_reader": words}).splits
-    assert not planned({"map": words, "map_input_stream": words}).splits
-    assert not planned({"reduce": words}).splits
+    assert plan_job({"map": words}).splits
+    assert plan_job({"map": words, "map_reader": json_reader}).splits
+    assert plan_job({"map": words, "map_reader": partial(csv_reader, header=False)}).rows
+    assert not plan_job({"map": words, "map_reader": partial(csv_reader, encoding="cp1252")}).splits
+    assert not plan_job({"map": words, "map_reader": words}).splits
+    assert not plan_job({"map": words, "map_input_stream": words}).splits
+    assert not plan_job({"reduce": words}).splits
 
 
 def test_settings_without_their_function_are_named():
-    warnings = planned({"map": words, "sort": True, "reduce_init": words}).functions["warnings"]
+    warnings = plan_job({"map": words, "sort": True, "reduce_init": words}).functions["warnings"]
     assert (
         "sort has no effect: the job has no reduce function",
         "reduce_init has no effect: the job has no reduce function",
     ) == warnings
-    assert "warnings" not in planned({"map": words, "sort": False}).functions
+    assert "warnings" not in plan_job({"map": words, "sort": False}).functions
 
 
 def test_failures_and_resources_are_set_for_a_job():
     """Sizes have units, and infinity switches a default of the cluster off."""
     given = {"retries": 0, "timeout": math.inf, "memory": "2G", "max_failed_inputs": 0.01}
-    plan = planned({"map": words, **given, "max_cores": 3, "priority": -5})
+    plan = plan_job({"map": words, **given, "max_cores": 3, "priority": -5})
     assert RunOptions(0, 0.0, 2 << 30, 0.01, 3, -5) == plan.options
-    assert RunOptions() == planned({"map": words}).options
+    assert RunOptions() == plan_job({"map": words}).options
 
 
 def test_one_class_of_exceptions_needs_no_list():
     class Busy(Exception):
         pass
 
-    assert (Busy,) == planned({"map": words, "retry_on": Busy}).functions["retry_on"]
+    assert (Busy,) == plan_job({"map": words, "retry_on": Busy}).functions["retry_on"]
 
 
 def test_inputs_can_fail_one_by_one_only_where_each_has_a_task():
     with pytest.raises(BadJob, match="max_failed_inputs needs a map"):
-        planned({"reduce": words, "max_failed_inputs": 0.1})
+        plan_job({"reduce": words, "max_failed_inputs": 0.1})

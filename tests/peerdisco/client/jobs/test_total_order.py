@@ -14,7 +14,7 @@ from itertools import chain, pairwise
 import pytest
 
 from peerdisco import BadJob, Columns, Command, Job, JobError, result_iterator
-from peerdisco.client.jobs.calls import wire_of_calls
+from peerdisco.client.jobs.calls import required_wire_version
 from peerdisco.dataflow.errors import BadRecord
 from peerdisco.functions import Task, parquet_reader, put, sum_combiner, sum_reduce
 from peerdisco.worker import local
@@ -181,7 +181,10 @@ def test_what_would_break_the_order_is_refused(options, message):
 
 
 def test_older_nodes_do_not_get_the_job():
-    assert (1, 3) == (wire_of_calls({"sort": True}), wire_of_calls({"sort": "total"}))
+    assert (1, 3) == (
+        required_wire_version({"sort": True}),
+        required_wire_version({"sort": "total"}),
+    )
 
 
 # Tables

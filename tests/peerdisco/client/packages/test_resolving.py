@@ -16,8 +16,8 @@ import pytest
 from peerdisco.client.errors import BadJob
 from peerdisco.client.packages import cache
 from peerdisco.client.packages.platforms import platforms_to_serve
-from peerdisco.client.packages.requests import request_for
-from peerdisco.client.packages.resolving import resolved
+from peerdisco.client.packages.requests import build_request
+from peerdisco.client.packages.resolving import resolve_request
 from peerdisco.host import uv
 from peerdisco.host.hardware.own_platform import own_platform
 from peerdisco.messages import Library
@@ -55,14 +55,14 @@ def elsewhere(tmp_path, monkeypatch):
 
 def resolve(packages, wheels=None, platforms=None, libraries=()):
     values = checked({"packages": packages, "wheels": wheels})
-    request = request_for(values["packages"], values.get("wheels"), libraries)
+    request = build_request(values["packages"], values.get("wheels"), libraries)
     platforms = platforms or [own_platform()]
 
     def anew():
         runs.append(packages)
-        return resolved(request, platforms)
+        return resolve_request(request, platforms)
 
-    return cache.remembered(request, platforms, anew).environment
+    return cache.get_or_resolve(request, platforms, anew).environment
 
 
 def pins(environment):
@@ -473,9 +473,11 @@ def test_a_keyword_or_a_file_in_a_list_is_not_taken_for_a_project(meant):
 
 
 def warnings_of(packages, libraries=()):
-    request = request_for(checked({"packages": packages})["packages"], None, libraries)
+    request = build_request(checked({"packages": packages})["packages"], None, libraries)
     platforms = [own_platform()]
-    return cache.remembered(request, platforms, lambda: resolved(request, platforms)).warnings
+    return cache.get_or_resolve(
+        request, platforms, lambda: resolve_request(request, platforms)
+    ).warnings
 
 
 def test_same_warns_of_a_project_that_has_changed_since_it_was_installed(monkeypatch, tmp_path):

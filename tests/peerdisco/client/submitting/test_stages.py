@@ -7,7 +7,7 @@ import threading
 import pytest
 
 from peerdisco import BadJob, Job, Stage
-from peerdisco.client.jobs.planning import planned
+from peerdisco.client.jobs.planning import plan_job
 
 pytestmark = pytest.mark.quick
 
@@ -24,7 +24,7 @@ STEP = Stage("step", process=process)
 
 
 def test_a_pipeline_names_its_stages_and_groupings():
-    plan = planned({"pipeline": [("split", STEP), ("group_all", Stage(process=process))]})
+    plan = plan_job({"pipeline": [("split", STEP), ("group_all", Stage(process=process))]})
     assert [("step", "split"), ("stage2", "group_all")] == [
         (stage.name, stage.grouping) for stage in plan.stages
     ]
