@@ -8,7 +8,7 @@ from peerdisco_common.rest.messages import Level
 from peerdisco_sim.run import daemon as daemons
 from peerdisco_sim.run.trust import status_of
 from peerdisco_sim.workloads import programs
-from peerdisco_sim.workloads.jobs import _pack
+from peerdisco_sim.workloads.jobs import _build_pack
 from peerdisco_sim.world.cluster import Cluster
 from peerdisco_sim.world.processes import computing
 
@@ -62,7 +62,7 @@ class Scene:
         program = programs.word_count(random.Random(1), 12)
         functions = {**program.functions, "map": count_slowly}
         program = dataclasses.replace(program, **{"functions": functions, **changes})
-        return self.do(at, self.node(at).coordination.jobs.submit(_pack(job, program, ())))
+        return self.do(at, self.node(at).coordination.jobs.submit(_build_pack(job, program, ())))
 
     def outcome(self, job="job"):
         jobs = self.node("a").coordination.jobs

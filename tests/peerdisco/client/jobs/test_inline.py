@@ -17,7 +17,7 @@ from pathlib import Path
 import pytest
 
 from peerdisco import BadInput, BadJob, Job, Stage, csv_reader, result_iterator
-from peerdisco.client.jobs import inline, side_results
+from peerdisco.client.jobs import side_results
 from peerdisco.client.results import Replicas
 from peerdisco.functions import (
     Params,
@@ -40,7 +40,7 @@ def nowhere(monkeypatch):
     def connect(peer):
         pytest.fail("a cluster is wanted")
 
-    monkeypatch.setattr(inline, "connect", connect)
+    monkeypatch.setattr("peerdisco.client.resolve.connect", connect)
 
 
 def words(line, params):

@@ -215,13 +215,13 @@ def test_ready_made_packs_are_reattached(start, finish, cluster):
         start("""
         import peerdisco.functions
         from peerdisco.client.jobs.packing import packed
-        from peerdisco.client.jobs.planning import planned
+        from peerdisco.client.jobs.planning import plan_job
         from peerdisco.client.names import unique_job_name
         from peerdisco.disco.core import Disco
         from peerdisco.foreign.packs import build_disco
 
         cluster = peerdisco.connect()
-        plan = planned({"input": ["raw://a"], "map": peerdisco.functions.nop_map})
+        plan = plan_job({"input": ["raw://a"], "map": peerdisco.functions.nop_map})
         print(cluster.submit(packed(cluster, unique_job_name("own"), plan)[0]))
         fields = {"prefix": "disco", "owner": "me", "worker": "w", "pipeline": [["map", "split"]]}
         fields |= {"inputs": [[0, 0, ["raw://a"]]], "save_results": False}
