@@ -23,7 +23,7 @@ from peerdisco.client import (
     result_iterator,
 )
 from peerdisco.client import ddfs as subject
-from peerdisco.client.async_ddfs import 
+from peerdisco.client.async_ddfs import _async_iterator_method
 from peerdisco.client.jobs.inputs import find_inputs, push_inputs
 from peerdisco.client.tagging.tagnames import (
     TagRef,
@@ -212,7 +212,7 @@ async def test_cancelling_an_iteration_is_quick_and_closes_it(fails):
         finally:
             loop.call_soon_threadsafe(closed.set)
 
-    names = (slow)(AsyncDDFS("127.0.0.1:1"))
+    names = _async_iterator_method(slow)(AsyncDDFS("127.0.0.1:1"))
     iteration = asyncio.ensure_future(anext(names))
     await asked.wait()
     iteration.cancel()
