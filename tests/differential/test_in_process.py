@@ -2,6 +2,7 @@
 
 import json
 import os
+import signal
 import threading
 import warnings
 from pathlib import Path
@@ -14,6 +15,7 @@ from peerdisco import from_items, query, read
 from peerdisco.client import local_jobs
 from peerdisco.client.job import Job
 from peerdisco.dataset.execution import direct_scans, in_process, planning, running, tasks
+from peerdisco.dataset.sql.engine import planning_engine
 
 STATEMENTS = [
     (
@@ -176,6 +178,26 @@ def test_an_interruption_does_not_start_the_node(error, monkeypatch):
     monkeypatch.setattr(tasks.Process, "__call__", interrupt)
     with pytest.raises(error):
         read("shops.csv").count()
+
+
+@pytest.mark.parametrize("error", [KeyboardInterrupt, SystemExit, ValueError])
+def test_a_signal_during_a_statement_raises_the_error_of_its_handler(error, monkeypatch):
+    def interrupt(*_):
+        raise error
+
+    def run_long_statement(*_):
+        signal.setitimer(signal.ITIMER_VIRTUAL, 0.02)
+        planning_engine().rows("select sum(hash(range)) from range(10_000_000_000)")
+
+    monkeypatch.setattr(tasks.Process, "__call__", run_long_statement)
+    previous = signal.signal(signal.SIGVTALRM, interrupt)
+    try:
+        with pytest.raises(error):
+            read("shops.csv").count()
+        assert signal.getsignal(signal.SIGVTALRM) is interrupt
+    finally:
+        signal.setitimer(signal.ITIMER_VIRTUAL, 0)
+        signal.signal(signal.SIGVTALRM, previous)
 
 
 def test_the_warnings_of_tasks_appear_as_on_a_node(whole_node, capsys):

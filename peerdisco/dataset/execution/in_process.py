@@ -28,6 +28,7 @@ from peerdisco.client.warnings import deferred_warnings, warn
 from peerdisco.dataset.execution.finished import Result, build_result
 from peerdisco.dataset.execution.job_arguments import JobArguments, Label
 from peerdisco.dataset.execution.planning import Choices, has_small_inputs, plan_query
+from peerdisco.dataset.execution.signal_errors import preserved_signal_errors
 from peerdisco.dataset.plan.binding import build_node
 from peerdisco.dataset.plan.nodes import Node, walk
 from peerdisco.dataset.plan.python_steps import Function
@@ -83,7 +84,8 @@ def compute_here(
     name: str, arguments: dict[str, Any], plan: PhysicalPlan, label: Label
 ) -> Result | None:
     """Run a query's job in this process. Returns None if the node must run the job instead."""
-    inline_job = _run_discreetly(name, arguments)
+    with preserved_signal_errors():
+        inline_job = _run_discreetly(name, arguments)
     if inline_job is None:
         return None
     status = inline_job.job(name)
