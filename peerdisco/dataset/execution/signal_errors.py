@@ -17,7 +17,8 @@ from types import FrameType
 def preserved_signal_errors() -> Iterator[None]:
     """If a signal handler raises an exception in this block, end the block with that exception."""
     is_main = threading.current_thread() is threading.main_thread()  # Handlers run only there.
-    installed = {number: signal.getsignal(number) for number in signal.valid_signals() if is_main}
+    numbers = map(int, signal.valid_signals() if is_main else ())
+    installed = {number: signal.getsignal(number) for number in numbers}
     handlers = {number: handler for number, handler in installed.items() if callable(handler)}
     errors: list[BaseException] = []
 
