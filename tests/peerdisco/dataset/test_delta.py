@@ -17,7 +17,7 @@ import pyarrow as pa
 from deltalake import DeltaTable, write_deltalake
 from pyarrow import parquet
 
-from peerdisco import BadInput, BadJob, query, read
+from peerdisco import BadInput, BadJob, from_items, query, read
 
 TO_Z85 = str.maketrans(
     string.ascii_uppercase + string.ascii_lowercase + "!#$%&()*+-;<=>?@^_`{|}~",
@@ -136,6 +136,20 @@ def test_deleted_rows_stay_deleted_when_files_are_split_and_row_groups_skipped(n
     assert later.jobs[0].status().stages[0].done > 2
     sample = table.sample(0.5, seed=1)
     assert list(sample.collect(split_size=0)) == list(sample.collect(split_size=3000))
+
+
+@pytest.mark.parametrize(("key", "value", "tasks"), [("id", 707, 2), ("part", 0, 1)])
+def test_a_pruned_join_omits_deleted_rows(numbers, key, value, tasks):
+    deleted = range(0, 900, 7)
+    add(numbers, "0/data.parquet", deleted, part="0")
+    values = {value, value + 2, 850}
+    keys = from_items(pa.table({key: sorted(values)}), tasks=1)
+    joined = read(numbers).join(keys, key, broadcast=True).select("id")
+    assert f"joins rule out by {key}" in joined.explain()
+    rows = joined.collect(runner="inline", single_task=False)
+    matched = values if key == "id" else range(1000)
+    assert sorted(rows.rows()) == [(number,) for number in sorted(matched) if number not in deleted]
+    assert rows.jobs[0].status().stages[-1].done == tasks
 
 
 def test_neither_the_cache_nor_resume_brings_deleted_rows_back(numbers, nodes):
