@@ -22,6 +22,7 @@ from collections import deque
 from collections.abc import Hashable, Iterable, Iterator, Sequence
 from datetime import date, time, timedelta
 from functools import partial
+from inspect import getattr_static
 from itertools import islice
 from numbers import Number
 from pathlib import PurePath
@@ -34,12 +35,17 @@ import numpy as np
 
 from peerdisco.program.bytecode import code_names, variables
 from peerdisco.program.modules import is_library_module, is_on_every_node
+from peerdisco.program.per_process import PerProcess
 
 VALUES_MAX = 500
 """The number of values that are inspected. The inspection is repeated for each slow row."""
 ITEMS_MAX = 32
 """Only the length of a larger container is compared."""
 ARRAY_BYTES_MAX = 4096
+
+_SEEDING = frozenset({"seed", "manual_seed", "set_seed", "seed_everything"})
+_GENERATORS = frozenset({"Random", "RandomState", "default_rng", "Generator"})
+"""The names by which code usually seeds a library's global generator, or creates its own."""
 
 _SCALARS = (Number, str, bytes, date, time, timedelta, PurePath, UUID)
 _CONTAINERS = (list, tuple, set, frozenset, deque, bytearray)
@@ -70,7 +76,7 @@ class FunctionState:
                 if isinstance(value, _SCALARS):
                     # NaN differs from itself, but a list finds the same object equal.
                     description.append(value)
-                elif _is_generator(value):
+                elif _is_generator(value) or self._sets_seed(value):
                     return None
                 elif id(value) not in visited and self._is_inspected(value):
                     visited[id(value)] = value
@@ -80,6 +86,17 @@ class FunctionState:
         except RuntimeError:  # Another thread has changed a container.
             return None
         return description
+
+    def _sets_seed(self, value: object) -> bool:
+        """Return True for code after which every process might draw the same random numbers."""
+        names = _SEEDING
+        if isinstance(value, PerProcess):
+            names |= _GENERATORS
+            kind, *_ = value.__getstate__()
+            value = getattr_static(kind, "__init__") if isinstance(kind, type) else kind
+        elif isinstance(value, FunctionType) and not self._is_own(value.__module__):
+            return False
+        return isinstance(value, FunctionType) and not names.isdisjoint(code_names(value))
 
     def _is_inspected(self, value: object) -> bool:
         """Return False for None and for the objects of libraries."""

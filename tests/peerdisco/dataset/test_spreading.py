@@ -13,7 +13,7 @@ import pytest
 
 pytest.importorskip("duckdb")
 
-from peerdisco import BadQuery, from_items, increment_counter, read
+from peerdisco import BadQuery, from_items, increment_counter, per_process, read
 from peerdisco.dataset.execution import spreading
 from peerdisco.functions import Task
 from tests.differential.spreading import eager_spreading
@@ -178,7 +178,29 @@ class Numbering:
         return self.last
 
 
+def with_a_seed():
+    random.seed(1)
+    return lambda _: random.random()
+
+
+def seed_at_first_row(row):
+    if row["n"] == 0:
+        random.seed(1)
+    return random.random()
+
+
+class Drawing:
+    def __init__(self):
+        self.generator = random.Random(1)
+
+    def __call__(self, _):
+        return self.generator.random()
+
+
 STATEFUL = {
+    "a seed": lambda: seed_at_first_row,
+    "a seed for each process": lambda: per_process(with_a_seed),
+    "a generator for each process": lambda: per_process(Drawing),
     "a set": with_a_set,
     "a closure variable": with_a_total,
     "the first row": with_a_first_row,
