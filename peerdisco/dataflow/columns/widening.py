@@ -75,7 +75,7 @@ def common_type(
         sizes = set(map(_list_size, both))
         if any(map(types.is_large_list, both)):
             return pa.large_list(item)
-        return pa.list_(item, sizes.pop() if len(sizes) == 1 and not for_sql else -1)
+        return pa.list_(item, min(sizes) if len(sizes) == 1 and not for_sql else -1)
     if not any(kind.num_fields or is_extension(kind) for kind in both):
         with suppress(pa.ArrowException):
             if (result := _common_value(left, right, for_sql)) is not None:

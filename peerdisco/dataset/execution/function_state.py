@@ -11,8 +11,8 @@ In one process, this filter removes duplicates. In several processes, each would
 and the result would depend on timing.
 
 The *state* of a function is the plain data in its globals, its closure, its defaults and the
-program's objects that they refer to. Objects of libraries are left out, so a function that loads a
-model into a global variable still counts as stateless.
+program's objects that they refer to, including `per_process` objects. Objects of libraries are left
+out, so a function that loads a model into a global variable still counts as stateless.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ import numpy as np
 
 from peerdisco.program.bytecode import code_names, variables
 from peerdisco.program.modules import is_library_module, is_on_every_node
-from peerdisco.program.per_process import PerProcess
+from peerdisco.program.per_process import Objects, PerProcess
 
 VALUES_MAX = 500
 """The number of values that are inspected. The inspection is repeated for each slow row."""
@@ -60,15 +60,30 @@ class FunctionState:
         modules = (str(getattr(function, "__module__", "")) for function in functions)
         self._packages = {name.partition(".")[0] for name in modules if not is_on_every_node(name)}
         self._is_own_module: dict[str, bool] = {}
-        self._initial = self._describe()
+        self._initial = self._describe(functions)
+        self._built: dict[int, tuple[object, list[Hashable] | None]] = {}
+        """Each `per_process` object by its ID, with its state when it was first seen."""
+        self.add_built_objects()
+
+    def add_built_objects(self) -> None:
+        """Remember the state of the `per_process` objects that were built since the last call."""
+        for instance in Objects.current.all() if Objects.current else ():
+            if id(instance) not in self._built:
+                self._built[id(instance)] = instance, self._describe([instance])
 
     def has_changed(self) -> bool:
         """Return True if the state differs now, or if its changes cannot be seen."""
-        return self._initial is None or self._describe() != self._initial
+        self.add_built_objects()
+        if self._initial is None or self._describe(self._functions) != self._initial:
+            return True
+        return any(
+            initial is None or self._describe([instance]) != initial
+            for instance, initial in self._built.values()
+        )
 
-    def _describe(self) -> list[Hashable] | None:
+    def _describe(self, roots: Sequence[Any]) -> list[Hashable] | None:
         description: list[Hashable] = []
-        waiting = deque(self._functions)
+        waiting = deque(roots)
         visited: dict[int, object] = {}  # It keeps the objects alive, so that their IDs are unique.
         try:
             while waiting and len(description) < VALUES_MAX:

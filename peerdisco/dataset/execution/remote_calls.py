@@ -188,6 +188,7 @@ def _record(setup: Setup, row: Any) -> Outcome:
             raise _Failed
 
     results = setup.chain.apply([row], reject)
+    setup.state.add_built_objects()
     began, began_cpu = time.monotonic(), time.process_time()
     size = 0
     with suppress(_Failed):

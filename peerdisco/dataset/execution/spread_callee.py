@@ -114,6 +114,8 @@ class SpreadCallee(Callee):
             async with self._deciding:
                 pass
         self._rows_left -= len(batch)
+        if not self._calls:  # The functions have been built by now.
+            self._state.add_built_objects()
         if self._job is not None:
             results = await self._call_elsewhere(self._job, batch)
             if results:

@@ -205,7 +205,9 @@ class SpreadCalls:
         return result
 
     def _run_phases(self, rows: Iterator[Any]) -> Iterator[Iterable[Any]]:
-        rows = chain(list(islice(rows, 1)), rows)  # A sort may take long for its first row.
+        first = list(islice(rows, 1))  # A sort may take long for its first row.
+        # A `per_process` step is built before its first row, and any other object during a call.
+        rows = chain(self._note_built_objects(), first, self._note_built_objects(), rows)
         while self._is_movable and not self._is_read:
             quick = chain.from_iterable(self._read_while_quick(rows, monotonic()))
             yield self._chain.apply(quick, self._reject)
@@ -218,6 +220,11 @@ class SpreadCalls:
                 slots = count_slots(self._facts, self._task.chains)
                 yield self._spread(rows, pace, slots) if slots > 1 else ()
         yield self._chain.apply(rows, self._reject)
+
+    def _note_built_objects(self) -> Iterator[Any]:
+        """Update the recorded state when the functions ask for their next row. Yields nothing."""
+        self._state.add_built_objects()
+        yield from ()
 
     def _read_while_quick(self, rows: Iterator[Any], began: float) -> Iterator[Iterable[Any]]:
         """Yield runs of rows, until the rows of a whole window have been slow."""

@@ -198,6 +198,9 @@ class Drawing:
 
 
 STATEFUL = {
+    "an attribute for each process": lambda: per_process(Numbering),
+    "a first row for each process": lambda: per_process(with_a_first_row),
+    "an object within a function": lambda: lambda row, number=per_process(Numbering): number(row),  # noqa: B008
     "a seed": lambda: seed_at_first_row,
     "a seed for each process": lambda: per_process(with_a_seed),
     "a generator for each process": lambda: per_process(Drawing),
@@ -231,6 +234,20 @@ def test_a_function_that_loads_a_model_has_no_state(numbers):
 
     with eager_spreading() as sent:
         assert list(numbers.map(predict).collect(**INLINE)) == list(range(ROWS))
+    assert sent
+
+
+def test_an_unchanged_object_for_each_process_has_no_state(numbers):
+    class Scaling:
+        def __init__(self):
+            self.factors = {"n": 2}
+
+        def __call__(self, row):
+            return self.factors["n"] * row["n"]
+
+    with eager_spreading() as sent:
+        doubled = numbers.map(per_process(Scaling)).collect(**INLINE)
+    assert list(doubled) == list(range(0, 2 * ROWS, 2))
     assert sent
 
 
